@@ -4,12 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from ..catalogue.damage import Damage, Finder, Finding, parse_finding
 from ..values.value import build_dataclass
 from .names import SegmentName, parse_archive_name, parse_segment_name, strip_version
 from .segments import get_segment_timeline
+
+
+class RevisionRange(Protocol):
+    """Anything that holds the revisions above `after`, up to `revision`."""
+
+    @property
+    def after(self) -> int: ...
+
+    @property
+    def revision(self) -> int: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +133,7 @@ def _find_missing_objects(
     # Retention deletes the oldest segments, but never those that follow the newest snapshot.
     first = min([max(snapshots, default=0), *(segment.after for segment in segments)])
     start = max(first, min(snapshots, default=0), expected.after, expired)
-    for gap in _find_gaps(segments, start, expected.revision):
+    for gap in find_gaps(segments, start, expected.revision):
         yield Finding("segment", None, expected.generation, *gap, 0, found_by, is_missing=True)
 
 
@@ -134,10 +144,10 @@ def _is_disproved(known: Finding, expected: ExpectedContents, seen: ObservedCont
         in_doubt = _filter_snapshots(expected, seen.damaged | seen.unchecked).values()
         return seen.is_complete and not any(known.after < at <= known.revision for at in in_doubt)
     intact = _filter_segments(expected, seen.intact).values()
-    return not any(_find_gaps(intact, known.after, known.revision))
+    return not any(find_gaps(intact, known.after, known.revision))
 
 
-def _find_gaps(segments: Iterable[SegmentName], after: int, end: int) -> Iterator[tuple[int, int]]:
+def find_gaps(segments: Iterable[RevisionRange], after: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield the ranges above `after` and up to `end` that none of the segments covers."""
     for segment in sorted(segments, key=lambda segment: segment.after):
         if after < segment.after and after < end:

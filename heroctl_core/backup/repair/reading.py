@@ -160,13 +160,3 @@ def list_segments(
                 RangedObject(listed.name, listed.size_bytes, parsed.after, parsed.revision)
             )
     return segments
-
-
-def find_gaps(segments: Iterable[RangedObject], after: int, until: int) -> list[tuple[int, int]]:
-    """Return the parts of the range above `after`, up to `until`, that `segments` do not hold."""
-    gaps = []
-    for segment in sorted(segments, key=lambda segment: segment.after):
-        if after < min(segment.after, until):
-            gaps.append((after, min(segment.after, until)))
-        after = max(after, segment.revision)
-    return [*gaps, (after, until)] if after < until else gaps

@@ -24,11 +24,12 @@ from ...snapshot.archive import outline
 from ..catalog import Location
 from ..continuous.spool import SpoolReader
 from ..destination_contents import remove_copy_from_record
+from ..findings import find_gaps
 from ..names import strip_version
 from ..object_metadata import build_archive_record, build_metadata
 from ..storage.base import BackupStorage, ListedObject
 from . import rules
-from .reading import Download, ObjectReader, ObjectSource, RangedObject, find_gaps, list_segments
+from .reading import Download, ObjectReader, ObjectSource, RangedObject, list_segments
 from .rules import Condition, OtherCopies, RepairFacts, Step
 
 # A storage that may have a copy, and the function that lists it.
@@ -115,7 +116,7 @@ class Replacer:
         damaged = [
             segment
             for segment in sorted({*listed} - {*intact}, key=lambda segment: segment.revision)
-            if find_gaps(intact, max(after, segment.after), min(until, segment.revision))
+            if any(find_gaps(intact, max(after, segment.after), min(until, segment.revision)))
         ]
         for segment in damaged:
             fault = replace(finding, name=segment.name, is_missing=False)

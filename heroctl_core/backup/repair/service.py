@@ -117,7 +117,7 @@ class SelfRepair:
 
         In this order, a snapshot that is being uploaded cannot appear to be missing.
         """
-        self._replicator.read_barrier().result(READ_TIMEOUT_S)
+        self._replicator.read_barrier().result(2 * READ_TIMEOUT_S)
         status, block, backups = self._replicator.status(), self._config.backup, self._backups
         members = (member.name for member in status.members)
         locations = list_active_locations((entry.name for entry in block.storage), members)
@@ -268,6 +268,8 @@ class SelfRepair:
                 log.error("cannot repair the backups at %s: %s", self._name, results[-1].describe())
             else:
                 results.append(fault)
+                if copies is OtherCopies.NONE:
+                    log.error("no intact copy repairs %s, where %s", self._name, fault.describe())
         return results
 
     def _record(self, finding: Finding, successors: Sequence[Finding]) -> None:

@@ -20,8 +20,8 @@ from ...catalogue.damage import Finding
 from ...errors import FileFault, ObjectMissing, StorageError, StorageUnavailable
 from ...values.value import build_dataclass
 from ..catalog import Location
-from ..findings import build_finding
-from .reading import ObjectReader, RangedObject, find_gaps, list_segments
+from ..findings import build_finding, find_gaps
+from .reading import ObjectReader, RangedObject, list_segments
 from .rules import RepairFacts, find_segment_floor, list_window_snapshots
 
 ROUND_INTERVAL_S: Final = 3600

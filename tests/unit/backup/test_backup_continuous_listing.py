@@ -11,8 +11,9 @@ from heroctl_core.backup.continuous.inspection import (
     filter_own_segments,
     find_foreign_segment,
 )
+from heroctl_core.backup.findings import find_gaps
 from heroctl_core.backup.names import build_segment_name
-from heroctl_core.backup.repair.reading import RangedObject, find_gaps
+from heroctl_core.backup.repair.reading import RangedObject
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.snapshot.change_segment import SegmentHeader
 
@@ -32,7 +33,7 @@ def make_segment(
 
 
 def chain_start(revisions: list[tuple[int, int]], after: int, revision: int) -> int:
-    gaps = find_gaps([RangedObject("", 1, *each) for each in revisions], after, revision)
+    gaps = [*find_gaps([RangedObject("", 1, *each) for each in revisions], after, revision)]
     return gaps[-1][1] if gaps else after
 
 
