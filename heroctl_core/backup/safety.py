@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
-from ..catalogue.backups import Backups
+from ..catalogue.backups import Backups, list_damage
 from ..catalogue.damage import Damage, Finding
 from ..config.model import Storage
 from .continuous.lag import DestinationLag, LagSummary, compute_recovery_point
@@ -88,7 +88,7 @@ class Evidence:
 
 def read_evidence(backups: Backups, generation: int) -> Evidence:
     """Return the evidence in this node's copy of the backup records."""
-    return Evidence(generation, backups.archives(), backups.damage(), backups.restore_tests())
+    return Evidence(generation, backups.archives(), list_damage(backups), backups.restore_tests())
 
 
 def read_judged_archives(backups: Backups) -> list[Archive]:

@@ -120,11 +120,6 @@ class Backups(Service):
         tests = self.restore_tests()
         return next((test.ended_ms for test in tests if test.verdict is Verdict.PASSED), 0)
 
-    def damage(self) -> dict[str, Damage]:
-        """Return what is known to be damaged or lost, for each destination that has findings."""
-        records = self._load_backup_records(DAMAGE_PREFIX, parse_damage).items()
-        return {name.removeprefix(DAMAGE_PREFIX): damage for name, damage in records}
-
     def acknowledgements(self) -> list[Acknowledgement]:
         """Return the acknowledgements of all alerts, including resolved ones."""
         return [*self._load_backup_records(ALERT_PREFIX, parse_acknowledgement).values()]
@@ -264,8 +259,14 @@ class Backups(Service):
                 return
 
 
+def list_damage(backups: Backups) -> dict[str, Damage]:
+    """Return what is known to be damaged or lost, for each destination that has findings."""
+    records = backups._load_backup_records(DAMAGE_PREFIX, parse_damage).items()
+    return {name.removeprefix(DAMAGE_PREFIX): damage for name, damage in records}
+
+
 def read_damage(backups: Backups, destination: str) -> Damage:
-    """Return the findings at a destination. Unlike `Backups.damage`, this never blocks."""
+    """Return the findings at a destination. Unlike `list_damage`, this never blocks."""
     record = backups.record(DAMAGE_PREFIX + destination)
     return Damage() if record is None else parse_damage(record)
 

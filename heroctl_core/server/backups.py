@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, cast, get_type_hints
 from ..base.clock import SystemClock, format_optional_time, rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
-from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX
+from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX, list_damage
 from ..catalogue.damage import Finding, parse_finding
 from ..errors import CommandRejected
 from ..responses.backups import (
@@ -82,7 +82,7 @@ def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
         cast("BackupOverviewJson", node.stored.overview(actor=actor).to_json()),
         node.planned.timetable(),
     )
-    status, damage = node.status(), node.backups.damage()
+    status, damage = node.status(), list_damage(node.backups)
     lag, point = status.outlook, status.recovery_point
     return {
         **overview,

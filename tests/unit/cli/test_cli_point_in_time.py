@@ -18,7 +18,7 @@ from heroctl_core.backup.findings import Judgement, build_finding
 from heroctl_core.backup.repair import rules
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from heroctl_core.catalogue.backup_records import to_json
-from heroctl_core.catalogue.backups import change_damage
+from heroctl_core.catalogue.backups import change_damage, list_damage
 from heroctl_core.catalogue.damage import Finding
 from heroctl_core.errors import CommandRejected, Denied
 from tests.harness.polling import wait
@@ -147,7 +147,7 @@ def test_lost_newest_segment_lowers_the_status_until_it_is_disproved(
 
     segment.write_bytes(data)
     assert is_intact()
-    assert not plane.backups.damage() and "you would lose nothing" in cli("status").out
+    assert not list_damage(plane.backups) and "you would lose nothing" in cli("status").out
 
 
 @pytest.mark.usefixtures("without_repair")
@@ -176,7 +176,7 @@ def test_findings_need_permission_and_must_be_plausible(by_token: Production) ->
     with pytest.raises(CommandRejected, match="does not describe"):
         report(by_token.token, replace(gap, name="anything"))
     report(by_token.token, replace(gap, revision=10**12))
-    assert not by_token.plane.backups.damage()
+    assert not list_damage(by_token.plane.backups)
 
 
 def test_reading_backups_by_token_needs_the_restore_permission(
