@@ -117,12 +117,13 @@ def test_interrupted_caller_does_not_block_the_engine(
             raise InterruptedError
         return interrupt
 
+    previous_trace = sys.gettrace()  # A coverage tool or a debugger may be tracing.
     sys.settrace(interrupt)
     try:
         with suppress(InterruptedError, TimeoutError):
             future.result(0)
     finally:
-        sys.settrace(None)
+        sys.settrace(previous_trace)
     engine = threading.Thread(target=future.set_result, args=(Applied(1),), daemon=True)
     engine.start()
     engine.join(LONG_S)
