@@ -204,7 +204,9 @@ class Retention:
         if (self._backups.record(CONFLICT) or {}).get("holds_retention"):
             timelines = replace(timelines, has_conflict=True)
         missed = read_missed_writes(self._backups)
-        if missed is not None and self.name != self._local_name:
+        # An online restore writes the record before it commits, and may have failed since.
+        is_restored = missed is not None and missed.epoch <= self._replicator.machine.epoch
+        if missed is not None and is_restored and self.name != self._local_name:
             # The periodic check may not have seen a destination that has just returned.
             missed = check_destination(missed, Location(self.storage, self._changes))
             timelines = replace(timelines, missed_writes=missed.describe())

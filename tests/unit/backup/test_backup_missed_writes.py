@@ -78,3 +78,9 @@ def test_known_and_later_writes_were_not_missed(tmp_path: Path, revision: int) -
     node = Restored(tmp_path, revision)
     node.check.check_due()
     assert getattr(read_missed_writes(node.backups), "checked", None) == {"far": 0}
+
+
+def test_record_of_an_online_restore_that_failed_does_not_stop_retention(tmp_path: Path) -> None:
+    node = Restored(tmp_path, 13)
+    node.backups.change(MISSED_WRITES, lambda old: old and {**old, "epoch": 2})
+    assert "far has" not in node.explain_retention()
