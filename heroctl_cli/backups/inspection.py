@@ -128,7 +128,7 @@ def _open_local_backup_repository(
         return None
     from heroctl_core import BackupRepository  # This import is slow.
 
-    recorder = running.connect_damage_recorder(lambda: connection.connect(addr))
+    recorder = running.connect_damage_recorder(lambda: connection.connect(addr), machine.data_dir)
     return BackupRepository.open(
         machine.config, keys=machine.load_keys(), data_dir=machine.data_dir, _recorder=recorder
     )

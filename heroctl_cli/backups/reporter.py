@@ -18,9 +18,9 @@ class TerminalReporter(Reporter):
         super().warn(text)
         output.warn(text)
 
-    def report_possible_loss(self, text: str) -> None:
+    def report_possible_loss(self, text: str, *, is_stored_end: bool = False) -> None:
         super().warn(text)
-        possible_loss.report(text)
+        possible_loss.report(text, is_stored_end=is_stored_end)
 
     def note(self, text: str) -> None:
         output.print_notice(text)

@@ -223,6 +223,11 @@ def print_restore_result(
         output.print_notice("dry run: nothing was changed")
         return
     restore_report = cast("RestoreReportJson", result)
+    if losses := possible_loss.list_reported():  # A running node does not know of them.
+        from heroctl_core.recovery.audit_report import describe_possible_loss
+
+        evidence = restore_report["evidence"]
+        evidence["facts"] = describe_possible_loss(losses) | evidence["facts"]
     # Without --yes, the operator has confirmed exactly these losses on the same screen.
     is_on_screen = not yes and sys.stdout.isatty()
     possible_loss.print_result(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 
 from heroctl_core import Client, build_path, released_messages
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.files import describe_lock_holder, wrap_os_errors
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
     CommandRejected,
@@ -68,8 +68,11 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
         return None
 
 
-def connect_damage_recorder(connect: Connect) -> DamageRecorder:
-    """Return a recorder that connects for each call, because a verification may take hours."""
+def connect_damage_recorder(connect: Connect, data_dir: Path) -> DamageRecorder:
+    """Return a recorder that connects for each call, because a verification may take hours.
+
+    An unreachable node is an error only if a process has `data_dir` open.
+    """
     from heroctl_core.backup.damage_recorder import DamageRecorder  # These imports are slow.
     from heroctl_core.backup.findings import parse_expectation
     from heroctl_core.catalogue.backup_records import to_json
@@ -79,6 +82,8 @@ def connect_damage_recorder(connect: Connect) -> DamageRecorder:
             with connect() as client:
                 body = TypedApi(client).list_backup_findings()
         except Unreachable:
+            if describe_lock_holder(data_dir) is not None:
+                raise
             return {}
         return {name: parse_expectation(entry) for name, entry in body["destinations"].items()}
 
@@ -121,11 +126,14 @@ def download_backed_up_state(
     losses = summary.get("possible_loss")
     if losses is None:
         losses = _find_losses_in_old_warnings(summary["warnings"], request)
+        ends = [*filter(released_messages.reports_stored_end, losses)]
+    else:
+        ends = losses if summary.get("is_stored_end") else []
     for warning in summary["warnings"]:
         if warning not in losses:
             output.warn(warning)
     for loss in losses:
-        possible_loss.report(loss)
+        possible_loss.report(loss, is_stored_end=loss in ends)
     for note in summary["notes"]:
         output.print_notice(note)
     key = summary["file_key"]

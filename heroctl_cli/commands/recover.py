@@ -27,7 +27,7 @@ from heroctl_core.recovery.shared_config import read_archived_shared_config
 from heroctl_core.recovery.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import open_archive
 
-from ..backups import old_machines, restores, states
+from ..backups import old_machines, possible_loss, restores, states
 from ..backups.reporter import TerminalReporter
 from ..cluster.local import LocalMachine
 from ..setup.destination import (
@@ -183,7 +183,7 @@ def _restore(
     with offline.open_restore(
         state.path,
         local,
-        replace(options, archive_name=state.name),
+        replace(options, archive_name=state.name, _possible_loss=possible_loss.list_reported()),
         probe=lambda peers: probe_peers(peers, config.cluster.name, [key], config, SystemClock()),
         thorough=dry_run,
     ) as opened:

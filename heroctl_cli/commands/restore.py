@@ -31,6 +31,7 @@ from ..backups import (
     archives,
     old_machines,
     online_restore,
+    possible_loss,
     restores,
     running,
     states,
@@ -175,7 +176,8 @@ class _Restore:
             if is_forced and (client := _connect_to_running_node(self.machine)) is not None:
                 with client:
                     return self._upload(client, source)
-            options = replace(self.options, archive_name=source.name)
+            losses = possible_loss.list_reported()
+            options = replace(self.options, archive_name=source.name, _possible_loss=losses)
             return _restore_offline(
                 source, self.machine, options, dry_run=self.dry_run, yes=self.yes
             )

@@ -33,7 +33,7 @@ class Finding:
         found_by: What found it.
         is_missing: Whether the object has disappeared. Otherwise its content is wrong.
         lost_until: None while a repair may be possible. Otherwise no intact copy exists, and the
-            revisions above `after` and below this one are lost for good.
+            revisions above `after` and below this one are lost for good at this destination.
         lost_ms: The times between which no state can be restored, if they are known.
     """
 
@@ -67,7 +67,7 @@ class Finding:
             return f"{text}, but no revision is lost"
         lost = f"revisions {self.after + 1} to {self.lost_until - 1}"
         times = "" if self.lost_ms is None else f" ({' to '.join(map(rfc3339, self.lost_ms))})"
-        return f"{text}; {lost}{times} are lost for good"
+        return f"{text}; {lost}{times} are lost for good at this destination"
 
     def includes(self, other: Finding) -> bool:
         """Return whether this finding already says that `other` cannot be restored."""

@@ -6,7 +6,7 @@ Each node also stores its recent reports on disk for later review.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from html import escape
 from pathlib import Path
@@ -94,6 +94,11 @@ def build_test_report(test: RestoreTest, cluster: str) -> Evidence:
             **seconds,
         },
     )
+
+
+def describe_possible_loss(losses: Sequence[str]) -> dict[str, str]:
+    """Return the fact of a restore's report that names the writes which its state may lack."""
+    return {"possible data loss": "; ".join(losses)} if losses else {}
 
 
 def render_report(report: EvidenceJson, suffix: str) -> str:

@@ -37,13 +37,18 @@ class Reporter:
     def __init__(self) -> None:
         self.warnings: list[str] = []
         self.notes: list[str] = []
+        self._is_stored_end = False
 
     def warn(self, text: str) -> None:
         """Record a warning that the result may differ from what the caller expects."""
         self.warnings.append(text)
 
-    def report_possible_loss(self, text: str) -> None:
-        """Record a warning that the result may lack writes that the caller asked for."""
+    def report_possible_loss(self, text: str, *, is_stored_end: bool = False) -> None:
+        """Record a warning that the result may lack writes that the caller asked for.
+
+        `is_stored_end` means that all backups were read, and that they end before the target.
+        """
+        self._is_stored_end = is_stored_end
         self.warn(text)
 
     def note(self, text: str) -> None:

@@ -225,6 +225,8 @@ class RestoreOptions:
     rehearsal: bool = False
     not_ours: tuple[str, ...] = ()
     others_destroyed: bool = False
+    # The writes that the selected state may lack, for the audit report.
+    _possible_loss: tuple[str, ...] = field(default=(), compare=False, repr=False, kw_only=True)
 
     def __post_init__(self) -> None:
         for address in self.not_ours:

@@ -13,7 +13,7 @@ from ..base.formatting import format_count, format_count_with_names, format_row_
 from ..catalogue.backup_records import Check
 from ..responses.restores import LossJson, MadeOfJson, PlanJson, RestoreReportJson
 from ..snapshot.manifest import ManifestHeader
-from .audit_report import Evidence
+from .audit_report import Evidence, describe_possible_loss
 from .facts import ROW_OUTCOMES, Loss
 from .plan import NOT_IN_ARCHIVE, RestorePlan
 
@@ -172,6 +172,7 @@ class RestoreReport:
                 Check("restored rows", True, "read back after they were written"),
             ),
             facts={
+                **describe_possible_loss(plan.options._possible_loss),
                 "archive made": f"{plan.archive.header.created_at} on {plan.archive.header.node}",
                 **format_archive_origin(serialize_archive_origin(plan.archive.header)),
                 "cluster id": plan.cluster_id,

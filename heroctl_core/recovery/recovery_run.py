@@ -56,6 +56,7 @@ class RecoveryRun:
         self._keys = keys
         self._running = position
         self.possible_loss: list[str] = []
+        self.is_stored_end = False  # The only possible loss is after the last stored change.
         running = () if position is None else position.ancestry
         ancestry, position = (running, position) if request.prefer_running else ((), None)
         self._position = position
@@ -281,6 +282,7 @@ class RecoveryRun:
         """Report that the stored changes end before `at_ms`, as a shortfall if writes followed."""
         end = _describe_state(replay)
         if is_complete is None:
+            self.is_stored_end = True
             self.possible_loss.append(
                 f"stored changes end at {end}: anything written between then and "
                 f"{rfc3339(at_ms)} is not in this state"

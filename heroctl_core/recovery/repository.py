@@ -252,7 +252,7 @@ class BackupRepository(Service):
                 name += f" and {segments} up to revision {replay.revision}"
                 _report_replay_result(replay, reporter)
             for text in recovery.possible_loss:
-                reporter.report_possible_loss(text)
+                reporter.report_possible_loss(text, is_stored_end=recovery.is_stored_end)
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
             warnings, losses = tuple(reporter.warnings), tuple(recovery.possible_loss)

@@ -107,6 +107,7 @@ class ExportSummaryJson(TypedDict):
     """The header X-Heroctl-Snapshot of an exported state."""
 
     possible_loss: NotRequired[Newer[list[str]]]
+    is_stored_end: NotRequired[Newer[bool]]  # The loss is only that the stored changes end.
     name: str
     timeline: str
     revision: int

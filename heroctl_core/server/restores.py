@@ -210,6 +210,7 @@ def export_backed_up_state(
     file_key = repository.read_file_key(file) if query["with_key"] else None
     return outline(file).sha256, {
         "possible_loss": [text[:_WARNING_LENGTH] for text in state.possible_loss[:_WARNINGS_MAX]],
+        "is_stored_end": reporter._is_stored_end,
         "name": state.name,
         "timeline": state.timeline,
         "revision": state.revision,

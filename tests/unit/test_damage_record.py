@@ -21,7 +21,7 @@ def test_finding_that_is_found_again_stays_as_it_was() -> None:
     damage = Damage().add([replace(first, lost_until=BIG + 9, lost_ms=(0, 1000))])
     assert damage.add([build_segment_finding(BIG + 1, found_ms=2)]) == damage
     lost = f"revisions {BIG + 1} to {BIG + 8} (1970-01-01T00:00:00Z to 1970-01-01T00:00:01Z)"
-    assert damage.findings[0].describe().endswith(f"{lost} are lost for good")
+    assert damage.findings[0].describe().endswith(f"{lost} are lost for good at this destination")
     assert damage.remove(lambda finding: finding.name == first.name) == Damage()
 
 

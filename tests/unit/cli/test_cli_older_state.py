@@ -10,6 +10,7 @@ from typing import Any, cast
 import click
 import pytest
 
+from heroctl_cli.backups import possible_loss
 from heroctl_cli.backups.running import download_backed_up_state
 from heroctl_cli.setup.keys import format_kit, read_kit_destinations
 from heroctl_cli.terminal.output import CliSettings
@@ -66,3 +67,16 @@ def test_kit_names_other_destinations_and_credentials_stay_with_their_endpoint(
         ("one", "https://b.test", None, None),
         (None, None, None, tmp_path / "my disk"),
     ]
+
+
+@pytest.mark.parametrize("is_stored_end", [False, True])
+def test_flag_decides_whether_a_loss_precedes_the_result(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], *, is_stored_end: bool
+) -> None:
+    summary = {"name": "x", "notes": [], "warnings": [], "file_key": None}
+    summary |= {"possible_loss": ["reworded"], "is_stored_end": is_stored_end}
+    client = cast("Client", SimpleNamespace(download=lambda *_: SimpleNamespace(summary=summary)))
+    with click.Context(click.Command("export"), obj=CliSettings()):
+        download_backed_up_state(client, RecoveryRequest(), tmp_path / "out", with_key=False)
+        possible_loss.print_result({}, text=lambda: None)
+    assert ("reworded" not in capsys.readouterr().out) == is_stored_end

@@ -16,6 +16,7 @@ from heroctl_core.backup.object_metadata import build_archive_record, build_meta
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.files import lock_dir
 from heroctl_core.config import model
 from heroctl_core.snapshot.archive import outline
 from tests.harness.changing_cluster import ChangingCluster
@@ -259,3 +260,33 @@ def test_plan_lists_the_segments_once(
     monkeypatch.setattr(DirectoryStorage, "list", record)
     assert cli("snapshot", "restore", "--latest", "--dry-run").code == 0
     assert len(listings) == 2, "one of the snapshots and one of the segments"
+
+
+def test_verify_says_that_a_running_node_was_not_reached(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    assert "not told" not in cli("backup", "verify").err
+    (tmp_path / "data").mkdir()
+    with lock_dir(tmp_path / "data"):
+        verified = cli("backup", "verify")
+    assert verified.code == 0 and "the running cluster is not told" in verified.err
+
+
+def test_saved_report_has_the_possible_loss(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    sorted((tmp_path / "near").rglob("heroctl-*.piece"))[4].unlink()
+    confirmed = "--yes", "--confirm-cluster", "shop"
+    done = cli("snapshot", "restore", "--latest", "--allow-older", *confirmed, "-o", "json")
+    result = json.loads(done.out)
+    saved = json.loads(Path(result["report"]).read_text())
+    assert [saved["facts"]["possible data loss"]] == result["possible_loss"]
+
+
+def test_end_of_the_stored_changes_does_not_precede_the_result(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    later = rfc3339(cluster.machine.time_ms + 60_000)
+    done = cli("snapshot", "export", "--at", later, tmp_path / "out")
+    assert done.code == 0 and "POSSIBLE DATA LOSS: stored changes end" in done.err
+    assert "POSSIBLE DATA LOSS" not in done.out
