@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -23,6 +23,7 @@ from . import stored_names, url_source
 if TYPE_CHECKING:
     from heroctl_core.config.model import Config
     from heroctl_core.responses.backups import (
+        ArchiveListJson,
         BackupStatusJson,
         DeletionJson,
         LagJson,
@@ -79,7 +80,7 @@ def list_backups(
     return 0 if is_complete else StorageError.exit_code
 
 
-def _list_through_node(addr: str | None, dest: str) -> Mapping[str, Any]:
+def _list_through_node(addr: str | None, dest: str) -> ArchiveListJson:
     """Ask a node for the listing, or read the destinations in server.yaml if none is reachable."""
     try:
         with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
@@ -92,7 +93,7 @@ def _list_through_node(addr: str | None, dest: str) -> Mapping[str, Any]:
     return _list_without_node(config, dest)
 
 
-def _list_without_node(config: Config, dest: str) -> Mapping[str, Any]:
+def _list_without_node(config: Config, dest: str) -> ArchiveListJson:
     """List the snapshots with the configured cluster name, among which a restore would choose."""
     from heroctl_core.backup.catalog import filter_locations, open_locations
     from heroctl_core.backup.storage.watchdog import Watchdog

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from ..base.clock import rfc3339
 from ..base.deprecation import DeprecatedAlias, warn_renamed
@@ -60,6 +60,9 @@ from .retention import RetentionPlan
 from .safety import read_judged_archives
 from .storage.sources import fetch_first_intact
 
+if TYPE_CHECKING:
+    from ..responses.backups import ArchiveListJson, BackupOverviewJson, LastRunJson, LastTestJson
+
 _RESPONSE_TIMEOUT_S: Final = 20.0  # A caller is waiting for the response.
 # This allows a whole archive to be downloaded and verified. Clients wait ten minutes.
 _VERIFY_TIMEOUT_S: Final = 540.0
@@ -75,13 +78,13 @@ class SnapshotListing:
     archives: Sequence[ListedSnapshot]
     warnings: Sequence[str]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> ArchiveListJson:
         """Serialize the listing as an API response."""
         items = [archive.to_json() for archive in self.archives]
         return {"kind": "backup", "items": items, "warnings": list(self.warnings)}
 
 
-def _serialize_run(run: Run) -> dict[str, Any]:
+def _serialize_run(run: Run) -> LastRunJson:
     return {
         "started_at": rfc3339(run.started_ms),
         "node": run.node,
@@ -91,7 +94,7 @@ def _serialize_run(run: Run) -> dict[str, Any]:
     }
 
 
-def _serialize_restore_test(test: RestoreTest) -> dict[str, Any]:
+def _serialize_restore_test(test: RestoreTest) -> LastTestJson:
     return {
         "started_at": rfc3339(test.started_ms),
         "verdict": str(test.verdict),
@@ -117,7 +120,7 @@ class BackupOverview:
         """The requirements of the 3-2-1 rule that the newest snapshot does not meet."""
         return self.snapshots[0].lacks if self.snapshots else ("no backup",)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> BackupOverviewJson:
         """Serialize the backup status for the API and the command line."""
         run, test = self.last_run, self.last_test
         return {

@@ -5,7 +5,7 @@ The node's services check the permissions.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, cast, get_type_hints
+from typing import Annotated, Any, Final, get_type_hints
 
 from ..base.clock import SystemClock, format_optional_time, rfc3339
 from ..catalogue.access_control.authorization import Actor
@@ -15,7 +15,6 @@ from ..catalogue.damage import Finding, parse_finding
 from ..errors import CommandRejected
 from ..responses.backups import (
     ArchiveListJson,
-    BackupOverviewJson,
     BackupRunJson,
     BackupStatusJson,
     DamageJson,
@@ -78,10 +77,7 @@ def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
     result, the lag of continuous backup, the recovery point and the known damage.
     """
-    overview, schedule = (
-        cast("BackupOverviewJson", node.stored.overview(actor=actor).to_json()),
-        node.planned.timetable(),
-    )
+    overview, schedule = node.stored.overview(actor=actor).to_json(), node.planned.timetable()
     status, damage = node.status(), list_damage(node.backups)
     lag, point = status.outlook, status.recovery_point
     return {
@@ -204,7 +200,7 @@ def record_backup_findings(
 @operation("GET /v1/backup/archives", is_bound=True)
 def list_backup_archives(node: ApiNode, actor: Actor, dest: _Destination) -> ArchiveListJson:
     """List the cluster's archives at one or all destinations, newest first."""
-    return cast("ArchiveListJson", node.stored.list(dest, actor=actor).to_json())
+    return node.stored.list(dest, actor=actor).to_json()
 
 
 @operation("POST /v1/backup/archives", body=IGNORED, is_bound=True)
