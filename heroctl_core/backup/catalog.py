@@ -60,6 +60,7 @@ class Location:
     snapshots: BackupStorage
     segments: BackupStorage | None = None
     timeout_s: float = _DIRECTORY_TIMEOUT_S
+    is_directory: bool = False
 
     @property
     def name(self) -> str:
@@ -68,12 +69,14 @@ class Location:
     def guard(self, watchdog: Watchdog) -> Location:
         """Return this location with reads that `watchdog` gives up if they hang."""
         segments = self.segments and watchdog.guard(self.segments, self.timeout_s)
-        return Location(watchdog.guard(self.snapshots, self.timeout_s), segments, self.timeout_s)
+        snapshots = watchdog.guard(self.snapshots, self.timeout_s)
+        return Location(snapshots, segments, self.timeout_s, self.is_directory)
 
 
 def open_location(storage: Storage) -> Location:
     """Return the location of a configured destination. No request is sent yet."""
-    return Location(open_storage(storage), open_segment_storage(storage), storage.timeout_s)
+    storages = open_storage(storage), open_segment_storage(storage)
+    return Location(*storages, storage.timeout_s, is_directory=storage.type == "local")
 
 
 def open_locations(config: Config, data_dir: Path | None = None) -> list[Location]:

@@ -128,11 +128,15 @@ class RecoveryRun:
         )
         if not any(objects) and (gap := replay.find_gap()) is not None:
             found.append(Shortfall(gap))
-        configured = self._list_configured_destinations()
-        if configured and not (unlisted or self._list_destinations_with_backups()):
-            # The mount point of a disk that is not mounted is an empty directory.
-            text = f"there is no snapshot of this cluster at {', '.join(configured)}; {consequence}"
-            found.append(Shortfall(RecoveryError(text, hint="mount its disk, or check its path")))
+        # The mount point of a disk that is not mounted is an empty directory.
+        stored = self._list_destinations_with_backups()
+        empty = [each.name for each in self._catalog.locations if each.is_directory]
+        if not (unlisted or stored):
+            empty = self._list_configured_destinations()
+        for name in (name for name in empty if name not in stored and name not in unlisted):
+            text = f"there is no snapshot of this cluster at {name}; {consequence}"
+            error = RecoveryError(text, hint="mount its disk, or check its path")
+            found.append(Shortfall(error, name))
         return found
 
     def _find_better_unreadable_snapshot(self, replay: Replay) -> HeroctlError | None:

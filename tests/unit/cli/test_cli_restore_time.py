@@ -290,3 +290,19 @@ def test_end_of_the_stored_changes_does_not_precede_the_result(
     done = cli("snapshot", "export", "--at", later, tmp_path / "out")
     assert done.code == 0 and "POSSIBLE DATA LOSS: stored changes end" in done.err
     assert "POSSIBLE DATA LOSS" not in done.out
+
+
+def test_empty_mount_point_beside_another_destination_may_have_later_writes(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    (disk := tmp_path / "disk").mkdir()
+    config, added = tmp_path / "server.yaml", f"{{type: local, name: disk, path: {disk}}}"
+    config.write_text(config.read_text().replace("storage: [", f"storage: [{added}, "))
+    plan = "snapshot", "restore", "--dry-run"
+    latest = cli(*plan, "--latest")
+    assert latest.code == 0
+    assert latest.out.startswith("POSSIBLE DATA LOSS: there is no snapshot of this cluster at disk")
+    refused = cli(*plan, "--at", rfc3339(cluster.machine.time_ms + 60_000))
+    assert refused.code == 9 and "mount its disk" in refused.err
+    exact = cli(*plan, "--before", cluster.machine.revision)
+    assert exact.code == 0 and "POSSIBLE" not in exact.out + exact.err
