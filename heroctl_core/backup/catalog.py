@@ -145,6 +145,8 @@ class Catalog:
             [location.segments for location in self.locations if location.segments], warn
         )
         self.errors: dict[str, StorageError] = {}
+        # The last segments of timelines that cannot be read, so that their time is unknown.
+        self.undated: dict[str, tuple[SegmentName, StorageError]] = {}
         self.other_clusters: set[str] = set()
         self._other_ids: set[str] = set()
         self._keys = keys
@@ -260,7 +262,9 @@ class Catalog:
             decoded = self.segments.read(name, self._keys)
         except ObjectMissing:
             return None
-        except (NoKey, WrongKey, UnsupportedVersion, StorageError):
+        except (NoKey, WrongKey, UnsupportedVersion, StorageError) as error:
+            if isinstance(error, StorageError):
+                self.undated[name] = segment, error
             # The name still gives the revision. The last snapshot gives the earliest possible time.
             lineage = ((segment.generation, segment.restore_id),)
             known = (

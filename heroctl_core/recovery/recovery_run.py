@@ -123,6 +123,11 @@ class RecoveryRun:
         found = [Shortfall(error) for error in objects if error is not None]
         consequence = f"it may have writes after {_describe_state(replay)}"
         found += (
+            Shortfall(shortfalls.describe_unreadable(error, consequence, name))
+            for name, (segment, error) in self._catalog.undated.items()
+            if not self._is_timeline_given and shortfalls.could_be_rival(segment, self.timeline)
+        )
+        found += (
             Shortfall(shortfalls.describe_unreadable(error, consequence), name)
             for name, error in unlisted.items()
         )
@@ -139,10 +144,14 @@ class RecoveryRun:
             found.append(Shortfall(error, name))
         return found
 
+    @property
+    def _is_timeline_given(self) -> bool:
+        """Whether the operator or a running cluster has decided on the timeline."""
+        return self._query.timeline is not None or self.timeline.id in self._query.ancestry[-1:]
+
     def _find_better_unreadable_snapshot(self, replay: Replay) -> HeroctlError | None:
-        query, timeline = self._query, self.timeline
-        is_given = query.timeline is not None or timeline.id in query.ancestry[-1:]
-        for snapshot in self._selector.list_unreadable_snapshots():
+        timeline, is_given = self.timeline, self._is_timeline_given
+        for snapshot in self._selector.list_unreadable_snapshots(timeline.generation):
             if shortfalls.could_snapshot_be_better(
                 snapshot.parsed, timeline, replay.revision, is_timeline_given=is_given
             ):

@@ -105,14 +105,22 @@ class SnapshotSelector:
             self._discarded.append(replace(snapshot, parsed=parsed, errors=errors))
         return download
 
-    def list_unreadable_snapshots(self) -> list[StoredSnapshot]:
-        """Return the snapshots up to the target of which no copy could be used, newest first."""
+    def list_unreadable_snapshots(self, generation: int = 0) -> list[StoredSnapshot]:
+        """Return the snapshots up to the target of which no copy could be used, newest first.
+
+        Those after the target count too if they are from before `generation`, because they may show
+        that their timeline was never replaced.
+        """
         unread = (each for each in self._catalog.snapshots.values() if each.header is None)
         return sorted(
             (
                 snapshot
                 for snapshot in (*self._discarded, *unread)
                 if self._is_snapshot_closer_to_target(snapshot.parsed, None)
+                or (
+                    snapshot.parsed.generation < generation
+                    and snapshot.parsed.cluster_id.startswith(self._query.cluster_id[:12])
+                )
             ),
             key=lambda snapshot: (snapshot.parsed.state, snapshot.name),
             reverse=True,

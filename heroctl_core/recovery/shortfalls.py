@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from ..backup.names import ArchiveName
+from ..backup.names import ArchiveName, SegmentName
+from ..backup.segments import get_segment_timeline
 from ..backup.timelines import StateQuery, Timeline, TimelinePoint
 from ..errors import HeroctlError, RecoveryError, StorageDenied, StorageError
 
@@ -58,8 +59,15 @@ def could_snapshot_be_better(
         for timeline_id, end in timeline.replaces.items()
     )
     is_successor = is_same_cluster and name.generation > timeline.generation
-    is_rival = name.created_ms > timeline.first.wall_ms
+    is_rival = name.created_ms > timeline.first.wall_ms or not is_same_cluster
     return (is_successor or is_rival) and not (is_timeline_given or is_replaced)
+
+
+def could_be_rival(segment: SegmentName, timeline: Timeline) -> bool:
+    """Return whether an unreadable segment could show that another timeline outlived `timeline`."""
+    other = get_segment_timeline(segment)
+    is_replaced = timeline.replaces.get(other, -1) >= segment.revision
+    return segment.cluster_id == timeline.cluster_id and other != timeline.id and not is_replaced
 
 
 def may_proceed_without_destinations(
