@@ -143,7 +143,8 @@ class TableView:
         """
         parts = [
             self._iter_matching_keys(part_index, prefix, after, before)
-            for part_index in range(len(self.parts))
+            for part_index, part in enumerate(self.parts)
+            if part
         ]
         for key in heapq.merge(*parts, reverse=before is not None):
             yield key, self.parts[part_index_for_key(key)][key]
