@@ -25,6 +25,7 @@ from heroctl_core.backup.timelines import Lineage, format_timeline_id, read_repl
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.backups import REPLACES
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied
 from heroctl_core.raft.clocks import EntryClock
@@ -203,6 +204,7 @@ class BackupWriter:
             created_ms=self.clock_ms,
             time_ms=view.time_ms,
             node="node-1",
+            retention=RetentionPolicy(30, 3, changes_days=7),
             replaces=read_replaced_timelines(self.records.get(REPLACES), self.timeline),
         )
         audit_head = self.machine.audit.head()

@@ -18,10 +18,14 @@ from heroctl_core.snapshot.archive import open_archive
 
 from .invariants import Violation
 from .simulated_backup_history import BackupHistory
+from .simulated_backup_outages import OutageChecks
 from .simulated_backup_writer import CLUSTER, TrueState
+from .simulated_outages import simulate_waiting
+from .simulated_recoveries import RecoveryRace
+from .simulated_upkeep import UpkeepModel
 
 _EVENTS: Final = (2, 6)
-_SHORTFALL_WARNINGS: Final = ("stored changes end at", "changes are missing after")
+_UPKEEP_EVERY: Final = 4  # That stage takes longer than the others together.
 
 
 class BackupModel:
@@ -30,13 +34,28 @@ class BackupModel:
     def __init__(self, seed: int, directory: Path) -> None:
         self._random = Random(seed)
         self._history = BackupHistory(self._random, directory)
+        # The later stages draw from their own sequence, so that changing them keeps each history.
+        later_random = Random(f"{seed} later")
+        self._outages = OutageChecks(self._history, later_random)
+        self._race = RecoveryRace(self._history, later_random)
         self.stats: Counter[str] = self._history.events
+        self._upkeep = None
+        if seed % _UPKEEP_EVERY == 0:
+            self._upkeep = UpkeepModel(Random(f"{seed} upkeep"), directory, self.stats)
 
     def digest(self) -> str:
         """Return a hash of the events and outcomes."""
         return sha256(repr((self._history.log, sorted(self.stats.items()))).encode()).hexdigest()
 
     def run(self) -> None:
+        """Draw the history, check its restores, and then lose the cluster and recover it."""
+        with simulate_waiting():
+            self._check_restores()
+            self._race.run()
+            if self._upkeep is not None:
+                self._upkeep.run()
+
+    def _check_restores(self) -> None:
         """Draw the history and check `--latest`, `--at` and `--before`."""
         history, random = self._history, self._random
         for _ in range(random.randint(*_EVENTS)):
@@ -75,9 +94,23 @@ class BackupModel:
     def _check(
         self, request: RecoveryRequest, wanted: Sequence[TrueState], *, is_running: bool = False
     ) -> None:
-        history, site = self._history, self._history.site
+        site = self._history.site
         is_running |= self._random.random() < 0.3
         keys = site.keys[1:] if site.keys[1:] and self._random.random() < 0.3 else site.keys
+        usual = self._check_while_readable(request, wanted, keys, is_running=is_running)
+        if keys == site.keys and not is_running:
+            self._outages.check(request, wanted, usual)
+
+    def _check_while_readable(
+        self,
+        request: RecoveryRequest,
+        wanted: Sequence[TrueState],
+        keys: Sequence[BackupKey],
+        *,
+        is_running: bool,
+    ) -> tuple[str, int] | None:
+        """Return the timeline and the revision of the result, or None after a refusal."""
+        history, site = self._history, self._history.site
         repository = BackupRepository(
             [bucket.location for bucket in site.buckets],
             CLUSTER,
@@ -97,7 +130,7 @@ class BackupModel:
             if self._is_decidable(request, wanted, keys, is_running=is_running):
                 raise Violation(f"needless refusal: {context}: {error}") from error
             self.stats["refusals"] += 1
-            return
+            return None
         found = next((s for s in history.truth if s.rows == rows), None)
         if found is None or (found.timeline, found.view.revision) != (
             result.timeline,
@@ -106,17 +139,18 @@ class BackupModel:
             raise Violation(f"wrong state: {context}: production never had {result.name}")
         if found in wanted:
             self.stats["right states"] += 1
-        elif self._is_honest_shortfall(request, wanted, found, result.warnings, keys):
+        elif self._is_honest_shortfall(request, wanted, found, result.possible_loss, keys):
             self.stats["earlier states"] += 1
         else:
             raise Violation(f"wrong state: {context}: got write {found.number} {result.warnings}")
+        return result.timeline, result.revision
 
     def _is_honest_shortfall(
         self,
         request: RecoveryRequest,
         wanted: Sequence[TrueState],
         found: TrueState,
-        warnings: Sequence[str],
+        possible_loss: Sequence[str],
         keys: Sequence[BackupKey],
     ) -> bool:
         """Return whether `found` may stand in for a wanted state that was lost or never stored."""
@@ -124,12 +158,11 @@ class BackupModel:
             return False
         if all(self._is_restorable(state, keys) for state in wanted):
             return False
-        if any(text in warning for warning in warnings for text in _SHORTFALL_WARNINGS):
-            return True
-        # Without a warning, it must be the latest state of which the destinations have any trace.
+        if request.at_ms is not None:  # Nothing stored may show whether writes followed.
+            return any("stored changes end at" in line for line in possible_loss)
+        # It must be the latest state of which the destinations have any trace.
         truth, ends = self._history.truth, self._history.site.list_ends()
-        has_later = any(end.number > found.number and end in truth for end in ends)
-        return request.at_ms is None and not has_later
+        return not any(end.number > found.number and end in truth for end in ends)
 
     def _is_restorable(self, state: TrueState, keys: Sequence[BackupKey]) -> bool:
         """Return whether a snapshot and an unbroken chain of segments lead to `state`."""

@@ -1,4 +1,4 @@
-"""The rules by which `BackupRepository` selects a state, each with a way to remove it."""
+"""The rules of restores, confirmations, retention and self-repair, each with a way to remove it."""
 
 from __future__ import annotations
 
@@ -8,8 +8,14 @@ from dataclasses import replace
 from typing import Final
 from unittest.mock import patch
 
-from heroctl_core.backup import timelines
+from heroctl_core.backup import safety, timelines
+from heroctl_core.backup.findings import Judgement
+from heroctl_core.backup.ownership import Owner, SegmentOwnership
+from heroctl_core.backup.repair import rules as repair_rules
+from heroctl_core.backup.repair.service import SelfRepair
+from heroctl_core.backup.storage.watchdog import Watchdog
 from heroctl_core.backup.timelines import Timeline, TimelinePoint, is_superseded
+from heroctl_core.recovery import confirmation_rules, discovery, shortfalls, verification
 from heroctl_core.recovery.recovery_run import RecoveryRun
 from heroctl_core.recovery.replay import Replay
 
@@ -23,6 +29,10 @@ def _supersede_any_cluster(old: Timeline, new: Timeline) -> bool:
 
 def _supersede_despite_record(old: Timeline, new: Timeline) -> bool:
     return is_superseded(old, Timeline(tuple(replace(each, replaces={}) for each in new.points)))
+
+
+def _return(value: object) -> Callable[..., object]:
+    return lambda *_, **__: value
 
 
 BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
@@ -50,6 +60,36 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
         "_check_stored_changes_reach_target_time",
         lambda *_, **__: [],
     ),
+    # Restores are exact or refused.
+    "backup-refusal": (shortfalls, "refuse_older_state", _return(None)),
+    "backup-unlisted": (shortfalls, "find_unlisted_destinations", _return({})),
+    "backup-unreadable-snapshot": (shortfalls, "could_snapshot_be_better", _return(False)),
+    "backup-unreadable-segment": (Replay, "find_unreadable_segment", _return(None)),
+    "backup-unreadable-rival": (shortfalls, "could_be_rival", _return(False)),
+    "backup-site-loss": (shortfalls, "may_proceed_without_destinations", _return(False)),
+    "backup-site-loss-only": (shortfalls, "may_proceed_without_destinations", _return(True)),
+    "backup-exact-target": (RecoveryRun, "_is_target_reached", _return(None)),
+    "backup-watchdog": (Watchdog, "guard", lambda _, storage, _timeout_s: storage),
+    "backup-discovery": (discovery, "find_new_destinations", lambda *_: []),
+    # At most one recovery confirms itself, and a single one always can.
+    "backup-claim": (confirmation_rules, "is_claim_settled", _return(True)),
+    "backup-claim-settled": (confirmation_rules, "is_claim_settled", _return(False)),
+    "backup-claim-own": (confirmation_rules, "is_claim_of_ancestry", _return(False)),
+    "backup-claim-quorum": (confirmation_rules, "has_destination_quorum", _return(True)),
+    "backup-rival-recovery": (confirmation_rules, "is_rival_recovery", _return(False)),
+    "backup-not-destroyed": (confirmation_rules, "has_stored_since_restore", _return(False)),
+    "backup-continued": (confirmation_rules, "has_earlier_recovery_continued", _return(False)),
+    # A cluster leaves the objects of its copies alone.
+    "backup-own-snapshots": (Owner, "owns", _return(True)),
+    "backup-own-segments": (SegmentOwnership, "owns", _return(True)),
+    # The status follows the evidence, and self-repair acts on it.
+    "backup-evidence": (safety.Evidence, "list_findings", lambda *_: []),
+    "backup-verify-reports": (verification, "judge_observation", _return(Judgement())),
+    "backup-repair": (SelfRepair, "run_due", _return(None)),
+    "backup-repair-paused": (repair_rules, "may_repair", _return(True)),
+    "backup-repair-unreadable": (repair_rules, "is_proven", _return(True)),
+    "backup-repair-snapshot": (repair_rules, "may_take_snapshot", _return(False)),
+    "backup-repair-hourly": (repair_rules, "may_take_snapshot", _return(True)),
 }
 
 

@@ -10,8 +10,8 @@ from tests.harness.simulate import main, run_backups
 from tests.harness.weakened_backups import BACKUPS_WITHOUT
 
 SEEDS = 10
-ONCE_FAILED = (822,)
-WRONG, REFUSED = "wrong state", "needless refusal"
+ONCE_FAILED = (120, 144, 822)
+WRONG, REFUSED, SPLIT = "wrong state", "needless refusal", "two clusters"
 # After a change to the model, find new seeds with: scripts/simulate --seeds 500 --without RULE
 CAUGHT_BY = {
     "backup-replaces": (100002, REFUSED),
@@ -30,6 +30,32 @@ CAUGHT_BY = {
     "backup-gap": (100027, WRONG),
     "backup-former-versions": (100181, REFUSED),
     "backup-stored-end": (100027, WRONG),
+    "backup-refusal": (2, WRONG),
+    "backup-unlisted": (15, WRONG),
+    "backup-unreadable-snapshot": (120, WRONG),
+    "backup-unreadable-segment": (16, "unnamed object"),
+    "backup-unreadable-rival": (61, WRONG),
+    "backup-site-loss": (3, REFUSED),
+    "backup-site-loss-only": (2, WRONG),
+    "backup-exact-target": (13, REFUSED),
+    "backup-watchdog": (3, "endless wait"),
+    "backup-discovery": (13, REFUSED),
+    "backup-claim": (0, SPLIT),
+    "backup-claim-settled": (5, REFUSED),
+    "backup-claim-own": (4, REFUSED),
+    "backup-claim-quorum": (6, SPLIT),
+    "backup-rival-recovery": (4, SPLIT),
+    "backup-not-destroyed": (9, SPLIT),
+    "backup-continued": (3, SPLIT),
+    "backup-own-snapshots": (36, "foreign object"),
+    "backup-own-segments": (672, "foreign object"),
+    "backup-evidence": (8, "broken promise"),
+    "backup-verify-reports": (8, "broken promise"),
+    "backup-repair": (8, "no repair"),
+    "backup-repair-paused": (84, "repair while paused"),
+    "backup-repair-unreadable": (68, "needless repair"),
+    "backup-repair-snapshot": (12, "no repair"),
+    "backup-repair-hourly": (12, "too many snapshots"),
 }
 
 
@@ -43,6 +69,7 @@ def test_random_histories_mostly_give_the_right_state_and_never_a_wrong_one() ->
     assert stats["refusals"] > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", BACKUPS_WITHOUT)
 def test_removing_a_rule_is_caught(rule: str) -> None:
     seed, symptom = CAUGHT_BY[rule]
