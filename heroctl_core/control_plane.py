@@ -357,6 +357,9 @@ class ControlPlane(NodeCoordination):
             self.config,
             keys=self._keys.backup,
             locate=self._node_backups.locate_for_recovery,
+            _locate_any=lambda flush: self._node_backups.locate_for_recovery(
+                flush, needs_all=False
+            ),
             _recorder=self._node_backups.open_damage_recorder(),
             spool_dir=self._data_dir.spool,
         )

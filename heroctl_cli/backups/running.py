@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from heroctl_core.backup.findings import ExpectedContents, Judgement
     from heroctl_core.backup.position import ClusterPosition
     from heroctl_core.recovery.request import RecoveryRequest
+    from heroctl_core.responses.backups import PositionJson
     from heroctl_core.responses.restores import ExportSummaryJson
 
 Connect = Callable[[], Client]
@@ -39,11 +40,14 @@ class ExportUnsupported(UsageError):
     """The node runs release 0.5.0 or older, so it cannot select a stored state."""
 
 
-def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | None:
+def fetch_cluster_position(
+    connect: Connect, flush: bool, *, any_dest: bool = False
+) -> ClusterPosition | None:
     """Return the running cluster's position: its branch of history and current revision.
 
     If `flush` is set, first ask the cluster to upload its pending changes to the backup
-    destinations. Return None if no node can report the position.
+    destinations; with `any_dest`, wait for only one of them. Return None if no node can report the
+    position.
     """
     from heroctl_core.backup.position import ClusterPosition
 
@@ -53,7 +57,7 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
             if not flush or position.revision is None:
                 return position
             try:
-                flushed = TypedApi(client).flush_backup()
+                flushed = _flush(TypedApi(client), any_dest=any_dest)
             except (CommandRejected, NotApplied, OutcomeUnknown) as error:
                 output.warn(f"pending changes were not flushed: {error.message}")
                 return position
@@ -66,6 +70,15 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
                 f"the cluster could not be queried, so only the backups are read: {error.message}"
             )
         return None
+
+
+def _flush(api: TypedApi, *, any_dest: bool) -> PositionJson:
+    try:
+        return api.flush_backup(any_dest=any_dest)
+    except UsageError as error:
+        if not released_messages.lacks_parameter(error, "any_dest"):
+            raise
+        return api.flush_backup()
 
 
 def connect_damage_recorder(connect: Connect, data_dir: Path) -> DamageRecorder:

@@ -251,11 +251,13 @@ def provide_archive(
 
         from .reporter import TerminalReporter
 
+        locate = None if connect is None else partial(running.fetch_cluster_position, connect)
         repository = BackupRepository.open(
             machine.config,
             keys=machine.load_keys(),
             data_dir=machine.data_dir,
-            locate=None if connect is None else partial(running.fetch_cluster_position, connect),
+            locate=locate,
+            _locate_any=None if locate is None else partial(locate, any_dest=True),
         )
         with repository.recover(wanted, TerminalReporter()) as state:
             # With --data-dir, the backups in the configured data directory were not listed.

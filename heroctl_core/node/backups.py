@@ -172,16 +172,16 @@ class NodeBackups:
             self._replicator, self._backups, lambda: self._continuous, self._clock
         )
 
-    def locate_for_recovery(self, flush: bool) -> ClusterPosition:
+    def locate_for_recovery(self, flush: bool, *, needs_all: bool = True) -> ClusterPosition:
         """Return the cluster's generation and revision for a point-in-time recovery.
 
         If `flush` is set, pending changes are uploaded first. A leader also starts a background
         check for conflicting backup histories, so that such a conflict raises an alert without
-        delaying the restore.
+        delaying the restore. Without `needs_all`, one destination with the changes is enough.
         """
         if self._scheduler is not None:
             self._scheduler.request_timeline_check()
-        return self.open_continuous_backup().locate(flush)
+        return self.open_continuous_backup().locate(flush, _needs_all=needs_all)
 
     def begin_restore_test(self) -> None:
         """Start a restore test if one is due. The leader calls this periodically."""

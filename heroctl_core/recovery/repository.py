@@ -93,12 +93,14 @@ class BackupRepository(Service):
         spool_dir: Path | None = None,
         keep_days: int | None = None,
         _recorder: DamageRecorder | None = None,
+        _locate_any: Locate | None = None,
     ) -> None:
         self._locations = locations
         self._cluster = cluster
         self._keys = keys
         self._is_continuous = is_continuous
         self._locate = locate
+        self._locate_any = _locate_any or locate  # Its flush waits for only one destination.
         self._spool_dir = spool_dir
         self._keep_days = keep_days
         self._recorder = _recorder
@@ -113,6 +115,7 @@ class BackupRepository(Service):
         locate: Locate | None = None,
         spool_dir: Path | None = None,
         _recorder: DamageRecorder | None = None,
+        _locate_any: Locate | None = None,
     ) -> Self:
         """Open the destinations of a configuration. No request is sent yet.
 
@@ -142,6 +145,7 @@ class BackupRepository(Service):
             spool_dir=spool_dir,
             keep_days=config.backup.continuous.keep_days if config.backup.continuous else None,
             _recorder=_recorder,
+            _locate_any=_locate_any,
         )
 
     @property
@@ -235,7 +239,10 @@ class BackupRepository(Service):
         reporter = reporter or Reporter()
         target = RecoveryTarget(request.before, request.at_ms)
         flush = target.is_point_in_time and request.prefer_running
-        position = None if self._locate is None else self._locate(flush)
+        # A slow destination is worth the wait if it was named, or if a loss would be accepted.
+        needs_all = request.allow_older or request.destination is not None
+        locate = self._locate if needs_all else self._locate_any
+        position = None if locate is None else locate(flush)
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
             catalog = self._open_recovery_catalog(request, downloader, reporter)

@@ -140,10 +140,13 @@ def get_backup_position(node: ApiNode, actor: Actor) -> PositionJson:
     return node.continuous_backup.position(actor=actor).to_json()
 
 
+_AnyDest = Annotated[bool, flag("wait only until one destination has the changes, as restores do")]
+
+
 @operation("POST /v1/backup/flush", is_bound=True)
-def flush_backup(node: ApiNode, actor: Actor) -> PositionJson:
+def flush_backup(node: ApiNode, actor: Actor, any_dest: _AnyDest) -> PositionJson:
     """Upload pending changes now, and return the latest revision at each destination."""
-    return node.continuous_backup.flush(actor=actor).to_json()
+    return node.continuous_backup._flush(actor, needs_all=not any_dest).to_json()
 
 
 @operation("GET /v1/backup/timeline", is_bound=True)

@@ -26,6 +26,7 @@ from .lag import DestinationLag
 FLUSH_TIMEOUT_S: Final = 10.0
 _CALL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.05
+_GRACE_S: Final = 0.5  # How long a recovery waits for the other destinations after the first.
 
 
 class SegmentThreads(Protocol):
@@ -72,6 +73,9 @@ class ContinuousBackup(Service):
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
         """
+        return self._flush(actor, needs_all=True)
+
+    def _flush(self, actor: Actor, *, needs_all: bool) -> ClusterPosition:
         check_permission(actor, "write", "backup", "*")
         refuse_in_rehearsal(self._replicator)
         if (threads := self._threads()) is None:
@@ -79,7 +83,7 @@ class ContinuousBackup(Service):
                 "continuous backup is off on this node",
                 hint="set backup.continuous in server.yaml, or run heroctl backup run",
             )
-        return self._read_cluster_position(self._request_flush_and_wait(threads))
+        return self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.
@@ -97,7 +101,7 @@ class ContinuousBackup(Service):
         check_permission(actor, "list", "backup", "*")
         return self._read_cluster_position(None)
 
-    def locate(self, flush: bool) -> ClusterPosition:
+    def locate(self, flush: bool, *, _needs_all: bool = True) -> ClusterPosition:
         """Return the cluster's position for a recovery, without checking permissions.
 
         Args:
@@ -113,11 +117,14 @@ class ContinuousBackup(Service):
         revision = None
         if flush and (threads := self._threads()) is not None:
             with suppress(NotApplied, OutcomeUnknown):
-                revision = self._request_flush_and_wait(threads)
+                revision = self._request_flush_and_wait(threads, _needs_all)
         return self._read_cluster_position(revision)
 
-    def _request_flush_and_wait(self, threads: SegmentThreads) -> int | None:
-        """Return the revision up to which the leader flushed, or None if it did not answer."""
+    def _request_flush_and_wait(self, threads: SegmentThreads, needs_all: bool) -> int | None:
+        """Return the revision up to which the leader flushed, or None if it did not answer.
+
+        Without `needs_all`, the wait ends shortly after one destination has that revision.
+        """
         if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
             return None
         self._replicator.read_barrier().result()
@@ -129,8 +136,12 @@ class ContinuousBackup(Service):
             record = self._backups.record(FLUSH)
             if revision is None and record is not None and record["requested"] >= requested:
                 revision = record["revision"]
-            if revision is not None and all(lag.sent_revision >= revision for lag in threads.lags):
-                break
+            if revision is not None:
+                is_stored = [lag.sent_revision >= revision for lag in threads.lags]
+                if all(is_stored):
+                    break
+                if any(is_stored) and not needs_all:
+                    deadline_s = min(deadline_s, self._clock.monotonic_s() + _GRACE_S)
             time.sleep(_POLL_S)
         return revision
 

@@ -74,6 +74,16 @@ def test_destination_that_does_not_answer_stays_behind(node: ContinuousNode) -> 
     assert open_backup(node).flush().behind == ["far"]
 
 
+@pytest.mark.parametrize(("needs_all", "waited_s"), [(True, flush.FLUSH_TIMEOUT_S), (False, 2)])
+def test_recovery_can_stop_waiting_once_one_destination_has_the_changes(
+    node: ContinuousNode, needs_all: bool, waited_s: float
+) -> None:
+    node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
+    started_s = node.clock.monotonic_s()
+    assert open_backup(node).locate(True, _needs_all=needs_all).behind == ["far"]
+    assert node.clock.monotonic_s() - started_s == waited_s
+
+
 def test_leader_that_ignores_the_request_leaves_the_position_unreached(
     node: ContinuousNode,
 ) -> None:

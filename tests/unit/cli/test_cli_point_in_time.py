@@ -292,3 +292,31 @@ def test_recovery_request_makes_the_leader_check_its_timeline(production, monkey
     for request in (1, 2):  # A new snapshot could explain the first check, but not both.
         with production.plane.repository.recover(RecoveryRequest()):
             wait(lambda number=request: number in checks)
+
+
+@pytest.mark.parametrize("has_config", [True, False])
+@pytest.mark.parametrize(
+    ("options", "needs_all"), [((), False), (("--dest", "far"), True), (("--allow-older",), True)]
+)
+def test_restore_waits_for_all_destinations_only_if_one_may_not_be_enough(
+    cli: Cli,
+    by_token: Production,
+    monkeypatch: pytest.MonkeyPatch,
+    has_config: bool,
+    options: tuple[str, ...],
+    needs_all: bool,
+) -> None:
+    if has_config:
+        monkeypatch.setenv("HEROCTL_CONFIG", str(by_token.config))
+    service = type(by_token.plane.continuous_backup)
+    flush, calls = service._request_flush_and_wait, list[bool]()
+
+    def record_flush(self: Any, threads: Any, needs_all: bool) -> int | None:
+        calls.append(needs_all)
+        return flush(self, threads, needs_all)
+
+    monkeypatch.setattr(service, "_request_flush_and_wait", record_flush)
+    before = str(by_token.put("mistake"))
+    done = cli("snapshot", "restore", "--before", before, "--online", "--dry-run", *options)
+    assert done.code == 0, done.err
+    assert calls == [needs_all]
