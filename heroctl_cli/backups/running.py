@@ -36,8 +36,9 @@ if TYPE_CHECKING:
 Connect = Callable[[], Client]
 
 
-class ExportUnsupported(UsageError):
-    """The node runs release 0.5.0 or older, so it cannot select a stored state."""
+def is_export_unsupported(error: UsageError) -> bool:
+    """Return whether an export failed because the node, 0.5.0 or older, cannot select a state."""
+    return isinstance(error.__cause__, CommandRejected) and error.__cause__.reason == "not_found"
 
 
 def fetch_cluster_position(
@@ -131,7 +132,7 @@ def download_backed_up_state(
         if error.reason != "not_found":
             raise
         hint = "set HEROCTL_CONFIG to the path of server.yaml, or upgrade the node"
-        raise ExportUnsupported(
+        raise UsageError(
             "no local server.yaml defines a backup destination, and the node is too old to read "
             "the backups",
             hint=hint,

@@ -196,8 +196,8 @@ class _Restore:
                 source = stack.enter_context(
                     states.provide_archive(requested, self.machine, connect)
                 )
-            except running.ExportUnsupported:
-                if isinstance(requested, str):
+            except UsageError as error:
+                if isinstance(requested, str) or not running.is_export_unsupported(error):
                     raise
                 with connect() as node:
                     name = running.find_snapshot_on_old_node(node, requested)
