@@ -61,8 +61,10 @@ def write_until_killed(cluster: LocalCluster, every_s: int = EVERY_S) -> LastWri
     writers = Writers(clients, pause_s=every_s / WRITES_PER_INTERVAL)
     writers.start()
     time.sleep(writing_s)
-    lag = cluster.status(cluster.wait_leader())["exposure"]["text"]
-    say(f"after {writers.acknowledged:,} writes, heroctl status says: {lag}")
+    lag = cluster.status(cluster.wait_leader())["exposure"]
+    if lag is None:
+        raise DemoFailed("the leader does not report the lag of its continuous backup")
+    say(f"after {writers.acknowledged:,} writes, heroctl status says: {lag['text']}")
     killed_at_s = time.monotonic()
     cluster.kill()
     return LastWrites(writers.stop(), killed_at_s, every_s)
