@@ -159,7 +159,8 @@ def test_directory_that_others_can_change_is_refused(state: Path) -> None:
 
 def test_connect_takes_the_arguments_of_open() -> None:
     names = list(inspect.signature(connect).parameters)
-    assert names == list(inspect.signature(ControlPlane.open).parameters)
+    arguments = inspect.signature(ControlPlane.open).parameters
+    assert names == [name for name in arguments if not name.startswith("_")]
 
 
 @pytest.mark.parametrize(
