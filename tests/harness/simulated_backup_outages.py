@@ -42,6 +42,10 @@ def restore(repository: BackupRepository, request: RecoveryRequest) -> Delivery 
         return error
 
 
+def _is_latest(request: RecoveryRequest) -> bool:
+    return request.at_ms is None and request.before is None
+
+
 class OutageChecks:
     """Compares restores during an outage with the truth, and with restores without one."""
 
@@ -60,6 +64,8 @@ class OutageChecks:
             outage.add_random_problem(random, [each.name for each in self._locations], names)
         if request.at_ms is not None and self._history.has_wrong_clocks:
             outage.objects.clear()  # Only its name dates an unreadable object.
+        if "other cluster" in self._history.doubts and not _is_latest(request):
+            outage.objects.clear()  # Nothing blocks an exact target, which either cluster may have.
         request = replace(request, allow_older=random.random() < 0.25)
         locations = [outage.apply(location) for location in self._locations]
         is_recover = random.random() < 0.3
@@ -76,7 +82,8 @@ class OutageChecks:
             if usual is not None and self._must_proceed(request, outage, usual):
                 raise Violation(f"needless refusal: {context}")
             is_named = any(name in result.message for _, name in outage.objects)
-            is_only_cause = not (outage.kinds or self._history.doubts or self._history.had_rival)
+            has_one_timeline = len({each.states[0].timeline for each in site.objects}) == 1
+            is_only_cause = has_one_timeline and not (outage.kinds or self._history.doubts)
             if usual is not None and is_only_cause and not is_named:
                 raise Violation(f"unnamed object: {context}")
             self._history.events["refusals in an outage"] += 1
@@ -100,7 +107,7 @@ class OutageChecks:
 
     def _is_site_loss(self, request: RecoveryRequest, outage: Outage) -> bool:
         """Return whether the latest state is wanted, and exactly one destination can be listed."""
-        return request.at_ms is None and request.before is None and len(outage.kinds) == 1
+        return _is_latest(request) and len(outage.kinds) == 1
 
     def _must_proceed(
         self, request: RecoveryRequest, outage: Outage, usual: tuple[str, int]
