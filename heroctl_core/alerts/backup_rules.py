@@ -10,7 +10,7 @@ from ..backup.recovery_point import find_last_verified_ms
 from ..base.clock import is_future_dated, rfc3339
 from ..base.formatting import format_age, format_count
 from ..catalogue.backup_records import Archive, Copy, CopyState, RunState, Verdict
-from ..catalogue.damage import Finding
+from ..catalogue.damage import DamageFinding
 from .alert import AlertProblem, ProblemsBySubject
 from .facts import HOUR_MS, AlertFacts, BackupFacts
 
@@ -170,7 +170,7 @@ def find_lost_revisions(facts: AlertFacts) -> ProblemsBySubject:
     return _report_findings(losses, "some past revisions cannot be restored from {}")
 
 
-def _report_findings(found: Mapping[str, Sequence[Finding]], text: str) -> ProblemsBySubject:
+def _report_findings(found: Mapping[str, Sequence[DamageFinding]], text: str) -> ProblemsBySubject:
     problems = {}
     for name, findings in found.items():
         if findings:

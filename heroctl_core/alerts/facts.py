@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from ..catalogue.backup_records import Archive, RestoreTest, Run
-from ..catalogue.damage import Finding
+from ..catalogue.damage import DamageFinding
 from ..values.tasks import Task
 
 if TYPE_CHECKING:
@@ -60,8 +60,8 @@ class BackupFacts:
     archives: tuple[Archive, ...] = ()
     lag_s: Mapping[str, float] = field(default_factory=dict)
     segment_problems: Mapping[str, str] = field(default_factory=dict)
-    damage: Mapping[str, Sequence[Finding]] = field(default_factory=dict)
-    losses: Mapping[str, Sequence[Finding]] = field(default_factory=dict)
+    damage: Mapping[str, Sequence[DamageFinding]] = field(default_factory=dict)
+    losses: Mapping[str, Sequence[DamageFinding]] = field(default_factory=dict)
     conflict: str | None = None
     missed_writes: str | None = None
     retention_warnings: Mapping[str, str] = field(default_factory=dict)

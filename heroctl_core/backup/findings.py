@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from ..catalogue.damage import Damage, Finder, Finding, parse_finding
+from ..catalogue.damage import Damage, DamageFinding, Finder, parse_finding
 from ..values.value import build_dataclass
 from .names import SegmentName, parse_archive_name, parse_segment_name, strip_version
 from .segments import get_segment_timeline
@@ -42,7 +42,7 @@ class ExpectedContents:
     snapshot: str | None = None
     after: int = 0
     revision: int = 0
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[DamageFinding, ...] = ()
 
 
 @dataclass(slots=True)
@@ -68,8 +68,8 @@ class ObservedContents:
 class Judgement:
     """The findings that an observation proves, and the known ones that it disproves."""
 
-    found: tuple[Finding, ...] = ()
-    disproved: tuple[Finding, ...] = ()
+    found: tuple[DamageFinding, ...] = ()
+    disproved: tuple[DamageFinding, ...] = ()
 
 
 def parse_expectation(body: Mapping[str, Any]) -> ExpectedContents:
@@ -80,18 +80,18 @@ def parse_expectation(body: Mapping[str, Any]) -> ExpectedContents:
 
 def build_finding(
     name: str, found_ms: int, found_by: Finder, *, is_missing: bool = False
-) -> Finding:
+) -> DamageFinding:
     """Return the finding that the snapshot or change segment called `name` is damaged or lost."""
     if (segment := parse_segment_name(name)) is not None:
         extent = segment.generation, segment.after, segment.revision
-        return Finding("segment", name, *extent, found_ms, found_by, is_missing)
+        return DamageFinding("segment", name, *extent, found_ms, found_by, is_missing)
     snapshot = parse_archive_name(name)
     assert snapshot is not None, name
     extent = snapshot.generation, snapshot.revision - 1, snapshot.revision
-    return Finding("snapshot", name, *extent, found_ms, found_by, is_missing)
+    return DamageFinding("snapshot", name, *extent, found_ms, found_by, is_missing)
 
 
-def is_plausible(finding: Finding) -> bool:
+def is_plausible(finding: DamageFinding) -> bool:
     """Return whether a client's finding is one that `judge_observation` could have produced."""
     if (name := finding.name) is None:
         is_new = finding.lost_until is None and finding.lost_ms is None
@@ -123,7 +123,7 @@ def judge_observation(
 
 def _find_missing_objects(
     expected: ExpectedContents, seen: ObservedContents, found_by: Finder
-) -> Iterator[Finding]:
+) -> Iterator[DamageFinding]:
     listed = seen.intact | seen.damaged | seen.unchecked
     if expected.snapshot is not None and expected.snapshot not in listed:
         yield build_finding(expected.snapshot, 0, found_by, is_missing=True)
@@ -134,10 +134,12 @@ def _find_missing_objects(
     first = min([max(snapshots, default=0), *(segment.after for segment in segments)])
     start = max(first, min(snapshots, default=0), expected.after, expired)
     for gap in find_gaps(segments, start, expected.revision):
-        yield Finding("segment", None, expected.generation, *gap, 0, found_by, is_missing=True)
+        yield DamageFinding(
+            "segment", None, expected.generation, *gap, 0, found_by, is_missing=True
+        )
 
 
-def _is_disproved(known: Finding, expected: ExpectedContents, seen: ObservedContents) -> bool:
+def _is_disproved(known: DamageFinding, expected: ExpectedContents, seen: ObservedContents) -> bool:
     if known.name is not None:
         return known.name in seen.intact
     if known.kind == "snapshot":

@@ -13,7 +13,7 @@ from typing import Final
 
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ..catalogue.backups import Backups, list_damage
-from ..catalogue.damage import Damage, Finding
+from ..catalogue.damage import Damage, DamageFinding
 from ..config.model import Storage
 from .continuous.lag import DestinationLag, LagSummary, compute_recovery_point
 from .recovery_point import RecoveryPoint, find_restore_conditions
@@ -25,7 +25,7 @@ REPLAY_CHECK: Final = "replay"  # The segments are intact, but they could not al
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class BackupEvidence:
     """What the cluster knows about its stored backups. Lists are newest first.
 
     Attributes:
@@ -40,7 +40,7 @@ class Evidence:
     damage: Mapping[str, Damage] = field(default_factory=dict)
     tests: Sequence[RestoreTest] = ()
 
-    def list_findings(self, destination: str) -> list[Finding]:
+    def list_findings(self, destination: str) -> list[DamageFinding]:
         """Return everything that speaks against a restore from a destination."""
         missing = (
             replace(_build_doubt(archive, copy.tried_ms), found_by="listing", is_missing=True)
@@ -50,7 +50,7 @@ class Evidence:
         recorded = self.damage.get(destination, Damage()).findings
         return [*recorded, *missing, *self._explain_failed_tests(destination)]
 
-    def _explain_failed_tests(self, destination: str) -> Iterator[Finding]:
+    def _explain_failed_tests(self, destination: str) -> Iterator[DamageFinding]:
         """Yield what is in doubt after the restore tests that failed with intact objects."""
         passed: set[tuple[str | None, str | None]] = set()
         for test in self.tests:
@@ -73,7 +73,7 @@ class Evidence:
         findings = {name: found for name in locations if (found := self.list_findings(name))}
         return [_judge_copies(item, findings) if findings else item for item in self.archives]
 
-    def list_open_findings(self, destination: str) -> list[Finding]:
+    def list_open_findings(self, destination: str) -> list[DamageFinding]:
         """Return the recorded findings at a destination that no newer snapshot has answered."""
         newest = _find_base(self.judge_archives(), destination, self.generation)
         return [
@@ -86,9 +86,11 @@ class Evidence:
         ]
 
 
-def read_evidence(backups: Backups, generation: int) -> Evidence:
+def read_evidence(backups: Backups, generation: int) -> BackupEvidence:
     """Return the evidence in this node's copy of the backup records."""
-    return Evidence(generation, backups.archives(), list_damage(backups), backups.restore_tests())
+    return BackupEvidence(
+        generation, backups.archives(), list_damage(backups), backups.restore_tests()
+    )
 
 
 def read_judged_archives(backups: Backups) -> list[Archive]:
@@ -114,7 +116,7 @@ class Safety:
 
 
 def derive_safety(
-    evidence: Evidence, storages: Sequence[Storage], uploads: LagSummary | None, now_ms: int
+    evidence: BackupEvidence, storages: Sequence[Storage], uploads: LagSummary | None, now_ms: int
 ) -> Safety:
     """Return the recovery point that the uploads provide, once the evidence is taken into account.
 
@@ -144,7 +146,7 @@ def derive_safety(
 
 
 def _lower_lag(
-    lag: DestinationLag, evidence: Evidence, archives: list[Archive], now_ms: int
+    lag: DestinationLag, evidence: BackupEvidence, archives: list[Archive], now_ms: int
 ) -> DestinationLag:
     """Return the lag up to the first finding after the destination's newest intact snapshot.
 
@@ -188,13 +190,13 @@ def _find_base(
     return max(good, key=lambda archive: (archive.generation, archive.revision), default=None)
 
 
-def _build_doubt(archive: Archive, found_ms: int = 0) -> Finding:
+def _build_doubt(archive: Archive, found_ms: int = 0) -> DamageFinding:
     """Return the finding that a recorded snapshot cannot be restored."""
     extent = archive.generation, archive.revision - 1, archive.revision
-    return Finding("snapshot", archive.name, *extent, found_ms, "restore test")
+    return DamageFinding("snapshot", archive.name, *extent, found_ms, "restore test")
 
 
-def _judge_copies(archive: Archive, findings: Mapping[str, Sequence[Finding]]) -> Archive:
+def _judge_copies(archive: Archive, findings: Mapping[str, Sequence[DamageFinding]]) -> Archive:
     copies, doubt = dict(archive.copies), _build_doubt(archive)
     for name, copy in archive.copies.items():
         finding = next((known for known in findings.get(name, ()) if known.includes(doubt)), None)

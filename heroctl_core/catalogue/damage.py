@@ -20,7 +20,7 @@ Finder = Literal["verification", "restore test", "listing"]
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class DamageFinding:
     """An object, or a range of objects, that a destination cannot restore.
 
     Attributes:
@@ -69,7 +69,7 @@ class Finding:
         times = "" if self.lost_ms is None else f" ({' to '.join(map(rfc3339, self.lost_ms))})"
         return f"{text}; {lost}{times} are lost for good at this destination"
 
-    def includes(self, other: Finding) -> bool:
+    def includes(self, other: DamageFinding) -> bool:
         """Return whether this finding already says that `other` cannot be restored."""
         if self.name is not None:
             return self.name == other.name
@@ -81,9 +81,9 @@ class Finding:
 class Damage:
     """The findings at one destination, in order of generation and revision."""
 
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[DamageFinding, ...] = ()
 
-    def add(self, found: Iterable[Finding]) -> Damage:
+    def add(self, found: Iterable[DamageFinding]) -> Damage:
         """Return the record with new findings. One that is already known stays as it is.
 
         Beyond FINDINGS_MAX, the oldest findings are merged into ranges, so none is forgotten.
@@ -98,12 +98,12 @@ class Damage:
         merged = (_merge([old for old in oldest if old.kind == kind]) for kind in kinds)
         return Damage((*merged, *newest))
 
-    def remove(self, is_over: Callable[[Finding], bool]) -> Damage:
+    def remove(self, is_over: Callable[[DamageFinding], bool]) -> Damage:
         """Return the record without the findings that were repaired, disproved or have expired."""
         return Damage(tuple(finding for finding in self.findings if not is_over(finding)))
 
 
-def _merge(findings: list[Finding]) -> Finding:
+def _merge(findings: list[DamageFinding]) -> DamageFinding:
     """Return one finding whose range includes all of `findings`, which are of one kind."""
     if len(findings) == 1:
         return findings[0]
@@ -124,7 +124,7 @@ def parse_damage(record: Mapping[str, Any]) -> Damage:
     return Damage(tuple(map(parse_finding, record["findings"])))
 
 
-def parse_finding(record: Mapping[str, Any]) -> Finding:
+def parse_finding(record: Mapping[str, Any]) -> DamageFinding:
     """Parse one finding. Raise KeyError, TypeError or ValueError if it is malformed."""
     lost_ms = record.get("lost_ms")
-    return build_dataclass(Finding, {**record, "lost_ms": lost_ms and tuple(lost_ms)})
+    return build_dataclass(DamageFinding, {**record, "lost_ms": lost_ms and tuple(lost_ms)})

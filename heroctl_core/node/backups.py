@@ -270,7 +270,7 @@ class NodeBackups:
     def _derive_safety(self) -> Safety:
         """Combine the uploads with the cached evidence and the current damage. Never blocks."""
         from ..backup.continuous.lag import LagSummary
-        from ..backup.safety import Evidence, derive_safety
+        from ..backup.safety import BackupEvidence, derive_safety
 
         raft, storages, uploads = self._replicator.status(), self._config.backup.storage, None
         if (continuous := self._continuous) is not None:
@@ -283,7 +283,9 @@ class NodeBackups:
             )
         archives, tests = self._backups._recall_history() or ([], [])
         damage = {entry.name: read_damage(self._backups, entry.name) for entry in storages}
-        evidence = Evidence(raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests)
+        evidence = BackupEvidence(
+            raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests
+        )
         return derive_safety(evidence, storages, uploads, self._replicator.clock_ms())
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ from ..base.clock import SystemClock, format_optional_time, rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
 from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX, list_damage
-from ..catalogue.damage import Finding, parse_finding
+from ..catalogue.damage import DamageFinding, parse_finding
 from ..errors import CommandRejected
 from ..responses.backups import (
     ArchiveListJson,
@@ -94,7 +94,7 @@ def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     }
 
 
-def _serialize_damage(finding: Finding) -> DamageJson:
+def _serialize_damage(finding: DamageFinding) -> DamageJson:
     stored: FindingJson = to_json(finding)
     return {**stored, "text": finding.describe()}
 

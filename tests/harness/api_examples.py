@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from heroctl_core import Client
 from heroctl_core.catalogue.backup_records import to_json
-from heroctl_core.catalogue.damage import Finding
+from heroctl_core.catalogue.damage import DamageFinding
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.route import Route
 
@@ -20,7 +20,7 @@ _LABELS: Final = {"team": "shop"}
 _RULE: Final = {"resource": "job", "name": "*", "actions": ["read"], "effect": "allow"}
 _JOB: Final = {"spec": {"image": "web:1"}, "labels": _LABELS}
 _FINDING: Final = to_json(
-    Finding("segment", "segment", 1, 1, 2, 0, "verification", lost_until=3, lost_ms=(1, 2))
+    DamageFinding("segment", "segment", 1, 1, 2, 0, "verification", lost_until=3, lost_ms=(1, 2))
 )
 
 JsonPath = tuple[str | int, ...]

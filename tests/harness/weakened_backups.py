@@ -83,7 +83,7 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-own-snapshots": (Owner, "owns", _return(True)),
     "backup-own-segments": (SegmentOwnership, "owns", _return(True)),
     # The status follows the evidence, and self-repair acts on it.
-    "backup-evidence": (safety.Evidence, "list_findings", lambda *_: []),
+    "backup-evidence": (safety.BackupEvidence, "list_findings", lambda *_: []),
     "backup-verify-reports": (verification, "judge_observation", _return(Judgement())),
     "backup-repair": (SelfRepair, "run_due", _return(None)),
     "backup-repair-paused": (repair_rules, "may_repair", _return(True)),

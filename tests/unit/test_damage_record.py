@@ -6,12 +6,12 @@ from heroctl_core import limits
 from heroctl_core.backup.findings import build_finding
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.catalogue.backup_records import to_json
-from heroctl_core.catalogue.damage import Damage, Finding, parse_damage
+from heroctl_core.catalogue.damage import Damage, DamageFinding, parse_damage
 
 BIG = 10**17
 
 
-def build_segment_finding(revision: int, found_ms: int = BIG) -> Finding:
+def build_segment_finding(revision: int, found_ms: int = BIG) -> DamageFinding:
     name = f"heroctl-{'a' * 12}-r{revision}-after-{revision - 1}-g1-{'x' * 64}-e1-{'b' * 16}.piece"
     return build_finding(name, found_ms, "restore test")
 

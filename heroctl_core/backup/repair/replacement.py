@@ -18,7 +18,7 @@ from typing import Final
 from ...base.files import wrap_os_errors
 from ...catalogue.backup_records import Archive, Copy, CopyState, replace_archive_copy
 from ...catalogue.backups import Backups
-from ...catalogue.damage import Finding
+from ...catalogue.damage import DamageFinding
 from ...errors import Interrupted, ObjectMissing, StorageDenied, StorageError
 from ...snapshot.archive import outline
 from ..catalog import Location
@@ -61,7 +61,7 @@ class Replacer:
         self._spooled = SpoolReader(unsent_dir)
         self._has_unreachable_source = False
 
-    def examine(self, finding: Finding, facts: RepairFacts) -> list[Finding]:
+    def examine(self, finding: DamageFinding, facts: RepairFacts) -> list[DamageFinding]:
         """Read the objects that a finding concerns, and return what is wrong with them now.
 
         Raises the errors of `ObjectReader.download` if that cannot be determined.
@@ -70,7 +70,7 @@ class Replacer:
         examine = self._examine_snapshots if finding.kind == "snapshot" else self._examine_segments
         return [*examine(finding, facts)]
 
-    def replace(self, fault: Finding, facts: RepairFacts) -> OtherCopies:
+    def replace(self, fault: DamageFinding, facts: RepairFacts) -> OtherCopies:
         """Upload intact copies for a result of `examine`, and return what else could be tried."""
         self._has_unreachable_source = False
         try:
@@ -93,7 +93,9 @@ class Replacer:
                         times += [download.time_ms] if download and download.time_ms else []
         return max(times, default=facts.window_start_ms)
 
-    def _examine_snapshots(self, finding: Finding, facts: RepairFacts) -> Iterator[Finding]:
+    def _examine_snapshots(
+        self, finding: DamageFinding, facts: RepairFacts
+    ) -> Iterator[DamageFinding]:
         for archive in rules.select_snapshots(finding, facts):
             size_bytes, name = facts.listed.get(archive.name), archive.name
             fault = replace(finding, name=name, after=archive.revision - 1)
@@ -106,7 +108,9 @@ class Replacer:
             elif archive.copies[storage.name].state is not CopyState.OK:
                 self._backups.change_archive(name, partial(_confirm_recorded_copy, facts))
 
-    def _examine_segments(self, finding: Finding, facts: RepairFacts) -> Iterator[Finding]:
+    def _examine_segments(
+        self, finding: DamageFinding, facts: RepairFacts
+    ) -> Iterator[DamageFinding]:
         storage, after = self._location.segments, rules.find_segment_floor(facts)
         assert storage is not None and after is not None
         after, until = max(after, finding.after), finding.revision
@@ -124,7 +128,7 @@ class Replacer:
         for start, end in find_gaps(listed, after, until):
             yield replace(finding, name=None, after=start, revision=end, is_missing=True)
 
-    def _replace_snapshot(self, fault: Finding, facts: RepairFacts) -> None:
+    def _replace_snapshot(self, fault: DamageFinding, facts: RepairFacts) -> None:
         [archive] = rules.select_snapshots(fault, facts)
         sources = self._list_sources(self._location.snapshots, [o.snapshots for o in self._others])
         for storage, list_after in sources:
@@ -138,7 +142,7 @@ class Replacer:
                     if download is not None and self._upload_snapshot(fault, archive, download):
                         return
 
-    def _upload_snapshot(self, fault: Finding, archive: Archive, download: Download) -> bool:
+    def _upload_snapshot(self, fault: DamageFinding, archive: Archive, download: Download) -> bool:
         """Upload an intact copy of a snapshot, unless it is unsuitable. Return whether it was."""
         storage, summary = self._location.snapshots, outline(download.path)
         is_identical = summary.sha256 == archive.sha256
@@ -174,7 +178,7 @@ class Replacer:
             self._location.snapshots.delete(old.name)
         self._backups.change_archive(old.name, lambda kept: remove_copy_from_record(kept, name))
 
-    def _replace_segments(self, fault: Finding, facts: RepairFacts) -> None:
+    def _replace_segments(self, fault: DamageFinding, facts: RepairFacts) -> None:
         target, after, until = self._location.segments, fault.after, fault.revision
         assert target is not None
         others: list[ObjectSource] = [self._spooled]
@@ -192,7 +196,11 @@ class Replacer:
                 return
 
     def _copy_segment(
-        self, fault: Finding, source: ObjectSource, segment: RangedObject, target: BackupStorage
+        self,
+        fault: DamageFinding,
+        source: ObjectSource,
+        segment: RangedObject,
+        target: BackupStorage,
     ) -> bool:
         name = strip_version(segment.name)
         with self._download_copy(source, segment.name) as download:
@@ -205,7 +213,7 @@ class Replacer:
         target.put_bytes(name, data)
         return True
 
-    def _abort_unless_still_wanted(self, fault: Finding) -> None:
+    def _abort_unless_still_wanted(self, fault: DamageFinding) -> None:
         """Decide again just before an upload, because finding a copy can take long."""
         if rules.decide_repair(fault, self._read_facts(), Condition.BAD) is not Step.REPLACE:
             raise Interrupted("a repair was stopped, because the cluster or its backups changed")

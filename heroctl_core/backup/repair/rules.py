@@ -9,7 +9,7 @@ from typing import Final
 
 from ...base.clock import is_future_dated
 from ...catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Run, RunState
-from ...catalogue.damage import Finding
+from ...catalogue.damage import DamageFinding
 from ...config.retention_policy import RetentionPolicy
 from ..destination_contents import is_copy_stored
 from ..names import parse_archive_name
@@ -98,7 +98,7 @@ class RepairFacts:
 
 
 def decide_repair(
-    finding: Finding,
+    finding: DamageFinding,
     facts: RepairFacts,
     condition: Condition,
     copies: OtherCopies = OtherCopies.UNTRIED,
@@ -133,7 +133,7 @@ def is_proven(condition: Condition) -> bool:
     return condition is Condition.BAD
 
 
-def is_own(finding: Finding, facts: RepairFacts) -> bool:
+def is_own(finding: DamageFinding, facts: RepairFacts) -> bool:
     """Check that the cluster wrote an object since its last restore.
 
     A copy of a cluster shares the earlier generations with the original, and possibly its id.
@@ -142,7 +142,7 @@ def is_own(finding: Finding, facts: RepairFacts) -> bool:
     return finding.generation == facts.generation[0] and not is_foreign
 
 
-def is_in_window(finding: Finding, facts: RepairFacts) -> bool:
+def is_in_window(finding: DamageFinding, facts: RepairFacts) -> bool:
     """Check that the recovery window depends on an object, so that retention keeps it."""
     if finding.kind == "snapshot":
         return bool(select_snapshots(finding, facts))
@@ -150,7 +150,7 @@ def is_in_window(finding: Finding, facts: RepairFacts) -> bool:
     return floor is not None and finding.revision > floor
 
 
-def was_deleted(finding: Finding, facts: RepairFacts) -> bool:
+def was_deleted(finding: DamageFinding, facts: RepairFacts) -> bool:
     """Check whether retention or an operator has deleted a snapshot, or is deleting it."""
     if finding.kind != "snapshot" or finding.name is None or finding.name in facts.listed:
         return False
@@ -158,7 +158,7 @@ def was_deleted(finding: Finding, facts: RepairFacts) -> bool:
     return finding.name in facts.deleted or finding.name not in recorded
 
 
-def was_rewrapped(finding: Finding, facts: RepairFacts) -> bool:
+def was_rewrapped(finding: DamageFinding, facts: RepairFacts) -> bool:
     """Check whether the destination has a snapshot under another name, and so for other keys."""
     name = finding.name or ""
     return any(other != name and has_same_content(other, name) for other in facts.listed)
@@ -217,7 +217,7 @@ def list_window_snapshots(facts: RepairFacts) -> list[Archive]:
     return [*older, *arrived[-1:], *(archive for archive in stranded if archive not in arrived)]
 
 
-def select_snapshots(finding: Finding, facts: RepairFacts) -> list[Archive]:
+def select_snapshots(finding: DamageFinding, facts: RepairFacts) -> list[Archive]:
     """Return the snapshots in the recovery window that a finding about snapshots concerns."""
     return [
         archive
@@ -269,14 +269,14 @@ def list_holders(archive: Archive) -> list[str]:
     return [name for name, copy in local if is_copy_stored(copy)]
 
 
-def _has_expired(finding: Finding, facts: RepairFacts) -> bool:
+def _has_expired(finding: DamageFinding, facts: RepairFacts) -> bool:
     """Check whether a finding that will not be repaired has ceased to matter."""
     if finding.name in facts.listed and finding.lost_until is None:
         return False
     return is_own(finding, facts) or finding.found_ms <= facts.window_start_ms
 
 
-def _list_later_copies(finding: Finding, facts: RepairFacts) -> list[CopyState]:
+def _list_later_copies(finding: DamageFinding, facts: RepairFacts) -> list[CopyState]:
     """Return the state at the destination of each snapshot that was taken after a finding."""
     found_ms = 0 if is_future_dated(finding.found_ms, facts.now_ms) else finding.found_ms
     return [
@@ -289,7 +289,7 @@ def _list_later_copies(finding: Finding, facts: RepairFacts) -> list[CopyState]:
     ]
 
 
-def may_answer_failed_test(doubt: Finding, facts: RepairFacts) -> bool:
+def may_answer_failed_test(doubt: DamageFinding, facts: RepairFacts) -> bool:
     """Check whether to take a snapshot after a restore test failed with intact objects.
 
     If the failure also occurs with a snapshot that self-repair took, another one would not help.
@@ -301,14 +301,14 @@ def may_answer_failed_test(doubt: Finding, facts: RepairFacts) -> bool:
     )
 
 
-def reopen(finding: Finding) -> Finding:
+def reopen(finding: DamageFinding) -> DamageFinding:
     """Return a finding without the report of its loss."""
     return replace(finding, lost_until=None, lost_ms=None)
 
 
 def mark_lost(
-    finding: Finding, facts: RepairFacts, known: Sequence[Finding], start_ms: int
-) -> Finding:
+    finding: DamageFinding, facts: RepairFacts, known: Sequence[DamageFinding], start_ms: int
+) -> DamageFinding:
     """Return `finding` with the range that is lost, which begins after the time `start_ms`.
 
     `known` has all findings at the destination. A snapshot costs no revision if an earlier snapshot

@@ -31,7 +31,7 @@ from ...catalogue.backups import (
     change_damage,
     read_damage,
 )
-from ...catalogue.damage import Finding
+from ...catalogue.damage import DamageFinding
 from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
 from ...errors import FileFault, StorageDenied, StorageError
@@ -82,7 +82,7 @@ class SelfRepair:
             backups, location, others, reader, self.read_facts, key_ids, unsent_dir
         )
         self._last_inputs: object = None
-        self._seen: set[Finding] = set()  # The findings that need no immediate round.
+        self._seen: set[DamageFinding] = set()  # The findings that need no immediate round.
         self._troubled_rounds = 0
         self._next_round_s = self._next_lost_retry_s = 0.0  # These are monotonic times.
 
@@ -150,7 +150,7 @@ class SelfRepair:
             has_foreign_changes or self._backups.record(CONFLICT) is not None,
         )
 
-    def _read_findings(self) -> tuple[Finding, ...]:
+    def _read_findings(self) -> tuple[DamageFinding, ...]:
         return read_damage(self._backups, self._name).findings
 
     def _list_triggers(self) -> list[object]:
@@ -215,7 +215,7 @@ class SelfRepair:
             if doubt.found_by == "restore test" and rules.may_answer_failed_test(doubt, facts):
                 self._request_snapshot(f"a restore test failed for {self._name}")
 
-    def _repair(self, finding: Finding, *, is_verifier: bool) -> None:
+    def _repair(self, finding: DamageFinding, *, is_verifier: bool) -> None:
         """Confirm a finding, replace what is bad, and record what remains."""
         facts = self.read_facts()
         try:
@@ -235,7 +235,9 @@ class SelfRepair:
             elif is_verifier:
                 self._record(finding, self._handle_unrepaired(finding, remaining))
 
-    def _replace(self, fault: Finding, facts: RepairFacts) -> list[tuple[Finding, OtherCopies]]:
+    def _replace(
+        self, fault: DamageFinding, facts: RepairFacts
+    ) -> list[tuple[DamageFinding, OtherCopies]]:
         """Replace bad objects and read them back. Return those that are still bad."""
         try:
             copies = self._replacer.replace(fault, facts)
@@ -251,8 +253,8 @@ class SelfRepair:
         return [(item, copies) for item in remaining]
 
     def _handle_unrepaired(
-        self, finding: Finding, remaining: Sequence[tuple[Finding, OtherCopies]]
-    ) -> list[Finding]:
+        self, finding: DamageFinding, remaining: Sequence[tuple[DamageFinding, OtherCopies]]
+    ) -> list[DamageFinding]:
         """Take a snapshot or report the loss, and return the findings to record."""
         facts, faults = self.read_facts(), [fault for fault, _ in remaining]
         if finding.lost_until is not None and faults == [rules.reopen(finding)]:
@@ -272,7 +274,7 @@ class SelfRepair:
                     log.error("no intact copy repairs %s, where %s", self._name, fault.describe())
         return results
 
-    def _record(self, finding: Finding, successors: Sequence[Finding]) -> None:
+    def _record(self, finding: DamageFinding, successors: Sequence[DamageFinding]) -> None:
         self._seen.update(successors)
         change_damage(
             self._backups, self._name, lambda kept: kept.remove(finding.__eq__).add(successors)
@@ -288,7 +290,7 @@ class SelfRepair:
                 self._backups.put_run(replace(run, state=RunState.REQUESTED))
 
 
-def _list_holder_nodes(finding: Finding, facts: RepairFacts) -> set[str]:
+def _list_holder_nodes(finding: DamageFinding, facts: RepairFacts) -> set[str]:
     """Return the nodes whose backup directory has a snapshot that a finding concerns."""
     bad = rules.select_snapshots(finding, facts) if finding.kind == "snapshot" else []
     return {

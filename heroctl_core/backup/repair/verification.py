@@ -16,7 +16,7 @@ from ... import limits
 from ...base.clock import is_future_dated
 from ...catalogue.backup_records import CopyState, parse_uploaded_changes
 from ...catalogue.backups import CHANGES_PREFIX, Backups
-from ...catalogue.damage import Finding
+from ...catalogue.damage import DamageFinding
 from ...errors import FileFault, ObjectMissing, StorageError, StorageUnavailable
 from ...values.value import build_dataclass
 from ..catalog import Location
@@ -84,7 +84,7 @@ class VerificationRound:
         self._uploaded = None if record is None else parse_uploaded_changes(record)
         self._requests = 1  # The facts include a listing.
         self._bytes = 0
-        self.findings: list[Finding] = []
+        self.findings: list[DamageFinding] = []
 
     def run(self) -> None:
         """Collect `findings`. If this raises StorageError, those found until then remain valid."""
@@ -147,7 +147,7 @@ class VerificationRound:
         segments = list_segments(storage.list, facts, after, until)
         self._requests += 1 + len(segments) // _PAGE_OBJECTS
         self.findings += (
-            Finding("segment", None, facts.generation[0], *gap, facts.now_ms, "listing", True)
+            DamageFinding("segment", None, facts.generation[0], *gap, facts.now_ms, "listing", True)
             for gap in find_gaps(
                 segments, max(after, uploaded.after), min(until, uploaded.revision)
             )

@@ -26,7 +26,7 @@ from heroctl_core.catalogue.backups import (
     change_damage,
 )
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.damage import Finding
+from heroctl_core.catalogue.damage import DamageFinding
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
@@ -253,7 +253,7 @@ def test_segment_problems_alert_only_with_continuous_backup(watched: Watched) ->
 
 
 def test_recorded_damage_alerts_until_it_is_cleared(watched: Watched) -> None:
-    finding = Finding("segment", None, 1, 5, 9, 1, "verification")
+    finding = DamageFinding("segment", None, 1, 5, 9, 1, "verification")
     change_damage(watched.backups, "far", lambda damage: damage.add([finding]))
     assert "backup_damaged" in watched.names_after(0)
     change_damage(watched.backups, "far", lambda damage: damage.remove(lambda _: True))
@@ -262,7 +262,7 @@ def test_recorded_damage_alerts_until_it_is_cleared(watched: Watched) -> None:
 
 @pytest.mark.parametrize(("lost_until", "alerts"), [(None, False), (6, False), (12, True)])
 def test_lost_revisions_alert(watched: Watched, lost_until: int | None, *, alerts: bool) -> None:
-    finding = Finding("snapshot", None, 1, 5, 6, 1, "verification", lost_until=lost_until)
+    finding = DamageFinding("snapshot", None, 1, 5, 6, 1, "verification", lost_until=lost_until)
     change_damage(watched.backups, "far", lambda damage: damage.add([finding]))
     assert ("revisions_lost" in watched.names_after(0)) == alerts
 

@@ -15,7 +15,7 @@ from heroctl_core.backup.repair.rules import REQUESTED_BY
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.catalogue.backups import change_damage, read_damage
-from heroctl_core.catalogue.damage import Finding
+from heroctl_core.catalogue.damage import DamageFinding
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import BackupKey
 from tests.harness.memory_node import CLUSTER, KEY
@@ -101,7 +101,7 @@ class RepairingNode(ContinuousNode):
         finding = build_finding(name, self.clock.time_ms(), "verification")
         change_damage(self.backups, destination, lambda damage: damage.add([finding]))
 
-    def list_findings(self, destination: str = "near") -> tuple[Finding, ...]:
+    def list_findings(self, destination: str = "near") -> tuple[DamageFinding, ...]:
         return read_damage(self.backups, destination).findings
 
     @property

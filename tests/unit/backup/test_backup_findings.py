@@ -15,7 +15,7 @@ from heroctl_core.backup.findings import (
     judge_observation,
 )
 from heroctl_core.backup.names import build_archive_name
-from heroctl_core.catalogue.damage import Finding
+from heroctl_core.catalogue.damage import DamageFinding
 
 CLUSTER_ID = "a" * 12
 
@@ -70,8 +70,8 @@ def test_expired_and_foreign_objects_are_no_findings() -> None:
 def test_only_authenticated_objects_disprove_a_finding() -> None:
     known = (
         build_finding(segment(40), 1, "restore test"),
-        Finding("segment", None, 1, 30, 50, 1, "verification"),
-        Finding("snapshot", None, 1, 0, 30, 1, "verification"),
+        DamageFinding("segment", None, 1, 30, 50, 1, "verification"),
+        DamageFinding("snapshot", None, 1, 0, 30, 1, "verification"),
     )
     expected, unread = replace(EXPECTED, findings=known), {segment(40), snapshot(10)}
     seen = ObservedContents(STORED - unread, unchecked=unread, is_complete=True)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary
-from heroctl_core.backup.safety import Evidence, Safety, derive_safety
+from heroctl_core.backup.safety import BackupEvidence, Safety, derive_safety
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Check,
@@ -16,7 +16,7 @@ from heroctl_core.catalogue.backup_records import (
     RestoreTest,
     Verdict,
 )
-from heroctl_core.catalogue.damage import Damage, Finding
+from heroctl_core.catalogue.damage import Damage, DamageFinding
 from heroctl_core.config.model import Storage
 
 NOW_MS = 1_790_000_000_000
@@ -30,15 +30,17 @@ def snapshot(revision: int, age_s: int, far: CopyState = CopyState.OK) -> Archiv
 
 
 ARCHIVES = (snapshot(20, 60), snapshot(10, 100))
-BAD_SNAPSHOT = Finding("snapshot", "r20", 1, 19, 20, NOW_MS - 5000, "verification")
-BAD_SEGMENT = Finding("segment", "s", 1, 30, 35, NOW_MS - 5000, "verification")
+BAD_SNAPSHOT = DamageFinding("snapshot", "r20", 1, 19, 20, NOW_MS - 5000, "verification")
+BAD_SEGMENT = DamageFinding("segment", "s", 1, 30, 35, NOW_MS - 5000, "verification")
 
 
-def at_far(*findings: Finding, archives: tuple[Archive, ...] = ARCHIVES) -> Evidence:
-    return Evidence(1, archives, {"far": Damage(findings)})
+def at_far(*findings: DamageFinding, archives: tuple[Archive, ...] = ARCHIVES) -> BackupEvidence:
+    return BackupEvidence(1, archives, {"far": Damage(findings)})
 
 
-def derive(evidence: Evidence, *, is_continuous: bool = True, state_ms: int = NOW_MS) -> Safety:
+def derive(
+    evidence: BackupEvidence, *, is_continuous: bool = True, state_ms: int = NOW_MS
+) -> Safety:
     lags = tuple(DestinationLag(storage.name, None, UPLOADED, NOW_MS) for storage in STORAGES)
     uploads = LagSummary(lags, {"far"}, state_ms, leads=True, has_leader=True)
     return derive_safety(evidence, STORAGES, uploads if is_continuous else None, NOW_MS)
@@ -64,7 +66,7 @@ def fail_test(check: str) -> RestoreTest:
     ],
 )
 def test_promise_ends_at_the_first_finding_after_the_newest_intact_snapshot(
-    evidence: Evidence, revision: int, seconds: int | None
+    evidence: BackupEvidence, revision: int, seconds: int | None
 ) -> None:
     safety = derive(evidence)
     assert safety.revisions == {"near": UPLOADED, "far": revision}
@@ -90,7 +92,7 @@ def test_failed_test_that_names_no_object_lowers_the_promise(
     check: str, near: int, far: int
 ) -> None:
     failed = fail_test(check)
-    evidence = Evidence(1, ARCHIVES, tests=(fail_test("copy"), failed))
+    evidence = BackupEvidence(1, ARCHIVES, tests=(fail_test("copy"), failed))
     assert derive(evidence).revisions == {"near": near, "far": far}
     passed = replace(failed, verdict=Verdict.PASSED, checks=())
     assert not derive(replace(evidence, tests=(passed, failed))).lowered

@@ -19,7 +19,7 @@ from heroctl_core.backup.repair import rules
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from heroctl_core.catalogue.backup_records import to_json
 from heroctl_core.catalogue.backups import change_damage, list_damage
-from heroctl_core.catalogue.damage import Finding
+from heroctl_core.catalogue.damage import DamageFinding
 from heroctl_core.errors import CommandRejected, Denied
 from tests.harness.polling import wait
 
@@ -165,9 +165,9 @@ def test_damaged_snapshot_is_not_shown_as_a_good_copy(production: Production) ->
 def test_findings_need_permission_and_must_be_plausible(by_token: Production) -> None:
     acl, path = by_token.plane.acl, "/v1/backup/findings/far"
     acl.put_policy("list", [Rule("backup", "*", ("list",))])
-    gap = Finding("segment", None, 1, 0, 1, 0, "verification")
+    gap = DamageFinding("segment", None, 1, 0, 1, 0, "verification")
 
-    def report(token: object, finding: Finding) -> None:
+    def report(token: object, finding: DamageFinding) -> None:
         with Client(by_token.address, token=str(token)) as client:
             client.request("POST", path, body=to_json(Judgement((finding,))))
 
