@@ -32,7 +32,10 @@ def check_destination(record: MissedWrites, location: Location) -> MissedWrites:
     """Return the record with the result for a destination. Raises StorageError."""
     if location.name in record.checked:
         return record
-    missed = (state[1] for state in _list_states(record, location) if record.is_missed(*state))
+    states = list(_list_states(record, location))
+    if location.is_directory and all(revision >= record.continued for _, revision in states):
+        return record  # It has nothing from before the restore, so its disk may still be away.
+    missed = (state[1] for state in states if record.is_missed(*state))
     return replace(record, checked={**record.checked, location.name: max(missed, default=0)})
 
 
@@ -78,6 +81,7 @@ class MissedWriteCheck:
             delay_s = _RETRY_DENIED_S if isinstance(error, StorageDenied) else _RETRY_S
             self._next_s = now_s + delay_s
             return
+        self._next_s = now_s + _RETRY_S
         if result != record:
             found = {self._location.name: result.checked[self._location.name]}
             if any(found.values()):

@@ -158,11 +158,13 @@ class TimelineEnd:
 class StoredEnds:
     """The newest stored revision of each branch of a cluster's history, at all destinations.
 
-    `warnings` describes the destinations that could not be checked.
+    `warnings` describes the destinations that could not be checked. A directory without any
+    snapshot (`has_empty_directory`) may be the mount point of a disk that has more.
     """
 
     ends: tuple[TimelineEnd, ...] = ()
     warnings: tuple[str, ...] = ()
+    has_empty_directory: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,7 +48,8 @@ def describe_incomplete_listing(plan: RestorePlan) -> MissedWrites | None:
     An operator who chose an earlier state than the newest known one has given up later writes.
     """
     head, seen = plan.archive.header, dict[str, int]()
-    if not plan.stored.warnings or plan.is_rehearsal or is_copy(head, plan.present):
+    is_complete = not (plan.stored.warnings or plan.stored.has_empty_directory)
+    if is_complete or plan.is_rehearsal or is_copy(head, plan.present):
         return None
     for end in sorted(plan.stored.ends):
         if end.timeline.startswith(head.cluster_id[:12]):

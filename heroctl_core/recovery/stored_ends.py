@@ -66,7 +66,9 @@ def _list_ends(catalog: Catalog, destination: str, is_continuous: bool) -> Store
         catalog.errors, catalog.segments.unlisted, is_continuous=is_continuous
     )
     warnings = starmap(_describe_unchecked_destination, errors.items())
-    return StoredEnds(tuple(sorted(ends)), tuple(warnings))
+    used = {storage.name for stored in catalog.snapshots.values() for storage in stored.storages}
+    has_empty = any(each.is_directory and each.name not in used for each in catalog.locations)
+    return StoredEnds(tuple(sorted(ends)), tuple(warnings), has_empty)
 
 
 def _describe_unchecked_destination(name: str, error: HeroctlError) -> str:

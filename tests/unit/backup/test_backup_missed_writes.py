@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from backed_up import BackedUp
 
-from heroctl_core.backup.catalog import Location
-from heroctl_core.backup.missed_writes import MissedWriteCheck
+from heroctl_core.backup.catalog import Catalog, Location
+from heroctl_core.backup.missed_writes import MissedWriteCheck, check_destination
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.prune import Retention
 from heroctl_core.catalogue.missed_writes import (
@@ -19,6 +19,7 @@ from heroctl_core.catalogue.missed_writes import (
 )
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageUnavailable
+from heroctl_core.recovery.stored_ends import read_stored_ends
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_node import CLUSTER
 from tests.harness.memory_storage import MemoryStorage
@@ -84,3 +85,14 @@ def test_record_of_an_online_restore_that_failed_does_not_stop_retention(tmp_pat
     node = Restored(tmp_path, 13)
     node.backups.change(MISSED_WRITES, lambda old: old and {**old, "epoch": 2})
     assert "far has" not in node.explain_retention()
+
+
+def test_empty_mount_point_is_checked_again_when_its_disk_returns(tmp_path: Path) -> None:
+    node = Restored(tmp_path, 13)
+    mount_point = Location(MemoryStorage("far"), MemoryStorage("far"), is_directory=True)
+    stored = read_stored_ends(Catalog([mount_point], CLUSTER, []), is_continuous=True)
+    assert stored is not None and stored.has_empty_directory
+
+    record = check_destination(read_missed_writes(node.backups), mount_point)
+    disk = Location(node.far, node.changes, is_directory=True)
+    assert check_destination(record, disk).checked == {"far": 13}
