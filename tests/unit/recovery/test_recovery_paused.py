@@ -35,9 +35,8 @@ def test_pause_survives_restarts_until_resumed(tmp_path: Path) -> None:
             assert shown["is_paused"] is True
             assert shown["warnings"][0].startswith("PAUSED since the restore")
     with ControlPlane.open(data_dir=path, key_file=key_file) as plane:
-        with pytest.raises(RecoveryError, match="nothing to resume"):
-            # This flag confirms a generation instead.
-            plane.lifecycle.resume(others_destroyed=True)
+        # This flag confirms the timeline instead, which a copy under a new name does by itself.
+        assert plane.lifecycle.resume(others_destroyed=True) == []
         assert plane.status().is_paused
         plane.lifecycle.resume(others_destroyed=False)
         assert not plane.status().is_paused
