@@ -95,6 +95,10 @@ class RecoveryRun:
             replay.behind_gap, is_continuous = 0, False
         is_exact = self._is_target_reached(replay, is_continuous=is_continuous)
         found = [] if is_exact else self._find_shortfalls(replay, unlisted)
+        if is_exact and at_ms is not None:
+            # The time was reached on this timeline, but a later one may have replaced it by then.
+            error = self._find_better_unreadable_snapshot(replay, self.timeline.generation + 1)
+            found = [] if error is None else [Shortfall(error)]
         if at_ms is not None and not self._request.snapshot_only:
             if not found or self._request.allow_older:
                 self._refuse_ambiguous_target_time(replay, at_ms)
@@ -149,11 +153,19 @@ class RecoveryRun:
         """Whether the operator or a running cluster has decided on the timeline."""
         return self._query.timeline is not None or self.timeline.id in self._query.ancestry[-1:]
 
-    def _find_better_unreadable_snapshot(self, replay: Replay) -> HeroctlError | None:
+    def _find_better_unreadable_snapshot(
+        self, replay: Replay, first_generation: int = 0
+    ) -> HeroctlError | None:
         timeline, is_given = self.timeline, self._is_timeline_given
         for snapshot in self._selector.list_unreadable_snapshots(timeline.generation):
-            if shortfalls.could_snapshot_be_better(
+            if snapshot.parsed.generation < first_generation:
+                continue
+            could_be_better = shortfalls.could_snapshot_be_better(
                 snapshot.parsed, timeline, replay.revision, is_timeline_given=is_given
+            )
+            if could_be_better or (
+                not is_given
+                and shortfalls.is_base_of_rival(snapshot.parsed, timeline, self._catalog.points)
             ):
                 consequence = (
                     f"that snapshot has revision {snapshot.parsed.revision}, and without it "

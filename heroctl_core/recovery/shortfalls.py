@@ -54,20 +54,37 @@ def could_snapshot_be_better(
     is_same_cluster = name.cluster_id == timeline.cluster_id
     if is_same_cluster and name.generation == timeline.generation:
         return name.revision > revision
-    is_replaced = any(
+    is_recorded = any(
         timeline_id.startswith(f"{name.cluster_id}-g{name.generation}-") and end >= name.revision
         for timeline_id, end in timeline.replaces.items()
     )
     is_successor = is_same_cluster and name.generation > timeline.generation
     is_rival = name.created_ms > timeline.first.wall_ms or not is_same_cluster
-    return (is_successor or is_rival) and not (is_timeline_given or is_replaced)
+    return (is_successor or is_rival) and not (is_timeline_given or is_recorded)
+
+
+def is_base_of_rival(
+    name: ArchiveName, timeline: Timeline, points: Sequence[TimelinePoint]
+) -> bool:
+    """Return whether a snapshot's timeline may have continued after `timeline` branched off.
+
+    That is so if a later timeline descends from it, and bypasses `timeline`.
+    """
+    return name.generation < timeline.generation and any(
+        point.cluster_id[:12] == name.cluster_id
+        and point.timeline_id not in timeline.replaces
+        and point.lineage[-1][0] > timeline.generation
+        and name.generation in dict(point.lineage)
+        and timeline.last.lineage[-1] not in point.lineage
+        for point in points
+    )
 
 
 def could_be_rival(segment: SegmentName, timeline: Timeline) -> bool:
     """Return whether an unreadable segment could show that another timeline outlived `timeline`."""
     other = get_segment_timeline(segment)
-    is_replaced = timeline.replaces.get(other, -1) >= segment.revision
-    return segment.cluster_id == timeline.cluster_id and other != timeline.id and not is_replaced
+    is_recorded = timeline.replaces.get(other, -1) >= segment.revision
+    return segment.cluster_id == timeline.cluster_id and other != timeline.id and not is_recorded
 
 
 def may_proceed_without_destinations(

@@ -65,7 +65,9 @@ class OutageChecks:
         if request.at_ms is not None and self._history.has_wrong_clocks:
             outage.objects.clear()  # Only its name dates an unreadable object.
         if "other cluster" in self._history.doubts and not _is_latest(request):
-            outage.objects.clear()  # Nothing blocks an exact target, which either cluster may have.
+            outage = Outage()  # Nothing blocks an exact target, which either cluster may have.
+        if "reverted disk" in self._history.doubts:
+            outage.objects.clear()  # Only their manifests reveal the two histories.
         request = replace(request, allow_older=random.random() < 0.25)
         locations = [outage.apply(location) for location in self._locations]
         is_recover = random.random() < 0.3

@@ -66,6 +66,7 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-unreadable-snapshot": (shortfalls, "could_snapshot_be_better", _return(False)),
     "backup-unreadable-segment": (Replay, "find_unreadable_segment", _return(None)),
     "backup-unreadable-rival": (shortfalls, "could_be_rival", _return(False)),
+    "backup-unreadable-base": (shortfalls, "is_base_of_rival", _return(False)),
     "backup-site-loss": (shortfalls, "may_proceed_without_destinations", _return(False)),
     "backup-site-loss-only": (shortfalls, "may_proceed_without_destinations", _return(True)),
     "backup-exact-target": (RecoveryRun, "_is_target_reached", _return(None)),

@@ -10,7 +10,7 @@ from tests.harness.simulate import main, run_backups
 from tests.harness.weakened_backups import BACKUPS_WITHOUT
 
 SEEDS = 10
-ONCE_FAILED = (120, 144, 822)
+ONCE_FAILED = (120, 144, 151, 798, 822)
 WRONG, REFUSED, SPLIT = "wrong state", "needless refusal", "two clusters"
 # After a change to the model, find new seeds with: scripts/simulate --seeds 500 --without RULE
 CAUGHT_BY = {
@@ -35,9 +35,10 @@ CAUGHT_BY = {
     "backup-unreadable-snapshot": (120, WRONG),
     "backup-unreadable-segment": (16, "unnamed object"),
     "backup-unreadable-rival": (61, WRONG),
+    "backup-unreadable-base": (798, WRONG),
     "backup-site-loss": (3, REFUSED),
     "backup-site-loss-only": (2, WRONG),
-    "backup-exact-target": (13, REFUSED),
+    "backup-exact-target": (22, REFUSED),
     "backup-watchdog": (3, "endless wait"),
     "backup-discovery": (13, REFUSED),
     "backup-claim": (0, SPLIT),
