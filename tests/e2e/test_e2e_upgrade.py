@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import tarfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -32,16 +31,11 @@ from heroctl_core.server import schemas
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.snapshot.archive import Outline, open_archive, outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
-from tests.harness.checkouts import install_pure
 from tests.harness.forked import ForkedCluster
+from tests.harness.releases import FIRST, LATEST, OLDEST, PREVIOUS, install_release
 from tests.harness.s3_server import s3_server
 
 ROOT = Path(__file__).resolve().parents[2]
-# The sources of the previous release, the first release and the oldest compatible commit. They are
-# archives, because a checkout may lack the history; see CONTRIBUTING.md.
-PREVIOUS = Path(__file__).with_name("previous_release.tar.xz")
-FIRST = Path(__file__).with_name("first_release.tar.xz")
-OLDEST = Path(__file__).with_name("oldest_supported.tar.xz")
 
 
 def run(*command: object, env: dict[str, str] | None = None) -> str:
@@ -50,18 +44,6 @@ def run(*command: object, env: dict[str, str] | None = None) -> str:
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, env=env, check=False)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
     return done.stdout
-
-
-def install_release(archive: Path, folder: Path) -> Path:
-    """Build and install another release from its sources, and return the directory."""
-    with tarfile.open(archive) as sources:
-        sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
-        sources.extractall(folder / "source")
-    install_pure(folder / "source", folder / "installed")
-    where = "import heroctl_core; print(heroctl_core.__file__)"
-    found = run(sys.executable, "-P", "-c", where, env={"PYTHONPATH": str(folder / "installed")})
-    assert found.startswith(str(folder))
-    return folder / "installed"
 
 
 @pytest.fixture(scope="module")
@@ -74,9 +56,11 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.fixture(scope="module", params=[PREVIOUS, FIRST], ids=["previous", "first"])
+@pytest.fixture(
+    scope="module", params=[LATEST, PREVIOUS, FIRST], ids=["latest", "previous", "first"]
+)
 def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Install the previous release or the first one."""
+    """Install one of the releases."""
     return install_release(request.param, tmp_path_factory.mktemp("previous"))
 
 
@@ -301,7 +285,7 @@ def test_older_release_leaves_change_segments_alone(previous: Path, tmp_path: Pa
         assert ".piece" not in output
         # A release that has continuous backup rightly reports the segments in its prune plan, as
         # soon as it has verified a snapshot that contains them.
-        if not (previous / "heroctl_core" / "backup" / "changes").is_dir():
+        if read_schema(previous) < 8:
             assert "changes" not in output
         for config in (near, server.storage()):
             kept = open_storage(config)

@@ -16,12 +16,12 @@ from hypothesis import strategies as st
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
+from tests.harness.releases import PREVIOUS
 
 pytestmark = pytest.mark.process
 
 History = list[tuple[bytes, Stamp]]
 Result = tuple[list[str], str]  # outcomes and fingerprints
-PREVIOUS = Path(__file__).parents[1] / "e2e" / "previous_release.tar.xz"
 # Rejection messages whose wording has changed since the previous release, as old: new. Nodes do not
 # compare messages, but callers may parse them, so each change has to be listed here.
 REWORDED = {

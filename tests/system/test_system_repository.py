@@ -21,10 +21,10 @@ from heroctl_core.base.clock import rfc3339
 from heroctl_core.config.values import to_json_tree
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ArchiveError, RecoveryError
-from tests.harness.checkouts import ROOT, install_pure
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.minio_server import Minio, run_minio
 from tests.harness.polling import wait
+from tests.harness.releases import PREVIOUS, install_release
 from tests.harness.s3_server import S3Server
 
 pytestmark = pytest.mark.system
@@ -294,13 +294,7 @@ def test_deleted_segment_is_reported_as_a_gap(store: Minio, tmp_path: Path) -> N
 @pytest.fixture(scope="module")
 def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Install the previous release, and return the directory for PYTHONPATH."""
-    directory = tmp_path_factory.mktemp("previous")
-    source = directory / "source"
-    source.mkdir()
-    archive = ROOT / "tests" / "e2e" / "previous_release.tar.xz"
-    subprocess.run(["tar", "-xf", archive, "-C", source], check=True)
-    install_pure(source, directory / "installed")
-    return directory / "installed"
+    return install_release(PREVIOUS, tmp_path_factory.mktemp("previous"))
 
 
 def restore_with_release(
