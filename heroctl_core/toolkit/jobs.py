@@ -13,18 +13,22 @@ from ..values.allocation import (
 from ..values.job_secrets import is_shared_with_job
 from ..values.job_spec import JobSpec, is_run_by_heroctl, parse_job_spec
 from ..values.job_status import HELD_MESSAGE, JobState, JobStatus, derive_status
+from ..values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
 
 __all__ = [
     "ALLOCATIONS_PREFIX",
     "DRAINS_PREFIX",
     "HELD_MESSAGE",
     "KEEP",
+    "PROXIES_PREFIX",
     "RUNNING_PREFIX",
     "Allocation",
     "JobSpec",
     "JobState",
     "JobStatus",
     "JobVersion",
+    "ProxyRecord",
+    "RouteFailure",
     "SecretStamp",
     "derive_status",
     "is_run_by_heroctl",

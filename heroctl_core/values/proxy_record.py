@@ -1,0 +1,79 @@
+"""The record in which a registered ingress writer says what its proxy has loaded."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final
+
+PROXIES_PREFIX: Final = "heroctl/proxies/"  # followed by the name of the proxy
+_ERROR_CHARACTERS: Final = 400
+
+
+@dataclass(frozen=True, slots=True)
+class RouteFailure:
+    """Why a proxy does not serve a route as declared.
+
+    Attributes:
+        job: The job of the route.
+        message: The reason.
+        is_unconfirmed: Whether the proxy may still use replicas that the job has withdrawn.
+    """
+
+    job: str
+    message: str
+    is_unconfirmed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ProxyRecord:
+    """The value of a proxy's setting.
+
+    Attributes:
+        revision: The cluster revision that was read before the loaded file was built, or 0.
+        error: Why the proxy loads no file at all, or None. `revision` does not advance meanwhile.
+        routes: The routes that are not served as declared, by name.
+    """
+
+    revision: int = 0
+    error: str | None = None
+    routes: Mapping[str, RouteFailure] = field(default_factory=dict)
+
+    def confirms(self, job: str, revision: int) -> bool:
+        """Return whether the proxy's upstreams for `job` reflect all reports up to `revision`."""
+        return revision <= self.revision and not any(
+            failure.job == job and failure.is_unconfirmed for failure in self.routes.values()
+        )
+
+    def find_route_error(self, job: str) -> str | None:
+        """Describe the first route of `job` that is not served as declared, or return None."""
+        for name, failure in sorted(self.routes.items()):
+            if failure.job == job:
+                return _sanitize(f"route {name}: {failure.message}")
+        return None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the value of the setting."""
+        return asdict(self)
+
+    @classmethod
+    def from_json(cls, document: object) -> ProxyRecord:
+        """Parse the value of a setting. A malformed one confirms nothing."""
+        match document:
+            case {"revision": int(revision), "error": str() | None as error, "routes": dict(items)}:
+                routes = {name: f for name, item in items.items() if (f := _parse_failure(item))}
+                if len(routes) == len(items):
+                    return cls(revision, error and _sanitize(error), routes)
+        return cls(error="its record is malformed")
+
+
+def _parse_failure(document: object) -> RouteFailure | None:
+    match document:
+        case {"job": str(job), "message": str(message), "is_unconfirmed": bool(is_unconfirmed)}:
+            return RouteFailure(job, _sanitize(message), is_unconfirmed)
+    return None
+
+
+def _sanitize(text: str) -> str:
+    """Shorten a message, and remove the characters that could control a terminal."""
+    return "".join(char if char.isprintable() else " " for char in text[:_ERROR_CHARACTERS])
