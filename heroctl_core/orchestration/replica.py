@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 from ..toolkit.jobs import JobVersion
 from .drivers import Instance
@@ -24,14 +23,23 @@ _RETRY_S: Final = 5.0  # after an error that is not the fault of the job
 log = logging.getLogger("heroctl.agent")
 
 
+class TimeSource(Protocol):
+    """The clocks of a machine. The `time` module is the real one."""
+
+    def monotonic(self) -> float: ...
+    def time(self) -> float: ...
+
+
 @dataclass(slots=True)
 class Replica:
     """The state of one job on this machine. Instances are identified by their digests."""
 
     job: str
+    clock: TimeSource
     order: Order | None = None
     instances: dict[str, Instance] = field(default_factory=dict)
     health: dict[str, Health] = field(default_factory=dict)  # of the instances that should run
+    started_s: dict[str, float] = field(default_factory=dict)  # on the monotonic clock
     next_check_s: dict[str, float] = field(default_factory=dict)
     drained_s: dict[str, float] = field(default_factory=dict)  # when each drain ends
     retry_s: dict[Step, float] = field(default_factory=dict)
@@ -72,23 +80,25 @@ class Replica:
                 code = self.instances[digest].exit_code if digest in self.instances else None
                 self._count_failure("was killed" if code is None else f"exited with code {code}")
                 log.warning("job %s %s", self.job, self.error)
-        for digest in running - self.health.keys():
+        for digest in running - self.started_s.keys():
+            # A start in the future means that the clock has been set back since then.
+            uptime_s = abs(self.clock.time() - self.instances[digest].started_s)
+            self.started_s[digest] = self.clock.monotonic() - uptime_s
             # An adopted instance has already run for a while, so one good check can be enough.
-            uptime_s = time.time() - self.instances[digest].started_s
-            self.health[digest] = Health(passing_since_s=time.monotonic() - uptime_s)
+            self.health.setdefault(digest, Health(passing_since_s=self.started_s[digest]))
 
     def check_health(self) -> None:
         """Run the health checks that are due."""
         for digest, health in self.health.items():
-            if time.monotonic() < self.next_check_s.get(digest, -math.inf):
+            if self.clock.monotonic() < self.next_check_s.get(digest, -math.inf):
                 continue
             instance, spec = self.instances[digest], self.get_version(digest).spec
             config, check = instance.config, spec.health
             problem = None
             if check is not None:
                 problem = run_check(config.address, config.host_ports[check.port], check.path)
-            now_s, uptime_s = time.monotonic(), time.time() - instance.started_s
-            is_ready = health.is_ready
+            now_s = self.clock.monotonic()
+            is_ready, uptime_s = health.is_ready, now_s - self.started_s.get(digest, now_s)
             self.health[digest] = record_check(health, problem, now_s, spec.update.min_healthy_s)
             if self.health[digest].is_ready != is_ready:
                 log.info("%s is %s", config.name, f"not ready: {problem}" if is_ready else "ready")
@@ -112,7 +122,7 @@ class Replica:
         elif error is None and step.action is Action.START:
             self.health.setdefault(step.digest, Health())  # Even an immediate exit must count.
         elif error is not None and (is_cleanup or is_transient):
-            self.retry_s[step] = time.monotonic() + _RETRY_S
+            self.retry_s[step] = self.clock.monotonic() + _RETRY_S
         elif error is not None:
             self._count_failure(error)
 
@@ -122,7 +132,7 @@ class Replica:
         A replaced instance drains only after the cluster has the report without it. Otherwise an
         outage in the middle of a rollout would stop the only instance that the proxy knows.
         """
-        now_s = time.monotonic()
+        now_s = self.clock.monotonic()
         self.drained_s = {key: end_s for key, end_s in self.drained_s.items() if key in retiring}
         for digest in retiring - self.drained_s.keys():
             spec = self.get_version(digest).spec
@@ -152,19 +162,20 @@ class Replica:
 
     def compute_delay_s(self) -> float:
         """Return the time until the next health check, retry or end of a drain."""
-        now_s = time.monotonic()
+        now_s = self.clock.monotonic()
         timers = [*self.retry_s.values(), *self.drained_s.values()]
         due_s = [*self.next_check_s.values(), *(end_s for end_s in timers if end_s > now_s)]
         return max(0.0, min([*due_s, now_s + CHECK_INTERVAL_S]) - now_s)
 
     def _forget_health(self, digest: str) -> None:
         self.health.pop(digest, None)
+        self.started_s.pop(digest, None)
         self.next_check_s.pop(digest, None)
 
     def _count_failure(self, error: str) -> None:
         self.failures += 1
         self.error = error
-        due_s = time.monotonic() + compute_backoff_s(self.failures)
+        due_s = self.clock.monotonic() + compute_backoff_s(self.failures)
         for action in (Action.CREATE, Action.START):
             self.retry_s[Step(action, self.digest or "")] = due_s
 

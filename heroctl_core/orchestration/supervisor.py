@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
@@ -15,7 +14,7 @@ from ..toolkit.jobs import JobVersion
 from .drivers import Driver, DriverError, Instance, InstanceConfig
 from .orders import Order, OrderStore
 from .ports import PortPool, resolve_address
-from .replica import Replica
+from .replica import Replica, TimeSource
 from .report import ReplicaReport
 from .steps import Action, Step, plan_steps, select_retiring
 
@@ -47,9 +46,10 @@ class Supervisor:
         drivers: Mapping[str, Driver],
         ports: PortPool,
         on_change: Callable[[], None],
+        clock: TimeSource,
     ) -> None:
         self._client, self._orders, self._drivers, self._ports = client, orders, drivers, ports
-        self._on_change = on_change
+        self._on_change, self._clock = on_change, clock
         self._replicas: dict[str, Replica] = {}
         self._steps: dict[str, tuple[Step, Future[None]]] = {}
         self._states: dict[str, LocalJob] = {}
@@ -83,7 +83,7 @@ class Supervisor:
         return [item for driver in self._drivers.values() for item in driver.list_instances(job)]
 
     def _supervise(self, job: str, _: Context) -> float | None:
-        replica = self._replicas.setdefault(job, Replica(job))
+        replica = self._replicas.setdefault(job, Replica(job, self._clock))
         step = self._collect_step(replica)
         if step is None:
             replica.follow(self._orders.get(job))
@@ -111,7 +111,7 @@ class Supervisor:
         drained = replica.update_drains(retiring, is_reported=self._reported.get(job) == state)
         if order is not None and is_settled:
             for step in plan_steps(order, replica.instances, drained):
-                if time.monotonic() >= replica.retry_s.get(step, 0.0):
+                if self._clock.monotonic() >= replica.retry_s.get(step, 0.0):
                     self._start_step(replica, order, step)
                     break
         return replica.compute_delay_s()
