@@ -98,6 +98,8 @@ cluster:
 #  level: info
 ##   The format of log lines: plain text or JSON.
 #  format: text
+##   Whether to log every API request, including successful ones, whatever the level.
+#  requests: false
 
 ## Backups of the cluster state. Use the same values on every node.
 backup:

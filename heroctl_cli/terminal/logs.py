@@ -138,6 +138,7 @@ def apply_log_config(log: Log, *, node: str) -> None:
         handler.setFormatter(formatter)
     root.setLevel(max(level, logging.INFO))
     logging.getLogger("heroctl").setLevel(level)
+    logging.getLogger("heroctl.api").setLevel(logging.DEBUG if log.requests else logging.NOTSET)
 
 
 def _get_extra_log_fields(record: logging.LogRecord) -> dict[str, Any]:

@@ -22,7 +22,8 @@ class CatalogueParts(ResourceServices):
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
-        self._command_writer = catalogue.writer  # For the API server; it is not public.
+        # These are for the API server, and are not public.
+        self._command_writer, self._state_reader = catalogue.writer, catalogue.reader
         for kind in KINDS.values():
             setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))
         self.leases = catalogue.leases

@@ -79,6 +79,10 @@ class StateReader:
         """Start a read barrier; the future completes once all earlier commits are applied."""
         return self._replicator.read_barrier()
 
+    def get_age_s(self) -> float:
+        """Return the seconds by which this node may be behind, or infinity if that is unknown."""
+        return self._replicator.status().last_contact_s
+
     def clock_ms(self) -> int:
         """Return the cluster's wall-clock time in Unix milliseconds."""
         return self._replicator.clock_ms()

@@ -224,3 +224,6 @@ class Log:
     format: str = option(
         "text", "The format of log lines: plain text or JSON.", choices=("text", "json")
     )
+    requests: bool = option(
+        False, "Whether to log every API request, including successful ones, whatever the level."
+    )

@@ -20,7 +20,7 @@ from ..catalogue.extensions import ExtensionTable
 from ..catalogue.locks import Leases, Locks
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics
-from ..catalogue.reads import Consistency
+from ..catalogue.reads import Consistency, StateReader
 from ..catalogue.resources.jobs import Jobs
 from ..catalogue.rotation import Rotation
 from ..catalogue.tasks import Tasks
@@ -220,6 +220,8 @@ class ApiNode(Protocol):
     def spool_dir(self) -> Path: ...
     @property
     def _command_writer(self) -> CommandWriter: ...
+    @property
+    def _state_reader(self) -> StateReader: ...
 
     @property
     def revision(self) -> int:

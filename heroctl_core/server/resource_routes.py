@@ -17,7 +17,7 @@ from ..kinds import KINDS
 from ..responses.common import PageJson
 from ..state.commands import Command
 from . import documents
-from .declaration import Document, operation
+from .declaration import Document, Handler, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, PREFIX, Consistency, Query, integer, page_limit
 from .route import Retry, Route
@@ -27,6 +27,8 @@ from .wire import ApiCall, ApiReply, build_write_reply, encode
 PAGE_ITEMS: Final = 1000
 PAGE_BYTES: Final = 4 * limits.MIB  # A page stays in memory until a slow client has read it.
 _SYSTEM_FIELDS: Final = ("kind", "name", "meta")
+# Reading a lock or a node also asks the leader, and reading a task evaluates its schedule.
+_SLOW_KINDS: Final = ("lock", "node", "task")
 _SERVICE_GETTERS: Final = {name: attrgetter(".".join(kind.path)) for name, kind in KINDS.items()}
 _Version = Annotated[int | None, integer("the number of an earlier version", 10**12)]
 PAGE_QUERY: Final = {"prefix": PREFIX, "limit": page_limit(PAGE_ITEMS), "after": AFTER}
@@ -88,7 +90,7 @@ def declare_read_routes(
         page_size = limit if before is None else len(items) or 1
         return ApiReply(encode_page(kind, items, page_size, total))
 
-    @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
+    @_declare_get_route(kind, document)
     def get_resource(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> ApiReply:
         """Return the resource with this name."""
         return _build_resource_reply(
@@ -96,6 +98,15 @@ def declare_read_routes(
         )
 
     return [list_resources, get_resource]
+
+
+def _declare_get_route(kind: str, document: Any) -> Callable[[Handler], Route]:
+    return operation(
+        f"GET {build_collection_path(kind)}/{{name:.+}}",
+        id=f"get_{kind}",
+        returns=document,
+        is_point_read=kind not in _SLOW_KINDS,
+    )
 
 
 def read_page_limit(call: ApiCall) -> int:
@@ -176,9 +187,8 @@ def declare_version_routes(kind: str, document: Any) -> list[Route]:
 
     The first route, which gets one version, is used instead of the kind's ordinary GET route.
     """
-    path = build_collection_path(kind)
 
-    @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
+    @_declare_get_route(kind, document)
     def get_version(
         node: ApiNode, actor: Actor, name: str, version: _Version, consistency: Consistency
     ) -> ApiReply:

@@ -61,6 +61,8 @@ class Route:
         returns: The type of the response body.
         is_public: The route can be called without a token.
         is_nonblocking: The handler never blocks, so it can run on the event loop.
+        is_point_read: The handler reads one row and blocks only for the read barrier, so it runs
+            on the event loop after a shared barrier.
         is_batchable: The route can be part of POST /v1/batch. Its handler must return a command
             without blocking.
         is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
@@ -80,6 +82,7 @@ class Route:
     returns: object
     is_public: bool = False
     is_nonblocking: bool = False
+    is_point_read: bool = False
     is_batchable: bool = False
     is_scrape: bool = False
     is_conditional: bool = False

@@ -43,6 +43,7 @@ class ApiCall(NamedTuple):
         expect: The revision that If-Match or If-None-Match requires.
         may_be_behind: Whether this node's permissions may be out of date. If so, a handler that
             raises a denial is called again after the node has caught up.
+        has_passed_barrier: Whether the server has already waited for the read barrier.
     """
 
     names: Mapping[str, str]
@@ -51,10 +52,13 @@ class ApiCall(NamedTuple):
     request_id: bytes | None
     expect: int | None
     may_be_behind: bool = False
+    has_passed_barrier: bool = False
 
     @property
     def consistency(self) -> Consistency:
-        """The read consistency that the request asks for."""
+        """The read consistency that the handler must still ensure."""
+        if self.has_passed_barrier:
+            return "stale"
         requested = self.query.get("consistency", "linearizable")
         if requested == "linearizable":
             return "linearizable"
@@ -65,7 +69,7 @@ class ApiCall(NamedTuple):
     @property
     def is_stale(self) -> bool:
         """Whether the response may come from this node's local state, however old it is."""
-        return self.consistency == "stale"
+        return not self.has_passed_barrier and self.consistency == "stale"
 
     @property
     def labels(self) -> dict[str, str]:

@@ -27,6 +27,7 @@ from ..node_interface import ApiNode
 from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
 from .auth import RequestAuthenticator
+from .barriers import SharedReadBarriers
 from .batches import BatchExecution, BatchServices, explain_uncertain_denial
 from .exchange import HttpExchange, NodeStateHeaders
 from .listeners import UnauthenticatedApiConnections
@@ -94,6 +95,7 @@ class RequestDispatcher:
         )
         self._unauthenticated = unauthenticated
         self._node_headers = NodeStateHeaders(node)
+        self._barriers = SharedReadBarriers(node.acl.catch_up, loop, self._inbox)
         self._pool = BoundedThreadPool("api", limit.api_threads)
         self._scrape_pool = BoundedThreadPool("metrics", 1)
         self._transfers = ArchiveTransfers(node, self._authenticator)
@@ -239,6 +241,9 @@ class RequestDispatcher:
     def _call_route_handler(
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
+        if route.is_point_read:
+            return self._read_on_loop(exchange, route, exchange.build_call(names))
+
         def run_handler() -> StepResult:
             body = None if data is None else wire.decode_body(data)
             route.check_body(body, names.get("name"))
@@ -259,6 +264,21 @@ class RequestDispatcher:
         if route.is_public or (route.is_nonblocking and is_small):
             return run_handler()
         self._continue_request_in_task(exchange, self._pool.run(run_handler))
+        return None
+
+    def _read_on_loop(self, exchange: HttpExchange, route: Route, call: wire.ApiCall) -> StepResult:
+        """Answer a read of one row without a thread, after a read barrier unless it is stale."""
+        if call.is_stale:
+            return route.run(self._node, exchange.actor, call)
+
+        def read(barrier_error: BaseException | None) -> StepResult:
+            if barrier_error is not None:
+                raise barrier_error.with_traceback(None)  # Several requests share this error.
+            return route.run(self._node, exchange.actor, call._replace(has_passed_barrier=True))
+
+        self._barriers.call_after_barrier(
+            lambda error: self._run_request_step(exchange, partial(read, error))
+        )
         return None
 
     def _continue_request_in_task(

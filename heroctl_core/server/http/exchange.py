@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import os
 import re
 import time
@@ -27,7 +28,7 @@ class NodeStateHeaders:
     """Builds the response headers that describe the node's state.
 
     The node's status is refreshed four times per second instead of for each response. The revision
-    is always current.
+    and the age of a stale read are always current.
     """
 
     def __init__(self, node: ApiNode) -> None:
@@ -44,23 +45,21 @@ class NodeStateHeaders:
 
     def build_headers(self, *, stale: bool) -> dict[str, str]:
         """Return a new dict of headers. If `stale` is set, include the age of the node's state."""
-        self._refresh_node_status(force=stale)
-        if stale and self._age_s is not None:
-            return {**self._add_revision_header(), "X-Heroctl-Age": f"{self._age_s:.3f}"}
-        return self._add_revision_header()
+        self._refresh_node_status()
+        headers = {"X-Heroctl-Revision": str(self._node.revision), **self._headers}
+        if stale and (age_s := self._node._state_reader.get_age_s()) < math.inf:
+            headers["X-Heroctl-Age"] = f"{age_s:.3f}"
+        return headers
 
-    def _refresh_node_status(self, *, force: bool = False) -> None:
+    def _refresh_node_status(self) -> None:
         now_s = time.monotonic()
-        if force or now_s >= self._refresh_at_s:
+        if now_s >= self._refresh_at_s:
             status = self._node.status()
             self._refresh_at_s, self._headers = (
                 now_s + _REFRESH_INTERVAL_S,
                 _build_status_headers(status),
             )
             self._age_s = status.age_s
-
-    def _add_revision_header(self) -> dict[str, str]:
-        return {"X-Heroctl-Revision": str(self._node.revision), **self._headers}
 
 
 def _build_status_headers(status: Status) -> dict[str, str]:
@@ -213,8 +212,9 @@ class HttpExchange:
     def log_request(self, error: HeroctlError | None = None) -> None:
         """Log one line for the request, omitting names, query and body, which may be secret."""
         needs_operator = error is not None and error.http_status in _OPERATOR_STATUSES
-        is_probe = error is None and self.actor is NO_ACTOR  # Probes arrive every few seconds.
-        level = logging.WARNING if needs_operator else logging.DEBUG if is_probe else logging.INFO
+        # A line costs more than a read, and the audit log already records every write.
+        is_routine = error is None and not self.failed_count
+        level = logging.WARNING if needs_operator else logging.DEBUG if is_routine else logging.INFO
         if not _log.isEnabledFor(level):
             return
         counts = {"writes": self.write_count, "failed": self.failed_count}

@@ -64,6 +64,14 @@ def test_extra_fields_cannot_override_standard_json_keys(capfd: pytest.CaptureFi
     }
 
 
+def test_access_log_can_be_switched_on_and_off(capfd: pytest.CaptureFixture[str]) -> None:
+    logs.log_to_stderr()
+    for requests in (True, False):
+        logs.apply_log_config(Log(level="warning", requests=requests), node="n1")
+        LOGGER.debug("answered")
+        assert ("answered" in capfd.readouterr().err) == requests
+
+
 def test_level_applies_only_to_heroctl_loggers(capfd: pytest.CaptureFixture[str]) -> None:
     """Libraries at `debug` would log tokens and signatures."""
     logs.log_to_stderr()

@@ -205,7 +205,7 @@ def test_client_that_does_not_read_gets_backpressure(
     for number in range(20):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 190_000})
     get = f"GET /v1/jobs HTTP/1.1\r\nAuthorization: Bearer {served.token()}\r\n"
-    with caplog.at_level("INFO", "heroctl.api"), connect_raw(served) as non_reader:
+    with caplog.at_level("DEBUG", "heroctl.api"), connect_raw(served) as non_reader:
         non_reader.sendall(100 * f"{get}X-Request-Id: deaf\r\n\r\n".encode())
         with connect_raw(served) as other:
             for _ in range(50):  # The non-reading client could have had as many responses.

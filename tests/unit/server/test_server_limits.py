@@ -183,7 +183,7 @@ def test_request_is_logged_once_without_names_or_values(
 ) -> None:
     token = served.token()
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    with caplog.at_level("INFO", "heroctl.api"):
+    with caplog.at_level("DEBUG", "heroctl.api"):
         body = json.dumps(WEB).encode()
         _, given_id_headers, _ = raw(
             served, "PUT", "/v1/jobs/hunter2", body, X_Request_Id="abc-1", **headers
@@ -192,7 +192,11 @@ def test_request_is_logged_once_without_names_or_values(
             served, "GET", "/v1/jobs?prefix=hunter2", X_Request_Id="a b", **headers
         )
         raw(served, "GET", "/livez")
-    put, get = (vars(record) for record in caplog.records if record.name == "heroctl.api")
+        raw(served, "GET", "/v1/jobs/missing", **headers)
+        raw(served, "GET", "/livez")  # A request is logged after its response has been sent.
+    records = [vars(record) for record in caplog.records if record.name == "heroctl.api"]
+    put, get, _, missing = records[:4]
+    assert [record["levelname"] for record in (put, get, missing)] == ["DEBUG", "DEBUG", "INFO"]
     assert given_id_headers["X-Request-Id"] == put["request_id"] == "abc-1"
     assert new_id_headers["X-Request-Id"] == get["request_id"] != "a b"
     assert (put["caller"], put["method"], put["status"]) == ("test", "PUT", 200)
