@@ -13,7 +13,7 @@ from ..locks.lock import FencedLock, Lock
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.backups import RESTORED, UPGRADED
 from ..state.command_kinds import to_operation
-from ..state.commands import AppendMetrics, Command, Transaction
+from ..state.commands import AppendMetrics, Command, CommitEffects, Transaction
 from ..state.extensions import Extension
 from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome
@@ -193,6 +193,8 @@ class Catalogue(ResourceServices):
     ) -> Future[Outcome]:
         """Submit a command without waiting, and return a future for its outcome."""
         check_actor_type(actor)
+        if isinstance(command, CommitEffects):
+            raise invalid_input("only the `apply` function of an extension can change its rows")
         if not actor.operator and isinstance(command, ACL_COMMANDS):
             self.reader.wait_for_barrier(
                 "linearizable"

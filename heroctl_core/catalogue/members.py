@@ -12,10 +12,17 @@ from .. import limits
 from ..base.codec import pack
 from ..base.service import Service
 from ..errors import CommandRejected, Conflict, NotApplied, OutcomeUnknown, UsageError
-from ..raft.interface import SYNC_TIME, AdminOperation, Member, Replicator
+from ..raft.interface import (
+    SYNC_TIME,
+    AdminOperation,
+    Member,
+    Replicator,
+    list_members_without_schema,
+)
 from ..raft.members.membership import CERTIFICATE_PREFIX
 from ..state.backups import UPGRADED
 from ..state.cluster_commands import PutBackupRecord, RemoveMember, TransferLeader
+from ..state.compatibility import ALLOCATIONS_SCHEMA
 from ..state.lock_commands import DropLocks
 from .access_control.authorization import OPERATOR, Actor, check_permission
 from .milestones import read_milestone
@@ -164,7 +171,7 @@ class Members(Service):
         check_permission(actor, "write", "operator", "*")
         if revision := read_milestone(self._reader, UPGRADED):
             return revision
-        if outdated := self._replicator.status().outdated_members:
+        if outdated := list_members_without_schema(self._replicator.status(), ALLOCATIONS_SCHEMA):
             raise NotApplied(
                 f"node {min(outdated)} runs an older release or has not been contacted yet",
                 hint=f"upgrade node {min(outdated)}, or remove it from the cluster",

@@ -15,11 +15,12 @@ from ..base.clock import SystemClock
 from ..base.codec import unpack
 from ..base.request_ids import normalize_request_id
 from ..errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
-from ..raft.interface import WRITE_TIMEOUT_S, Replicator
+from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.command_kinds import can_grow_state, to_operation
 from ..state.commands import Command, Expectation, PutJobStatus
+from ..state.compatibility import ALLOCATIONS_SCHEMA
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.outcome import Outcome, Rejected
 from ..state.permissions import TOKEN_PREFIX
@@ -192,7 +193,9 @@ class CommandWriter:
         is_full = machine.size_bytes >= limits.STATE_BYTES
         if is_full and can_grow_state(command) and not machine.has_outcome(scoped_id):
             raise _build_state_full_error(machine.size_bytes)
-        is_upgraded = kind == PutJobStatus.kind and self._replicator.status().is_upgraded
+        is_upgraded = kind == PutJobStatus.kind and has_schema(
+            self._replicator.status(), ALLOCATIONS_SCHEMA
+        )
         envelope = encode_parts(
             scoped_id, stamp_ms, actor.name, actor.source, kind, body, is_upgraded=is_upgraded
         )

@@ -247,6 +247,8 @@ class RaftStatus:
     state_ahead_s: float = 0.0
     outdated_members: tuple[str, ...] = ()
     _unconfirmed_warning: str | None = field(default=None, kw_only=True)  # One of `warnings`.
+    # The command schema of each member by name, or 0 if it is not known.
+    _schemas: tuple[tuple[str, int], ...] = field(default=(), kw_only=True)
 
     @property
     def is_upgraded(self) -> bool:
@@ -269,6 +271,16 @@ class RaftStatus:
             for member in self.members
             if member.voter and not member.connected
         }
+
+
+def list_members_without_schema(status: RaftStatus, schema: int) -> list[str]:
+    """Return the names of the members that are not known to support a command schema."""
+    return [name for name, known in status._schemas if known < schema]
+
+
+def has_schema(status: RaftStatus, schema: int) -> bool:
+    """Check whether every member is known to support a command schema."""
+    return bool(status.members) and not list_members_without_schema(status, schema)
 
 
 class Replicator(Protocol):

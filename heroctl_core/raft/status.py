@@ -92,6 +92,10 @@ def describe_status_change(previous: RaftStatus, current: RaftStatus) -> str | N
 
 def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStatus:
     """Return the status fields that come from the Raft node itself."""
+    schemas = tuple(
+        (spec.name, node.schemas.get(member_id, 0))
+        for member_id, spec in node.configuration.members.items()
+    )
     return replace(
         empty_sample.value,
         leader_id=node.leader_id,
@@ -102,11 +106,8 @@ def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStat
         last_index=node.log.entries[-1][1],
         last_contact_s=compute_staleness_s(node, empty_sample.at_s),
         members=node.list_members(),
-        outdated_members=tuple(
-            spec.name
-            for member_id, spec in node.configuration.members.items()
-            if node.schemas.get(member_id, 0) < SCHEMA
-        ),
+        outdated_members=tuple(name for name, schema in schemas if schema < SCHEMA),
+        _schemas=schemas,
         diverged=node.divergence.warning,
         leader_changes=node.leader_changes,
         failed_installs=node.compaction.failed_installs,

@@ -42,13 +42,14 @@ from ..errors import (
     OutcomeUnknown,
     WrongKey,
 )
-from ..raft.interface import Replicator
+from ..raft.interface import Replicator, has_schema
 from ..raft.members.membership import Configuration, MemberSpec
 from ..snapshot.archive import rewrap
 from ..state.audit import Audit
 from ..state.backups import RESTORED, UPGRADED
 from ..state.cluster_commands import CommitRestore, PutBackupRecord, StageEmptyRows, StageRows
 from ..state.commands import Command
+from ..state.compatibility import ALLOCATIONS_SCHEMA
 from ..state.extensions import SHARED_CONFIG
 from ..state.machine import DumpState, StateMachine, View
 from ..state.outcome import Outcome
@@ -180,7 +181,7 @@ class RunningClusterTarget:
         expected = None if view is None else collect_user_data_fingerprints(view.tables)
         self._replicator.machine.capture_view_on_restore(self._name)
         # Once agents follow allocations, they must never see restored ones without the record.
-        is_upgraded = self._replicator.status().is_upgraded or bool(
+        is_upgraded = has_schema(self._replicator.status(), ALLOCATIONS_SCHEMA) or bool(
             read_milestone(self._reader, UPGRADED)
         )
         try:

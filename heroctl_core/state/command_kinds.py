@@ -12,6 +12,7 @@ from .commands import (
     ROW_COMMANDS,
     CallExtension,
     Command,
+    CommitEffects,
     Deletion,
     Expectation,
     PutJobStatus,
@@ -21,7 +22,7 @@ from .commands import (
 
 # The commands with which a caller can fill the state. All others shrink it, have their own bound,
 # or are needed to recover a full cluster.
-_GROWING_COMMANDS: Final = {CallExtension, PutJobStatus, PutNodeStatus} | {
+_GROWING_COMMANDS: Final = {CallExtension, CommitEffects, PutJobStatus, PutNodeStatus} | {
     command for command in ROW_COMMANDS if not issubclass(command, Deletion)
 }
 KINDS: Final[dict[int, type[Command]]] = {

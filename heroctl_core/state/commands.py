@@ -298,6 +298,37 @@ class CallExtension(Command):
     payload: bytes
 
 
+@command(51, since_schema=10)
+class CommitEffects(Command):
+    """Commit what an extension's `apply` returned, if everything that it read is unchanged.
+
+    Attributes:
+        name: The name of the extension.
+        version: The version of the extension that ran.
+        changes: [key, row] for each changed row. A row of None deletes the key.
+        refusal: [reason, message] if the call was refused or raised an exception.
+        result: The value for the caller.
+        reads: [key, digest] for each row that was read. An absent row has the digest None.
+        fingerprint: The table's fingerprint, if the call depends on the whole table.
+        time_ms: The time that the call read, or 0.
+        after: The id of a request that must have an outcome first.
+        origin: Identifies the proposing node, so that nodes can take turns.
+        turn_ms: How long other nodes should wait for that node if a condition fails.
+    """
+
+    name: str
+    version: int
+    changes: list[list[Any]]
+    refusal: list[str] | None
+    result: bytes | None
+    reads: list[list[Any]]
+    fingerprint: bytes | None
+    time_ms: int
+    after: bytes | None
+    origin: bytes
+    turn_ms: int
+
+
 @command(17, since_schema=3)
 class Transaction(Command):
     """Apply several writes and expectations atomically, given as [[kind, body], ...]."""

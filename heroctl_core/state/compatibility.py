@@ -19,12 +19,14 @@ from .lock_commands import TakeLock
 # For each command version: the schema that a voter needs to apply it, and the newest schema whose
 # commands it can carry. A release that adds a command or a field appends a row with the next schema
 # in both places.
-_VERSIONS: Final = {1: (3, 7), 2: (3, 7), 3: (8, 9), 4: (9, 9)}
+_VERSIONS: Final = {1: (3, 7), 2: (3, 7), 3: (8, 9), 4: (9, 9), 5: (10, 10)}
 
 VERSION: Final[int] = max(_VERSIONS)
 SCHEMA: Final[int] = _VERSIONS[VERSION][0]
 OLDEST_SCHEMA: Final[int] = _VERSIONS[1][0]  # Older nodes cannot form a cluster with this release.
 LOCKS_SCHEMA: Final[int] = TakeLock.since_schema  # These nodes also understand the lock messages.
+# Nodes with this schema protect allocations, and record the revisions of statuses and restores.
+ALLOCATIONS_SCHEMA: Final = 9
 SCHEMA_BY_VERSION: Final = {version: needed for version, (needed, _) in _VERSIONS.items()}
 OLDEST_WRITTEN_VERSION: Final = 2
 

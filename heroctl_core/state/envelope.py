@@ -84,7 +84,7 @@ def encode_parts(
 ) -> bytes:
     """Encode an envelope as the msgpack list [kind, version, id, ms, actor, source, body].
 
-    `is_upgraded` means that every member supports SCHEMA. A job status then records its revision.
+    `is_upgraded` means that every member has schema 9. A job status then records its revision.
 
     Raises:
         TypeError: msgpack cannot encode the type of a value.

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack
-from ..errors import REJECT_REASONS, StateDefect
+from ..errors import REJECT_REASONS, CommandRejected, StateDefect
 from ..kinds import KINDS, Kind
 from . import (
     acl,
@@ -54,6 +54,8 @@ from .rows import (
     require_labels,
     require_text,
 )
+from .tables import Table
+from .validation import validate_command
 
 Rule = Callable[[StateRows, list[Any]], None]
 RowAddress = tuple[str, str]  # table and key
@@ -178,6 +180,24 @@ def call_extension(rows: StateRows, body: list[Any]) -> None:
     )
     if isinstance(result, Refusal):
         raise _convert_extension_refusal(result)
+    _write_extension_changes(rows, name, version, result)
+
+
+def commit_effects(rows: StateRows, body: list[Any]) -> None:
+    """Write the changes of a call that ran on one node. No code of the extension runs here."""
+    try:
+        validate_command(c.CommitEffects.kind, body, "", "")
+    except CommandRejected:
+        raise RuleViolation("invalid", "the effects of a call are malformed") from None
+    effects = c.CommitEffects(*body)
+    if effects.refusal is not None:
+        raise _convert_extension_refusal(Refusal(*effects.refusal))
+    _write_extension_changes(rows, effects.name, effects.version, dict(effects.changes))
+
+
+def _write_extension_changes(
+    rows: StateRows, name: str, version: int, result: Mapping[str, object]
+) -> None:
     if len(result) > limits.TRANSACTION_OPERATIONS:
         raise RuleViolation(
             "too_large",
@@ -186,7 +206,7 @@ def call_extension(rows: StateRows, body: list[Any]) -> None:
         )
     for key in result:
         require_text(f"a key of extension {name}", key)
-    table = rows.tables[PREFIX + name]
+    table = rows.tables.setdefault(PREFIX + name, Table(PREFIX + name))
     newest_version = max(version, table.version) if table.count else version
     with rows.rollback_on_error():
         # The order of events must not depend on the extension's iteration order.
@@ -406,6 +426,7 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     cluster.StageEmptyRows: staging.stage_empty_rows,
     cluster.CommitRestore: staging.commit_restore,
     c.CallExtension: call_extension,
+    c.CommitEffects: commit_effects,
     cluster.AbortRestore: staging.abort_restore,
     lock_kinds.TakeLock: locks.acquire_lock,
     lock_kinds.DropLocks: locks.release_locks,

@@ -249,6 +249,12 @@ _FIELDS: Final[dict[str, _Field]] = {
     **dict.fromkeys(("keys", "policies", "roles"), _NAMES),
     **dict.fromkeys(("labels", "metadata"), _LABELS),
     **dict.fromkeys(("before_ms", "lost_ms"), _Integer(_MILLISECONDS)),
+    **dict.fromkeys(("after", "fingerprint", "result"), _Optional(_BYTES)),
+    "changes": _List(_Tuple({"key": _TEXT, "row": _Optional(_BYTES)})),
+    "origin": _BYTES,
+    "reads": _List(_Tuple({"key": _TEXT, "digest": _Optional(_BYTES)})),
+    "refusal": _Optional(_Tuple({"reason": _TEXT, "message": _TEXT})),
+    "turn_ms": _COUNT,
     "expires_ms": _Optional(_Integer(_MILLISECONDS, INT_MAX)),
     "fingerprints": _Map(_BYTES),
     "locks": _List(_Tuple({"name": _TEXT, "lease": _BYTES})),
@@ -268,6 +274,8 @@ _FIELDS: Final[dict[str, _Field]] = {
 _OVERRIDES: Final[dict[tuple[int, str], _Field]] = {
     (c.CallExtension.kind, "name"): _ExtensionName("text"),
     (c.CallExtension.kind, "version"): _STORED_INTEGER,
+    (c.CommitEffects.kind, "name"): _ExtensionName("text"),
+    (c.CommitEffects.kind, "version"): _COUNT,
     (c.PutIngress.kind, "spec"): _ROUTE,
     (c.ResealSecret.kind, "sealed"): _List(_BYTES),
 }

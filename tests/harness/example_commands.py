@@ -93,6 +93,9 @@ _EXAMPLES: list[c.Command] = [
     c.ExpireMetrics(1),
     c.DeleteMetrics("cpu", _LABELS),
     c.CallExtension("notes", 1, b"second"),
+    c.CommitEffects(
+        "notes", 1, [["note", b"third"]], None, b"3", [["absent", None]], None, 0, None, b"n1", 50
+    ),
     acl.PutPolicy("readers", [_RULE]),
     acl.DeletePolicy("unused"),
     acl.PutRole("shop", ["readers"]),

@@ -116,6 +116,17 @@ BODIES[46] = st.tuples(
 )
 BODIES[47] = st.tuples(names, st.binary(max_size=3), st.sampled_from([None, "", "0" * 64]))
 BODIES[50] = BODIES[18]
+BODIES[51] = st.tuples(
+    st.just("notes"),
+    st.just(1),
+    st.lists(st.tuples(names, st.none() | st.binary(max_size=3)).map(list), max_size=3),
+    st.sampled_from([None, None, ["conflict", "taken"]]),
+    st.none() | st.binary(max_size=3),
+    st.lists(st.tuples(names, st.none()).map(list), max_size=1),
+    st.sampled_from([None, None, bytes(32)]),
+    st.sampled_from([0, NOW_MS]),
+    *map(st.just, (None, b"n1", 50)),
+)
 BODIES[36] = st.tuples(restores)
 BODIES[35] = st.tuples(st.just("notes"), st.just(1), st.binary(max_size=3))
 leases = st.sampled_from([b"1" * 16, b"2" * 16, b"3" * 16, b"short"])

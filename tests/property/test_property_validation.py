@@ -216,7 +216,10 @@ def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | 
     """Return the outcome of a harmless command, or None for one that was not proposed."""
     node = RecordingNode(directory, create_machine_for(command))
     try:
-        outcome = node.submit(command).result()
+        if isinstance(command, c.CommitEffects):  # `submit` refuses them; only a node builds them.
+            outcome = node._command_writer.submit(command, OPERATOR).result()
+        else:
+            outcome = node.submit(command).result()
     except (CommandRejected, NotApplied) as error:
         assert node.proposed == []
         assert 0 < len(error.message.encode()) <= 4 * limits.REJECTION_CHARACTERS

@@ -45,7 +45,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     cluster.PutBackupRecord: ("write", "backup"),
     cluster.DeleteBackupRecord: ("delete", "backup"),
     cluster.PutSharedConfig: ("*", "*"),
-    c.CallExtension: ("write", "extension"),
+    **dict.fromkeys((c.CallExtension, c.CommitEffects), ("write", "extension")),
     **dict.fromkeys((locks.TakeLock, locks.DropLocks, locks.BreakLock), ("write", "lock")),
     **dict.fromkeys(
         (cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),

@@ -36,6 +36,7 @@ from heroctl_core.state.commands import (
     AppendMetrics,
     CallExtension,
     CloseKeyring,
+    CommitEffects,
     DeleteIngress,
     DeleteJob,
     DeleteMetrics,
@@ -160,7 +161,13 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
 
 
 def test_every_command_kind_has_a_permission_case() -> None:
-    assert {type(command) for command, *_ in COMMANDS} == set(KINDS.values())
+    assert {type(command) for command, *_ in COMMANDS} == set(KINDS.values()) - {CommitEffects}
+
+
+def test_submit_refuses_ready_made_effects_even_from_the_operator(catalogue: Catalogue) -> None:
+    effects = CommitEffects("flags", 1, [["a", b"1"]], None, None, [], None, 0, None, b"", 0)
+    with pytest.raises(CommandRejected, match="only the `apply` function"):
+        catalogue.submit(effects)
 
 
 @pytest.mark.parametrize(("command", "action", "resource", "name"), COMMANDS)

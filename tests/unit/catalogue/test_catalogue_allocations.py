@@ -139,11 +139,13 @@ def test_allocation_from_before_the_upgrade_grants_nothing(
 ) -> None:
     catalogue.secrets.put("db", "first", metadata=SHARED)
     place(catalogue, "shop-web", "n1", make_version("db"))
-    mixed = replace(replicator.status(), outdated_members=("node-3",))
+    mixed = replace(replicator.status(), _schemas=(("node-3", 8),))
     with monkeypatch.context() as patch, pytest.raises(NotApplied, match="node node-3"):
         patch.setattr(replicator, "status", lambda: mixed)
         catalogue.members.confirm_upgrade()
     assert (catalogue.upgraded_revision(), may_read(catalogue, "db")) == (0, False)
+    previous_release = replace(mixed, outdated_members=("node-3",), _schemas=(("node-3", 9),))
+    monkeypatch.setattr(replicator, "status", lambda: previous_release)
     revision = catalogue.members.confirm_upgrade()
     assert not may_read(catalogue, "db")
     place(catalogue, "shop-web", "n1", make_version("db"))

@@ -196,7 +196,7 @@ def test_restore_is_recorded_by_its_commit_while_a_new_member_is_unknown(
     """Between a commit and a separate record, agents would follow the backup's allocations."""
     deploy(fleet, "web")
     fleet.save()
-    unknown = replace(fleet.cp.status().raft, outdated_members=("learner",))
+    unknown = replace(fleet.cp.status().raft, _schemas=(("learner", 0),))
     monkeypatch.setattr(fleet.cp._runtime, "status", lambda: unknown)
     fleet.restore()
     record = fleet.cp.view().get(BACKUPS, RESTORED)
@@ -266,7 +266,7 @@ def test_allocation_from_before_the_upgrade_is_not_trusted(fleet: SimulatedFleet
 def test_jobs_wait_until_every_member_is_upgraded(
     fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mixed = replace(fleet.cp.status().raft, outdated_members=("old",))
+    mixed = replace(fleet.cp.status().raft, _schemas=(("old", 8),))
     with monkeypatch.context() as patch:
         patch.setattr(fleet.cp._runtime, "status", lambda: mixed)
         assert deploy(fleet, "web") == []
