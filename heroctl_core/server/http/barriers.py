@@ -43,6 +43,7 @@ class SharedReadBarriers:
     def _start_next(self) -> None:
         callbacks, self._waiting = self._waiting, []
         barrier = self._current = self._start_barrier()
+        timer: asyncio.TimerHandle
 
         def stop_holding_back() -> None:
             if self._current is barrier:
