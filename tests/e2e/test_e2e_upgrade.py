@@ -296,8 +296,8 @@ def test_older_release_leaves_change_segments_alone(previous: Path, tmp_path: Pa
             assert [item.name for item in open_segment_storage(config).list()] == [segment]
 
 
-def check_concurrent_writes(cluster: LocalCluster, new: str, old: str) -> None:
-    """Check that a current node takes batches, and that an old one gets the writes one by one."""
+def check_concurrent_writes(cluster: LocalCluster, new: str, old: str, schema: int) -> None:
+    """Check that nodes take batches, except that one of 0.5.0 gets the writes one by one."""
     for name in (new, old):
         with cluster.nodes[name].client(timeout_s=30) as cp, ThreadPoolExecutor(12) as pool:
             names = [f"{name}-{number}" for number in range(12)]
@@ -305,7 +305,7 @@ def check_concurrent_writes(cluster: LocalCluster, new: str, old: str) -> None:
             futures = [cp.submit(cp.jobs.delete_command(job)) for job in names]
             assert [type(future.result()) for future in futures] == [Applied] * len(names)
             [connections] = cp._calls._pools.values()
-            assert bool(connections.writes._singles_until_s) is (name == old)
+            assert bool(connections.writes._singles_until_s) is (name == old and schema == 8)
 
 
 def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Path) -> None:
@@ -317,11 +317,11 @@ def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Pat
             cluster.wait(writer.more(), "writes are acknowledged")
             for name, release in ((first, None), (second, None), (first, previous), (first, None)):
                 switch_release(cluster, writer, name, release)
-            if read_schema(previous) < 8:
+            if (schema := read_schema(previous)) < 8:
                 check_refused(cluster, first, third)
                 switch_release(cluster, writer, third, None)
             else:
-                check_concurrent_writes(cluster, first, third)
+                check_concurrent_writes(cluster, first, third, schema)
             write_new(cluster, first)
         finally:
             writer.ending.set()
