@@ -201,6 +201,7 @@ class DialState:
     channel: PeerChannel | None = None
     parked_at: str | None = None  # The member that was already reached at another address.
     resolving: bool = False  # A DNS lookup is in progress.
+    lookup_started_s: float = 0.0
 
     def record_attempt(self, now_s: float) -> int:
         """Record an attempt, schedule the next, and return the number of earlier attempts."""

@@ -33,6 +33,7 @@ from .inspection import set_inspection_response
 if TYPE_CHECKING:
     from .dispatch import TransportDispatcher
 
+_SLOW_LOOKUP_S: Final = 1.0
 _HANDSHAKE_TIMEOUT_S: Final = 5.0
 _MAINTENANCE_INTERVAL_S: Final = 1.0
 # Limits for unauthenticated connections, whose handshakes take time away from members.
@@ -182,13 +183,16 @@ class Transport:
         return max(next_s, now + 0.001)
 
     def _start_connecting(self, address: str, dial: DialState, now: float) -> None:
+        if not dial.resolving:
+            dial.lookup_started_s = now
         try:
             targets = self._resolver.look_up(address)
             dial.resolving = targets is None
-            if targets is None:
-                self._listener.on_dial_failed(
-                    address, TimeoutError("the name server has not responded yet")
-                )
+            if targets is None:  # Every dial of a name gets here first, so this is no failure yet.
+                if now - dial.lookup_started_s >= _SLOW_LOOKUP_S:
+                    self._listener.on_dial_failed(
+                        address, TimeoutError("the name server has not responded yet")
+                    )
                 return
             family, target = targets[dial.record_attempt(now) % len(targets)]
             stream = PeerStream(socket.socket(family, socket.SOCK_STREAM))

@@ -418,3 +418,12 @@ def test_frame_tag_depends_on_cluster_and_latest_restore() -> None:
         compute_frame_tag(CLUSTER_ID, ((2, "first"),)),
     }
     assert len(tags) == 4
+
+
+def test_stopped_member_with_a_host_name_is_not_blamed_on_the_name_server(make: Make) -> None:
+    end, stopped = make(hello("a"), ManualClock()), make(hello("b"))
+    address = stopped.address.replace("127.0.0.1", "localhost")
+    stopped.transport.close()
+    end.transport.set_dial_addresses({address})
+    run([end], lambda: end.unreached)
+    assert end.unreached == [(address, True)]
