@@ -32,7 +32,8 @@ _VERIFY_HINTS: Final = {
 }
 _PLAINTEXT_REASONS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST")
 _HOST_MISMATCH_HINT: Final = (
-    "heroctl tls issue --address HOST issues a certificate for that name or IP"
+    "with tls.auto, add that name or IP to the node's tls.names and reload it; with certificate "
+    "files, run heroctl tls issue --address HOST"
 )
 
 
