@@ -14,6 +14,7 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core import Client
+from heroctl_core.base.addresses import describe_loopback_alias
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.json_text import HIDDEN
@@ -56,10 +57,11 @@ def _validate_config_file(path: Path) -> None:
         if key is not None:
             load_key_file(key)
     credentials = read_credentials(config, SystemClock())
-    expiring = credentials.warnings if credentials else []
-    for warning in expiring:
+    warnings = [*credentials.warnings] if credentials else []
+    warnings += filter(None, map(describe_loopback_alias, (config.raft.listen, config.api.listen)))
+    for warning in warnings:
         output.warn(warning)
-    result: dict[str, Any] = {"file": os.fspath(path), "warnings": [*loaded.warnings, *expiring]}
+    result: dict[str, Any] = {"file": os.fspath(path), "warnings": [*loaded.warnings, *warnings]}
     lines = [f"{path}: ok"]
     if config.backup.enabled:
         schedule = Schedule(config.backup.schedule, config.backup.timezone)

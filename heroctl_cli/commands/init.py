@@ -9,15 +9,22 @@ import click
 
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.redaction import redact
 from heroctl_core.config import model
+from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.shared import SharedConfig
 from heroctl_core.crypto.keys import generate_key
 from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.node import offline
 from heroctl_core.node.destination_check import check_new_destinations
 from heroctl_core.node.first_start import refuse_while_members_dial
-from heroctl_core.recovery.shared_config import store_initial_shared_config
+from heroctl_core.recovery.shared_config import (
+    apply_stored_shared_config,
+    read_copy,
+    store_initial_shared_config,
+)
 
+from ..setup import existing
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination
 from ..setup.keys import KIT_FILE_NAME, format_kit
 from ..setup.node_files import check_writable
@@ -39,13 +46,24 @@ from ..terminal import output
     type=click.Path(path_type=Path, dir_okay=False),
     help=f"Where to write the recovery kit. Default: {KIT_FILE_NAME} next to server.yaml.",
 )
+@existing.if_needed_option
 @add_bucket_options
 @add_node_options
 @output.add_output_option
 def create_cluster(
-    cluster: str, url: str | None, kit: Path | None, bucket: BucketOptions, node: NodeOptions
+    cluster: str,
+    url: str | None,
+    kit: Path | None,
+    bucket: BucketOptions,
+    node: NodeOptions,
+    *,
+    if_needed: bool,
 ) -> None:
     files = node.files
+    if if_needed and (present := existing.load_existing_config(node)) and _is_complete(present):
+        _check_same_cluster(present, cluster, url, bucket)
+        existing.report_unchanged(node, present)
+        return
     files.check_usable(offline.DataDirStage.BOOTSTRAPPED)
     config = files.check_config(node.build_config(cluster, node.choose_address()))
     if config.raft.peers:
@@ -81,10 +99,41 @@ def create_cluster(
     steps = [
         f"move the recovery kit to a vault, because backups cannot be read without it: {kit}",
         "confirm the vault's copy: heroctl key confirm KIT",
-        f"on each other machine: heroctl join {shell_quote(config.raft.listen)} --key-file KIT",
+        f"on each other machine: heroctl join {shell_quote(config.raft.advertised)} --key-file KIT",
     ]
     summary = f"created cluster {cluster} with node {config.node.name} and key {key.key_id}"
     node.print_result(summary, config, steps, key_id=key.key_id, kit=str(kit))
+
+
+def _is_complete(present: model.Config) -> bool:
+    """Check that no earlier `init` was interrupted before its last step."""
+    data_dir = present.node.data_dir
+    return (
+        read_copy(data_dir) is not None
+        or offline.classify_data_dir(data_dir) is not offline.DataDirStage.BOOTSTRAPPED
+    )
+
+
+def _check_same_cluster(
+    present: model.Config, cluster: str, url: str | None, bucket: BucketOptions
+) -> None:
+    """Raise RecoveryError unless the node's cluster has this name and backs up to `url`."""
+    if present.cluster.name != cluster:
+        raise existing.build_mismatch_error("cluster", present.cluster.name, cluster)
+    if url is None:
+        return
+    backup = apply_stored_shared_config(present, warn=output.warn).backup
+    actual = [_describe_location(storage) for storage in backup.storage if backup.enabled]
+    requested = _describe_location(replace(parse_destination(url), endpoint_url=bucket.endpoint))
+    if requested not in actual:
+        error = existing.build_mismatch_error("destination", ", ".join(actual) or "none", requested)
+        error.hint = "correct --backup, or change the destinations: heroctl config share FILE"
+        raise error
+
+
+def _describe_location(storage: model.Storage) -> str:
+    endpoint = f" at {redact(storage.endpoint_url)}" if storage.endpoint_url else ""
+    return format_destination(storage) + endpoint
 
 
 def _check_kit_path(kit: Path, content: bytes, node: NodeOptions) -> None:

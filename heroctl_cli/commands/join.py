@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import click
 
+from heroctl_core.base.addresses import describe_loopback_alias, is_loopback
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Config
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import Unreachable, UsageError, WrongKey
+from heroctl_core.errors import RecoveryError, Unreachable, UsageError, WrongKey
 from heroctl_core.node import offline
 from heroctl_core.node.probing import identify_member, probe_peers
+from heroctl_core.recovery.facts import ProbedPeer
 
+from ..setup import existing
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_default_port, add_node_options
 from ..terminal import output
@@ -22,10 +27,15 @@ from ..terminal import output
     "HOST[:PORT] of a running node. Asks for the cluster's key, and writes it and server.yaml.",
 )
 @click.argument("member")
+@existing.if_needed_option
 @add_node_options
 @output.add_output_option
-def join_as_member(member: str, node: NodeOptions) -> None:
+def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     files, member = node.files, add_default_port(member)
+    if if_needed and (present := existing.load_existing_config(node)):
+        _check_same_cluster(member, present)
+        existing.report_unchanged(node, present)
+        return
     files.check_usable(offline.DataDirStage.EMPTY)
     claims = identify_member(member)
     cluster, key_id = claims.cluster_name, claims.key_id
@@ -36,7 +46,11 @@ def join_as_member(member: str, node: NodeOptions) -> None:
             f"cluster {cluster} at {member} uses key {key_id}, but this is key {key.key_id}",
             hint="use the cluster's recovery kit; to write it on a member: heroctl key kit FILE",
         )
-    config = add_peers(config, _fetch_member_addresses(member, config, key))
+    peer = _probe_member(member, config, [key])
+    if peer.name == config.node.name:
+        raise UsageError(f"the node at {member} is named {peer.name} too", hint="change --name")
+    _check_reachable_by(peer.members, config)
+    config = add_peers(config, peer.members)
 
     files.write(key, config)
     offline.join(files.describe_node(config, key), member)
@@ -45,18 +59,54 @@ def join_as_member(member: str, node: NodeOptions) -> None:
     node.print_result(summary, config, ["check that it is a voter: heroctl status"])
 
 
-def _fetch_member_addresses(member: str, config: Config, key: BackupKey) -> tuple[str, ...]:
-    """Return the Raft addresses of the cluster, after `member` has proved that it has the key."""
+def _check_reachable_by(members: Iterable[str], config: Config) -> None:
+    """Raise UsageError if the node would listen on loopback, although no member does."""
+
+    def is_local(address: str) -> bool:
+        return is_loopback(address) or describe_loopback_alias(address) is not None
+
+    listen = config.raft.listen
+    if is_local(listen) and not config.raft.advertise and not any(map(is_local, members)):
+        raise UsageError(
+            f"the members cannot reach {listen}, which is a loopback address on this machine",
+            hint="pass --address with this machine's network address, or leave the option out",
+        )
+
+
+def _check_same_cluster(member: str, present: Config) -> None:
+    """Raise an error unless this machine's node belongs to the cluster of `member`."""
+    own_address = present.raft.advertised
+    try:
+        name = identify_member(member).cluster_name
+    except Unreachable as error:
+        if member not in (own_address, *present.raft.peers.values()):
+            raise
+        output.warn(f"{error.message}, so it did not confirm that this node is still a member")
+        return
+    if name != present.cluster.name:
+        raise existing.build_mismatch_error("cluster", present.cluster.name, name)
+    peer = _probe_member(member, present, existing.load_installed_keys(present))
+    own_id = offline.read_cluster_id(present.node.data_dir)
+    if own_id not in (None, peer.cluster_id):
+        raise existing.build_mismatch_error("cluster id", own_id, peer.cluster_id)
+    if not existing.is_joining(present) and own_address not in peer.members:
+        raise RecoveryError(
+            f"this machine is set up, but the cluster at {member} has no member at {own_address}",
+            hint="start its server if it is stopped. If it was removed from the cluster, move its "
+            "data directory aside and join again",
+        )
+
+
+def _probe_member(member: str, config: Config, keys: list[BackupKey]) -> ProbedPeer:
+    """Return what `member` reports, after it has proved that it has the key."""
     cluster = config.cluster.name
-    for peer in probe_peers([member], cluster, [key], config, SystemClock()):
+    for peer in probe_peers([member], cluster, keys, config, SystemClock()):
         if peer.problem:
             raise Unreachable(
                 f"{member} did not prove that it has the key: {peer.problem}",
                 hint="give a running member's Raft address, not its API address",
             )
-        if peer.name == config.node.name:
-            raise UsageError(f"the node at {member} is named {peer.name} too", hint="change --name")
-        return peer.members
+        return peer
     raise Unreachable(
         f"no member of cluster {cluster} responds at {member}",
         hint="give the address of the node on which you ran heroctl init or heroctl recover",

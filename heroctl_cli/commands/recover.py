@@ -210,7 +210,7 @@ def _list_next_steps(node: NodeOptions, setup: _Setup, plan: RestorePlan) -> tup
     steps = list(node.list_start_steps())
     if plan.options.rehearsal:
         return (*steps, "check the data: heroctl status")
-    address = shell_quote(setup.config.raft.listen)
+    address = shell_quote(setup.config.raft.advertised)
     steps.append(f"on each other machine: heroctl join {address} --key-file KIT")
     where = f" to {', '.join(map(format_destination, setup.storage))}" if setup.storage else ""
     if not plan.options.others_destroyed:

@@ -66,7 +66,8 @@ class NodeFiles:
         return RecoveryError(
             f"{self.data_dir} already belongs to a node: nothing was changed",
             hint="start its server if it is not running. To replace its state, use heroctl "
-            "snapshot restore; to set up a new node, stop it and move the directory aside",
+            "snapshot restore; to set up a new node, stop it and move the directory aside. "
+            "Provisioning scripts pass --if-needed to init and join",
         )
 
     def load_key(self, given_file: str | None) -> BackupKey:
@@ -127,7 +128,7 @@ class NodeFiles:
             self.config_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not self.key_file.exists() or load_key_file(self.key_file) != key:
             write_atomic(self.key_file, format_key_file(key), overwrite=False)
-        text = _format_config(config, [config.raft.listen, *config.raft.peers.values()])
+        text = _format_config(config, [config.raft.advertised, *config.raft.peers.values()])
         # The service's user must be able to read the file, which contains no secret.
         write_atomic(self.config_file, text.encode(), mode=0o644)
 
@@ -146,7 +147,7 @@ def check_writable(directory: Path, option: str) -> None:
 
 def add_peers(config: model.Config, addresses: Iterable[str]) -> model.Config:
     """Return `config` with these Raft addresses among its peers, except for the node's own."""
-    others = {*config.raft.peers.values(), *addresses} - {config.raft.listen, ""}
+    others = {*config.raft.peers.values(), *addresses} - {config.raft.advertised, ""}
     return replace(config, raft=replace(config.raft, peers=name_peers(sorted(others))))
 
 
@@ -159,11 +160,12 @@ def _find_peer_addresses(documents: list[Any]) -> list[str]:
 
 
 def _format_config(config: model.Config, peers: list[str]) -> str:
-    cluster = config.cluster
+    cluster, raft = config.cluster, config.raft
+    advertise = {"advertise": raft.advertise} if raft.advertise else {}
     blocks: dict[str, Any] = {
         "cluster": {"name": cluster.name, "bootstrap_expect": 0, "shared": cluster.shared},
         "node": {"name": config.node.name, "data_dir": str(config.node.data_dir)},
-        "raft": {"listen": config.raft.listen, "peers": peers},
+        "raft": {"listen": raft.listen, **advertise, "peers": peers},
         "api": {"listen": config.api.listen},
         "tls": {"auto": True},
         "backup": {"encryption_key_file": str(config.backup.encryption_key_file[0])},

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from heroctl_core.base.addresses import WILDCARD_HOSTS, describe_loopback_alias
 from heroctl_core.base.files import has_systemd_unit
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import require_posix
@@ -33,6 +34,12 @@ _OPTIONS: Final = (
         metavar="HOST[:PORT]",
         help=f"This machine's Raft address. The default port is {model.RAFT_PORT}, and clients use "
         "the port below it.",
+    ),
+    click.option(
+        "--advertise",
+        metavar="HOST[:PORT]",
+        help="The Raft address at which other machines reach this one, if that is not --address, "
+        "as behind NAT. The default port is that of --address.",
     ),
     click.option("--name", metavar="NAME", help="Name of this node. Default: its address."),
     click.option(
@@ -62,6 +69,7 @@ class NodeOptions:
 
     files: NodeFiles
     address: str | None
+    advertise: str | None
     name: str | None
     key_file: str | None
     start: bool
@@ -76,27 +84,43 @@ class NodeOptions:
         if self.address is not None:
             return add_default_port(self.address)
         for member in other_members:
+            if describe_loopback_alias(member):  # This machine has taken over the member's name.
+                continue
             with suppress(OSError):  # Without a route to this member, try the next one.
                 return add_default_port(_find_source_host(member))
         raise UsageError(
             "this machine's address is not known", hint="pass --address HOST, as in 10.0.0.1"
         )
 
+    def choose_advertised(self, address: str) -> str | None:
+        """Return --advertise with a port, or None if other machines use `address` itself."""
+        if self.advertise is None:
+            return None
+        return add_default_port(self.advertise, model.split_address(address)[1])
+
     def build_config(self, cluster: str, address: str, *, shared: bool = True) -> model.Config:
         """Return the node's configuration without peers, or raise an error if it cannot listen."""
         host, port = address.rsplit(":", 1)
         if int(port) == 1:
             raise UsageError(f"cannot use {address}: the API needs the port below it")
+        advertise = self.choose_advertised(address)
+        if model.split_address(advertise or address)[0] in WILDCARD_HOSTS:
+            raise UsageError(
+                f"other machines cannot connect to {advertise or address}",
+                hint="pass --advertise with the address at which they reach this machine",
+            )
         config = model.Config(
             model.Cluster(cluster, bootstrap_expect=0, shared=shared),
-            model.Node(self.name or derive_node_name(address), self.files.data_dir),
-            model.Raft(address),
+            model.Node(self.name or derive_node_name(advertise or address), self.files.data_dir),
+            model.Raft(address, advertise),
             model.Api(f"{host}:{int(port) - 1}"),
             model.Tls(auto=True),
             backup=model.Backup(encryption_key_file=(self.files.key_file,)),
         )
         _check_can_listen(config.raft.listen)
         _check_can_listen(config.api.listen)
+        if warning := describe_loopback_alias(address):
+            output.warn(warning)
         return config
 
     def start_if_requested(self) -> None:
@@ -118,19 +142,20 @@ class NodeOptions:
         return steps
 
     def print_result(
-        self, summary: str, config: model.Config, steps: list[str], **more: str
+        self, summary: str, config: model.Config, steps: list[str] | None, **more: str
     ) -> None:
-        """Print what was set up and the operator's next steps."""
-        steps = [*self.list_start_steps(), *steps]
+        """Print what was set up and the next steps. `steps` is None if nothing was changed."""
+        next_steps = [] if steps is None else [*self.list_start_steps(), *steps]
         result = {
+            "changed": steps is not None,
             "cluster": config.cluster.name,
             "node": config.node.name,
-            "address": config.raft.listen,
+            "address": config.raft.advertised,
             "config": str(self.files.config_file),
             **more,
-            "next_steps": steps,
+            "next_steps": next_steps,
         }
-        lines = [summary, "next:", *(f"  {step}" for step in steps)]
+        lines = [summary, "next:", *(f"  {s}" for s in next_steps)] if next_steps else [summary]
         output.print_result(result, text=lambda: output.print_line("\n".join(lines)))
 
 
@@ -144,7 +169,7 @@ def add_node_options(function: F) -> F:
         _check_config_path(config_file)
         is_default = config_file == model.DEFAULT_CONFIG_FILE
         data_dir = model.DEFAULT_DATA_DIR if is_default else config_file.with_name("data")
-        values = (given.pop(name) for name in ("address", "name", "key_file", "start"))
+        values = (given.pop(name) for name in ("address", "advertise", "name", "key_file", "start"))
         node = NodeOptions(NodeFiles(config_file, data_dir), *values)
         if node.start and not node.is_service:
             raise UsageError(
@@ -158,13 +183,13 @@ def add_node_options(function: F) -> F:
     return call_with_node_options  # type: ignore[return-value]
 
 
-def add_default_port(address: str) -> str:
+def add_default_port(address: str, port: int = model.RAFT_PORT) -> str:
     """Return `address` as HOST:PORT, or raise UsageError if it is invalid."""
     with suppress(ValueError):  # Only a bare IPv6 address needs brackets.
         ipaddress.IPv6Address(address)
         address = f"[{address}]"
     if ":" not in address.rpartition("]")[2]:
-        address += f":{model.RAFT_PORT}"
+        address += f":{port}"
     try:
         model.split_address(address)[0].encode("idna")
     except ValueError as error:
@@ -207,5 +232,5 @@ def _check_can_listen(address: str) -> None:
         raise UsageError(
             f"cannot listen on {address}: {reason}",
             hint="pass --address with an address of this machine; its port and the one below it "
-            "must be free",
+            "must be free. Behind NAT, pass the outside address as --advertise",
         ) from error

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import socket
 from typing import Final, NamedTuple
 
 from .redaction import redact
@@ -77,6 +78,28 @@ def is_loopback(address: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def describe_loopback_alias(address: str) -> str | None:
+    """Return a warning if the host of `HOST:PORT` is a machine's name that resolves to loopback.
+
+    Debian maps a machine's own name to 127.0.1.1, so a listener on that name is unreachable,
+    although other machines resolve it correctly. The lookup may block.
+    """
+    host = address.rpartition(":")[0].strip("[]")
+    if host.lower().removesuffix(".").rpartition(".")[2] == "localhost":
+        return None
+    try:
+        resolved = str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
+    except (OSError, UnicodeError):  # Whatever uses the name reports that it does not resolve.
+        return None
+    if resolved == host or not ipaddress.ip_address(resolved).is_loopback:
+        return None
+    return (
+        f"{host} resolves to {resolved} on this machine, so other machines cannot reach "
+        f"{address}: map the name to this machine's network address in /etc/hosts, or use that "
+        "address"
+    )
 
 
 def check_loopback(address: str) -> str:

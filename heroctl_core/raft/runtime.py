@@ -17,6 +17,7 @@ from concurrent.futures import Future
 from typing import Final, TypeVar, cast
 
 from ..base import files
+from ..base.addresses import describe_loopback_alias
 from ..base.clock import Clock
 from ..base.pinned_code import pin_code
 from ..errors import (
@@ -75,6 +76,9 @@ class Runtime:
         self._address = settings.advertise or self._transport.address
         # Only the engine thread may use this object.
         self.generations = GenerationActions(self, directory, settings, self._address)
+        if settings.listen and (warning := describe_loopback_alias(settings.listen)):
+            log.warning("%s", warning)
+            self.generations.reachability.listener_warning = warning
         self._rng = random.Random(os.urandom(16))
         self._free_space = DiskSpaceMonitor(directory.path)
         self._files = FileMonitor(directory)

@@ -56,6 +56,7 @@ class Reachability:
         self._incoming = Counter[str]()  # Number of open connections by member id.
         self._reached_s = -math.inf
         self.reaches_itself = False  # Dialing the advertised address reached this process.
+        self.listener_warning: str | None = None  # Why no other machine can reach the listener.
         self.warnings: tuple[str, ...] = ()
 
     def restart_grace_period(self, now_s: float) -> None:
@@ -137,6 +138,9 @@ class Reachability:
     def _iter_own_address_warnings(self, node: RaftNode | None, now_s: float) -> Iterator[str]:
         """Yield a warning if no peer can reach this node."""
         if not self._address or self.is_reachable_by_peers(now_s):
+            return
+        if self.listener_warning and (self._failures or (node is not None and node.connected)):
+            yield self.listener_warning
             return
         if failure := self._failures.get(self._address):
             reason = failure.reason

@@ -123,3 +123,13 @@ def test_duplicate_node_name_is_reported() -> None:
     reachability.update_warnings(node, peers, now_s)
     [waits] = reachability.warnings
     assert waits.startswith("a new node named node-c will replace the member with that name once")
+
+
+def test_listener_on_loopback_is_named_as_the_cause_only_if_there_are_peers() -> None:
+    reachability = Reachability(SETTINGS, "a:1")
+    reachability.listener_warning = "a resolves to 127.0.1.1"
+    reachability.update_warnings(None, {}, 4.0)
+    assert reachability.warnings == ()
+    reachability.record_dial_failure("b:1", "connection refused", 4.0)
+    reachability.update_warnings(None, {}, 4.0)
+    assert reachability.warnings == ("a resolves to 127.0.1.1",)
