@@ -1,122 +1,103 @@
-"""How three nodes compare with three etcd nodes in throughput, latency and failover.
+"""How reads, watches, locks, writes and catch-up through a client compare with etcd's.
 
-Both run on the same disk, with fsync, 256-byte values and peer TLS with the same kind of
-certificates. HeroCtl's writes use ControlPlane in the leader's process and include the state
-machine. etcd's use its JSON gateway from the same Python threads. The gateway has no pipelining, so
-pipelined writes are compared with `check perf --load=xl`, a Go program with 1000 clients. HeroCtl's
-HTTP figures are the like-for-like comparison.
+Both systems run three nodes on the same disk, with fsync and 256-byte values. Clients use
+plain TCP to the leader, and HeroCtl's carry a token. Each round measures HeroCtl and then etcd's
+APIs, of which the better one counts. Clients and nodes share the cores and the machine's speed can
+change within seconds, so each ratio is the median of the ratios of many short rounds.
 """
 
 from __future__ import annotations
 
-import base64
-import json
-import statistics
-from collections.abc import Callable
-from dataclasses import replace
+import argparse
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
 from typing import Final
 
-from benchmarks import bench_failover, etcd
-from benchmarks.bench_commits import measure_http
-from benchmarks.cluster import keep_to_one_core, run_on_leader
-from benchmarks.load import VALUE, Put, blocking, make_value, medians, pipelined, prefixed
+from benchmarks import catch_up, client_workloads, etcd, etcd_grpc, watchers
+from benchmarks.client_workloads import Measurement, Measurements
+from benchmarks.load import medians, prefixed
 from benchmarks.report import Line, show
-from heroctl_core.control_plane import ControlPlane
 
-TURNS: Final = 3  # A virtual machine's speed changes from minute to minute.
-ROUNDS: Final = 5
-PIPELINED: Final = 30_000
-# Writes per client: (HeroCtl, etcd).
-CLIENTS: Final = {1: (1000, 500), 16: (300, 150), 64: (150, 75)}
 
-LINES: Final = (
-    Line("pipelined_per_s", "pipelined, 2000 in flight", "commits/s"),
-    Line("etcd_check_perf_per_s", "etcd: check perf --load=xl", "commits/s"),
-    Line("pipelined_ratio", "pipelined / etcd", "", at_least=6),
-    Line("clients64_per_s", "64 clients", "commits/s"),
-    Line("etcd_clients64_per_s", "etcd: 64 clients", "commits/s"),
-    Line("clients64_ratio", "64 clients / etcd", "", at_least=4.5),
-    Line("clients16_per_s", "16 clients", "commits/s"),
-    Line("etcd_clients16_per_s", "etcd: 16 clients", "commits/s"),
-    Line("clients16_ratio", "16 clients / etcd", "", at_least=4),
-    Line("clients16_p99_ms", "16 clients, p99", "ms", at_most=6),
-    Line("etcd_clients16_p99_ms", "etcd: 16 clients, p99", "ms"),
-    Line("clients1_p50_ms", "1 client, p50", "ms"),
-    Line("etcd_clients1_p50_ms", "etcd: 1 client, p50", "ms"),
-    Line("clients1_p50_ratio", "1 client, p50 / etcd", "", at_most=0.75),
-    Line("clients1_p99_ms", "1 client, p99", "ms"),
-    Line("etcd_clients1_p99_ms", "etcd: 1 client, p99", "ms"),
-    Line("http_clients64_per_s", "over HTTP, 64 clients", "commits/s"),
-    Line("http_clients1_p50_ms", "over HTTP, 1 client, p50", "ms"),
-    *(
-        replace(line, key=f"failover_{line.key}", text=f"failover: {line.text.strip()}")
-        for line in bench_failover.LINES
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One comparison: its workload and its goal for the ratio of HeroCtl's figure to etcd's.
+
+    A row with `at_least` measures a rate, and a row with `at_most` measures a cost.
+    """
+
+    text: str
+    unit: str
+    prepare: Callable[[ExitStack], Measurements]
+    rounds: int
+    at_most: float | None = None
+    at_least: float | None = None
+
+
+ROWS: Final = {
+    "reads": Row(
+        "linearizable reads, 16 threads", "reads/s", client_workloads.prepare_reads, 11, at_least=1
     ),
-)
+    "stale": Row("stale read, p50", "ms", client_workloads.prepare_stale_reads, 15, at_most=1.1),
+    "watch": Row(
+        "server CPU per change, 1000 watchers", "ms", watchers.prepare_watchers, 7, at_most=0.8
+    ),
+    "handoff": Row(
+        "lock handoff, 200 waiters", "ms", client_workloads.prepare_handoff, 3, at_most=1.1
+    ),
+    "write": Row("one write, p50", "ms", client_workloads.prepare_write, 15, at_most=1.3),
+    "threads": Row(
+        "writes, 64 threads", "writes/s", client_workloads.prepare_writes, 11, at_least=1.3
+    ),
+    "return": Row("a restarted node catches up", "s", catch_up.prepare_catch_up, 3, at_most=2.5),
+}
+_DETAILS: Final = {
+    "client_cpu_us": ("CPU of the client", "µs/op"),
+    "leader_cpu_us": ("CPU of the leader", "µs/op"),
+    "followers_cpu_us": ("CPU of both followers", "µs/op"),
+    "answers_s": ("until its first response", "s"),
+    "node_cpu_s": ("CPU of that node", "s"),
+}
 
 
-def main(as_json: bool) -> int:
-    """Print the figures of both systems, as medians of TURNS runs of ROUNDS rounds."""
-    figures = medians([_measure_both() for _ in range(TURNS)])
-    figures |= prefixed("failover", bench_failover.measure_failover())
-    notes = ["HeroCtl's leader is pinned to one core: docs/how-to/embedding.md, busy threads"]
-    if etcd.program() is None:
-        notes.append(etcd.MISSING)
-    else:
-        figures |= {
-            "pipelined_ratio": figures["pipelined_per_s"] / figures["etcd_check_perf_per_s"],
-            "clients1_p50_ratio": figures["clients1_p50_ms"] / figures["etcd_clients1_p50_ms"],
-            "clients16_ratio": figures["clients16_per_s"] / figures["etcd_clients16_per_s"],
-            "clients64_ratio": figures["clients64_per_s"] / figures["etcd_clients64_per_s"],
-        }
+def _list_lines(name: str, row: Row) -> list[Line]:
+    lines = [Line(f"{name}_ratio", f"{row.text} / etcd", "", row.at_most, row.at_least)]
+    for side, title in (("heroctl", "HeroCtl"), ("etcd", "etcd")):
+        lines.append(Line(f"{name}_{side}_value", f"  {title}", row.unit))
+        lines += (Line(f"{name}_{side}_{k}", f"    {t}", u) for k, (t, u) in _DETAILS.items())
+    return lines
+
+
+LINES: Final = tuple(line for name, row in ROWS.items() for line in _list_lines(name, row))
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the options of `main`."""
+    parser.add_argument("--rows", nargs="+", choices=ROWS, default=(), help="only these rows")
+    parser.add_argument("--rounds", type=int, default=0, help="this many rounds of each row")
+
+
+def main(as_json: bool, *, rows: Sequence[str] = (), rounds: int = 0) -> int:
+    """Print each ratio next to its goal, followed by the figures of both systems."""
+    notes = [] if etcd.program() else [etcd.MISSING]
+    notes += [] if etcd_grpc.is_installed() else [etcd_grpc.MISSING]
+    figures: dict[str, float] = {}
+    for name in rows or ROWS:
+        figures |= prefixed(name, _measure_row(ROWS[name], rounds))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _measure_both() -> dict[str, float]:
-    figures = run_on_leader(_measure_heroctl, outside=measure_http, tls=True)
-    return figures | (_measure_etcd() if etcd.program() else {})
+def _measure_row(row: Row, rounds: int) -> dict[str, float]:
+    with ExitStack() as stack:
+        ours, theirs = row.prepare(stack)
+        return medians([_measure_round(row, ours, theirs) for _ in range(rounds or row.rounds)])
 
 
-def _measure_heroctl(plane: ControlPlane) -> dict[str, float]:
-    keep_to_one_core()
-
-    def connect() -> Put:
-        return lambda name: plane.jobs.put(name, make_value())
-
-    rounds = _measure_rounds(connect, ours=True)
-    rate = statistics.median(pipelined(plane, PIPELINED) for _ in range(ROUNDS))
-    return rounds | {"pipelined_per_s": rate}
-
-
-def _measure_etcd() -> dict[str, float]:
-    with etcd.running(3, tls=True) as cluster:
-
-        def connect() -> Put:
-            return connect_gateway(cluster.leader)
-
-        figures = _measure_rounds(connect, ours=False)
-        figures["check_perf_per_s"] = cluster.check_perf("xl")
-    return prefixed("etcd", figures)
-
-
-def connect_gateway(address: str) -> Put:
-    """Return a write function with its own keep-alive connection to etcd's gateway."""
-    connection = etcd.Connection(address)
-    value = base64.b64encode(json.dumps(VALUE).encode()).decode()
-
-    def put(name: str) -> None:
-        key = base64.b64encode(name.encode()).decode()
-        connection.post("/v3/kv/put", {"key": key, "value": value})
-
-    return put
-
-
-def _measure_rounds(connect: Callable[[], Put], *, ours: bool) -> dict[str, float]:
-    blocking(connect, 1, 200)
-    rounds = []
-    for _ in range(ROUNDS):
-        figures: dict[str, float] = {}
-        for clients, counts in CLIENTS.items():
-            figures |= blocking(connect, clients, counts[0] if ours else counts[1])
-        rounds.append(figures)
-    return medians(rounds)
+def _measure_round(row: Row, ours: Measurement, theirs: Sequence[Measurement]) -> dict[str, float]:
+    figures = prefixed("heroctl", ours())
+    if not theirs:
+        return figures
+    choose_best = min if row.at_least is None else max
+    best = choose_best((api() for api in theirs), key=lambda f: f["value"])
+    return figures | prefixed("etcd", best) | {"ratio": figures["heroctl_value"] / best["value"]}

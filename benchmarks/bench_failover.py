@@ -2,15 +2,20 @@
 
 The leader of three nodes is killed with SIGKILL. A writer alternates between the other two, with a
 0.1 s timeout per attempt. etcd runs with the same election timeout, and both use peer TLS. A
-requested leader transfer is measured for HeroCtl only.
+requested leader transfer is measured for HeroCtl only. With `--baseline`, the latest release is
+measured too, as pure Python, in alternating rounds.
 """
 
 from __future__ import annotations
 
+import argparse
 import http.client
 import itertools
+import tempfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
@@ -19,6 +24,7 @@ from benchmarks.cluster import Serving, serving
 from benchmarks.report import Line, show
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
+from tests.harness.releases import LATEST, install_release
 
 _ROUNDS: Final = 7
 _TRY_S: Final = 0.1
@@ -30,26 +36,43 @@ LINES: Final = (
     Line("ours_1000_worst_s", "  worst case", "s"),
     Line("etcd_1000_s", "  etcd", "s"),
     Line("ratio_1000", "  ratio to etcd", "", at_most=1.0),
+    Line("released_1000_s", "  the latest release", "s"),
     Line("ours_300_s", "election timeout 300 ms", "s", at_most=0.6),
     Line("ours_300_worst_s", "  worst case", "s"),
     Line("etcd_300_s", "  etcd", "s"),
     Line("ratio_300", "  ratio to etcd", "", at_most=1.0),
+    Line("released_300_s", "  the latest release", "s"),
     Line("transfer_s", "leader transfer by command, over HTTP", "s"),
 )
 
 
-def main(*, as_json: bool) -> int:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the options of `main`."""
+    parser.add_argument("--baseline", action="store_true", help="also measure the latest release")
+
+
+def main(as_json: bool, *, baseline: bool = False) -> int:
+    """Print the medians and the worst cases."""
     notes = [] if etcd.program() else [etcd.MISSING]
-    return show(__doc__.partition("\n")[0], LINES, measure_failover(), as_json=as_json, notes=notes)
+    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
+        figures = _measure_failover(install_release(LATEST, Path(directory)) if baseline else None)
+    return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def measure_failover() -> dict[str, float]:
-    """Measure failover for HeroCtl, and for etcd if it is installed."""
+def _measure_failover(release: Path | None) -> dict[str, float]:
+    """Measure failover for HeroCtl, for an installed `release` of it, and for etcd."""
     figures: dict[str, float] = {}
     for election_ms in _TIMEOUTS_MS:
-        with serving(3, tls=True, election_ms=election_ms) as nodes:
-            ours = [_time_heroctl_failover(nodes) for _ in range(_ROUNDS)]
-            figures["transfer_s"] = median(_time_transfer(nodes) for _ in range(_ROUNDS))
+        with ExitStack() as stack:
+            clusters = [
+                stack.enter_context(serving(3, tls=True, election_ms=election_ms, release=each))
+                for each in ([None, release] if release else [None])
+            ]
+            rounds = [[_time_heroctl_failover(nodes) for nodes in clusters] for _ in range(_ROUNDS)]
+            figures["transfer_s"] = median(_time_transfer(clusters[0]) for _ in range(_ROUNDS))
+        ours, *released = zip(*rounds, strict=True)
+        if released:
+            figures[f"released_{election_ms}_s"] = median(released[0])
         figures[f"ours_{election_ms}_s"] = median(ours)
         figures[f"ours_{election_ms}_worst_s"] = max(ours)
         if etcd.program() is None:

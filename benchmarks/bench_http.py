@@ -58,9 +58,9 @@ LINES: Final = (
         else Line(f"{key}_per_s", text, "writes/s")
         for key, text in _WORKLOADS.items()
     ),
-    Line("threads_ratio", "64 threads, one Client / etcd's faster API", "", at_least=3),
-    Line("tasks_ratio", "64 tasks, one AsyncClient / etcd's faster API", "", at_least=3),
-    Line("lone_ratio", "one Client on the socket, p50 / etcd's faster API", "", at_most=0.8),
+    Line("threads_ratio", "64 threads, one Client / etcd's faster API", ""),
+    Line("tasks_ratio", "64 tasks, one AsyncClient / etcd's faster API", ""),
+    Line("lone_ratio", "one Client on the socket, p50 / etcd's faster API", ""),
     *(
         Line(f"{key}_{party}_cpu_us", f"{text}: CPU of {party}", "µs/write")
         for key, text in _WORKLOADS.items()

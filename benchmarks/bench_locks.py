@@ -2,7 +2,7 @@
 
 Three nodes each, on the same disk, with TLS between them. Ours are taken in the leader's process,
 etcd's through its JSON gateway from the same Python threads, each with one lease for all its locks.
-Handoff is also measured through `Client`, on the leader's unix socket, with one client per waiter.
+The benchmark `etcd` measures the handoff through `Client`.
 A held lock writes nothing; what ten thousand of them cost the leader is the CPU of its process,
 which renews all of them every three seconds with one message.
 """
@@ -13,19 +13,16 @@ import base64
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager
-from functools import partial
-from pathlib import Path
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from statistics import median
 from typing import Any, Final
 
 from benchmarks import etcd
 from benchmarks.cluster import keep_to_one_core, run_on_leader
-from benchmarks.load import prefixed
+from benchmarks.load import medians, prefixed
 from benchmarks.report import Line, show
-from heroctl_core import Client
 from heroctl_core.control_plane import ControlPlane
 
 CLIENTS: Final = {1: 200, 16: 60}  # locks that each takes and releases, in a round
@@ -46,10 +43,8 @@ LINES: Final = (
     Line("dead_s", f"a dead holder's lock (TTL {TTL_S} s) is free after", "s"),
     Line("etcd_dead_s", "etcd: the same", "s"),
     Line("hand_over_ms", f"{WAITING} waiters: handoff to the next", "ms"),
-    Line("client_hand_over_ms", "the same through Client", "ms"),
     Line("etcd_hand_over_ms", "etcd: the same", "ms"),
     Line("hand_over_ratio", "handoff, embedded / etcd", "", at_most=1),
-    Line("client_hand_over_ratio", "handoff, Client / etcd", "", at_most=1),
     Line("idle_percent", "CPU of the idle leader", "%"),
     Line("held_percent", f"the same with {HELD:,} held locks".replace(",", " "), "%", at_most=2),
 )
@@ -59,17 +54,16 @@ Take = Callable[[str], AbstractContextManager[object]]
 
 def main(as_json: bool) -> int:
     """Print the figures of both sides."""
-    figures = run_on_leader(_ours, tls=True, outside=_measure_clients)
+    figures = run_on_leader(_ours, tls=True)
     notes = []
     if etcd.program() is None:
         notes.append(etcd.MISSING)
     else:
         with etcd.running(3, tls=True) as cluster:
-            theirs = _measure_contention(lambda: _gateway(cluster.leader))
+            theirs = _measure_contention(lambda: connect_gateway(cluster.leader))
             theirs["dead_s"] = _their_dead(cluster.leader)
         figures |= prefixed("etcd", theirs)
-        for key in ("hand_over", "client_hand_over"):
-            figures[f"{key}_ratio"] = figures[f"{key}_ms"] / figures["etcd_hand_over_ms"]
+        figures["hand_over_ratio"] = figures["hand_over_ms"] / figures["etcd_hand_over_ms"]
         for clients in CLIENTS:
             key = f"clients{clients}"
             figures[f"{key}_ratio"] = figures[f"{key}_per_s"] / figures[f"etcd_{key}_per_s"]
@@ -116,36 +110,29 @@ def _measure_contention(connect: Callable[[], Take]) -> dict[str, float]:
         rounds = [_together(connect, clients, work) for _ in range(ROUNDS)]
         figures[f"clients{clients}_per_s"] = clients * count / median(rounds)
 
-    figures["hand_over_ms"] = _measure_handoff_ms(connect)
+    takers = [connect() for _ in range(WAITING + 1)]
+    handoffs = [measure_handoff(takers, lambda: nullcontext({})) for _ in range(ROUNDS)]
+    figures["hand_over_ms"] = medians(handoffs)["value"]
     return figures
 
 
-def _measure_clients(socket: Path) -> dict[str, Any]:
-    with ExitStack() as stack:
-
-        def connect() -> Take:
-            return partial(stack.enter_context(Client(f"unix:{socket}")).lock, wait_s=60)
-
-        return {"client_hand_over_ms": _measure_handoff_ms(connect)}
-
-
-def _measure_handoff_ms(connect: Callable[[], Take]) -> float:
-    """Return the mean time from one holder to the next, as the median of several rounds."""
-    first, *others = (connect() for _ in range(WAITING + 1))
+def measure_handoff(
+    takers: Sequence[Take], measure_cpu: Callable[[], AbstractContextManager[dict[str, float]]]
+) -> dict[str, float]:
+    """Return the mean milliseconds from one holder to the next as "value", and the CPU figures."""
+    first, *others = takers
 
     def acquire(take: Take) -> float:
         with take("shared"):
             return time.monotonic()
 
-    def run_round() -> float:
-        with ThreadPoolExecutor(WAITING) as pool:
-            with first("shared"):
-                waiters = [pool.submit(acquire, take) for take in others]
-                time.sleep(QUEUE_UP_S)
-                released_s = time.monotonic()
-            return 1000 * (max(waiter.result() for waiter in waiters) - released_s) / WAITING
-
-    return median(run_round() for _ in range(ROUNDS))
+    with ExitStack() as measuring, ThreadPoolExecutor(WAITING) as pool:
+        with first("shared"):
+            waiters = [pool.submit(acquire, take) for take in others]
+            time.sleep(QUEUE_UP_S)
+            cpu, released_s = measuring.enter_context(measure_cpu()), time.monotonic()
+        taken_s = max(waiter.result() for waiter in waiters) - released_s
+    return {"value": 1000 * taken_s / WAITING, **cpu}
 
 
 def _together(
@@ -177,10 +164,10 @@ def _our_dead(plane: ControlPlane) -> float:
         return time.monotonic() - began_s
 
 
-def _gateway(address: str) -> Take:
+def connect_gateway(address: str) -> Take:
     """Open a connection with its own lease."""
     connection = etcd.Connection(address, timeout_s=120)
-    lease = connection.post("/v3/lease/grant", {"TTL": 120})["ID"]
+    lease = connection.grant_lease()
 
     @contextmanager
     def take(name: str) -> Iterator[None]:
@@ -194,8 +181,8 @@ def _gateway(address: str) -> Take:
 
 def _their_dead(address: str) -> float:
     connection, key = etcd.Connection(address), base64.b64encode(b"dead").decode()
-    lease = connection.post("/v3/lease/grant", {"TTL": TTL_S})["ID"]
+    lease = connection.grant_lease(TTL_S)
     connection.post("/v3/lock/lock", {"name": key, "lease": lease})
     began_s = time.monotonic()
-    with _gateway(address)("dead"):
+    with connect_gateway(address)("dead"):
         return time.monotonic() - began_s

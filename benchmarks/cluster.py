@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -106,6 +106,7 @@ class Serving:
         configs = _build_configs(directory, size, tls=tls, election_ms=election_ms, backup=backup)
         self._build_configs = {c.node.name: c for c in configs}
         self.folder = directory
+        self.environment: dict[str, str] | None = None  # None inherits this process's environment.
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.names = list(self._build_configs)
         for name, config in self._build_configs.items():
@@ -116,7 +117,8 @@ class Serving:
         """Start the named nodes, or all."""
         for name in names or self.names:
             words = ["server", "--bootstrap", "--config", self.folder / f"{name}.yaml"]
-            self._processes[name] = subprocess.Popen([sys.executable, "-m", "heroctl_cli", *words])
+            command = [sys.executable, "-m", "heroctl_cli", *words]
+            self._processes[name] = subprocess.Popen(command, env=self.environment)
 
     def kill(self, name: str) -> None:
         """Kill one node with SIGKILL."""
@@ -171,12 +173,15 @@ def serving(
     election_ms: int = 1000,
     backup: Backup | None = None,
     limits: Limits | None = None,
+    release: Path | None = None,
 ) -> Iterator[Serving]:
-    """Start a new local cluster and wait for its leader."""
+    """Start a new local cluster and wait for its leader. `release` is another installed version."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
         nodes = Serving(
             Path(directory), size, tls=tls, election_ms=election_ms, backup=backup, limits=limits
         )
+        if release is not None:
+            nodes.environment = {**os.environ, "PYTHONPATH": str(release), "PYTHONSAFEPATH": "1"}
         try:
             nodes.start()
             nodes.leader()
@@ -270,6 +275,27 @@ def wait_until_ready(plane: ControlPlane, timeout_s: float = TIMEOUT_S) -> None:
         if time.monotonic() > end_s:
             raise TimeoutError(f"node {plane.config.node.name} is not ready")
         time.sleep(0.001)
+
+
+@contextmanager
+def measure_cpu(
+    process_ids: Mapping[str, int], leader: str, count: int
+) -> Iterator[dict[str, float]]:
+    """Yield figures that, after the block, hold each party's CPU microseconds per operation."""
+
+    def read_cpu_s() -> dict[str, float]:
+        nodes = {name: read_process_cpu_s(pid) for name, pid in process_ids.items()}
+        leader_s = nodes.pop(leader)
+        return {"client": time.process_time(), "leader": leader_s, "followers": sum(nodes.values())}
+
+    before, figures = read_cpu_s(), dict[str, float]()
+    yield figures
+    figures |= {f"{key}_cpu_us": (s - before[key]) / count * 1e6 for key, s in read_cpu_s().items()}
+
+
+def read_process_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process. Unlike /proc/PID/stat, this is exact."""
+    return time.clock_gettime((~pid << 3) | 2)  # This is Linux's clock_getcpuclockid.
 
 
 def free_addresses(count: int) -> list[str]:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster import free_addresses
+from benchmarks.load import VALUE, Put
 from heroctl_core.crypto import pki
 
 MISSING: Final = (
@@ -65,6 +66,16 @@ class Connection:
         """Write one key."""
         self.post("/v3/kv/put", _encode_pair(key, value))
 
+    def get(self, key: str, *, is_stale: bool) -> bytes | None:
+        """Return the value of one key, or None if it does not exist."""
+        body = {"key": base64.b64encode(key.encode()).decode(), "serializable": is_stale}
+        pairs = self.post("/v3/kv/range", body).get("kvs")
+        return base64.b64decode(pairs[0]["value"]) if pairs else None
+
+    def grant_lease(self, ttl_s: int = 600) -> int:
+        """Return the id of a new lease."""
+        return int(self.post("/v3/lease/grant", {"TTL": ttl_s})["ID"])
+
     def status(self) -> dict[str, Any]:
         """Return the node's status, which includes leader, raftIndex and raftAppliedIndex."""
         return self.post("/v3/maintenance/status", {})
@@ -79,6 +90,18 @@ class Connection:
     def close(self) -> None:
         """Close the connection."""
         self._http.close()
+
+
+def connect_gateway(address: str) -> Put:
+    """Return a write function with its own keep-alive connection to etcd's gateway."""
+    connection = Connection(address)
+    value = base64.b64encode(json.dumps(VALUE).encode()).decode()
+
+    def put(name: str) -> None:
+        key = base64.b64encode(name.encode()).decode()
+        connection.post("/v3/kv/put", {"key": key, "value": value})
+
+    return put
 
 
 class Etcd:
@@ -178,6 +201,10 @@ class Etcd:
             if status.get("leader", "0") == status["header"]["member_id"]:
                 yield address
 
+    def process_ids(self) -> dict[str, int]:
+        """Return the process id of each running node."""
+        return {name: process.pid for name, process in self.processes.items()}
+
     def leader_name(self) -> str:
         """Return the name of the node that was the leader when `wait` returned."""
         return self._names[self._clients.index(self.leader)]
@@ -199,11 +226,9 @@ class Etcd:
         return float(found[1])
 
     def stop(self) -> None:
-        """Terminate the processes."""
-        for process in self.processes.values():
-            process.terminate()
-        for process in self.processes.values():
-            process.wait(30)
+        """Kill all nodes. A clean shutdown is unnecessary, because their data is discarded."""
+        for name in list(self.processes):
+            self.kill(name)
 
     def save_snapshot(self, path: Path) -> float:
         """Return the duration of `etcdctl snapshot save` in seconds."""

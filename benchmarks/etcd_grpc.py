@@ -1,6 +1,6 @@
-"""Writes to etcd through its gRPC API, with grpcio (dependency group `bench`).
+"""Requests to etcd through its gRPC API, with grpcio (dependency group `bench`).
 
-The one message that is needed is encoded by hand, and responses are not decoded. This costs less
+The few messages that are needed are encoded by hand, and responses are not decoded. This costs less
 than a generated client, so it does not understate etcd.
 """
 
@@ -11,6 +11,10 @@ from typing import Any, Final
 
 MISSING: Final = "etcd's gRPC API was skipped: grpcio is not installed (pip install --group bench)"
 PUT_METHOD: Final = "/etcdserverpb.KV/Put"
+RANGE_METHOD: Final = "/etcdserverpb.KV/Range"
+WATCH_METHOD: Final = "/etcdserverpb.Watch/Watch"
+LOCK_METHOD: Final = "/v3lockpb.Lock/Lock"
+UNLOCK_METHOD: Final = "/v3lockpb.Lock/Unlock"
 
 
 def is_installed() -> bool:
@@ -23,7 +27,9 @@ def open_channel(address: str, *, is_async: bool = False) -> Any:
     import grpc
 
     connect = grpc.aio.insecure_channel if is_async else grpc.insecure_channel
-    return connect(address, options=[("grpc.enable_http_proxy", 0)])
+    # Without the second option, all channels of a process would share one connection.
+    options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+    return connect(address, options=options)
 
 
 def encode_put(key: str, value: bytes) -> bytes:
@@ -31,10 +37,34 @@ def encode_put(key: str, value: bytes) -> bytes:
     return _encode_field(1, key.encode()) + _encode_field(2, value)
 
 
+def encode_range(key: str, *, is_stale: bool) -> bytes:
+    """Encode a RangeRequest for one key. Its seventh field is `serializable`."""
+    return _encode_field(1, key.encode()) + bytes([7 << 3, is_stale])
+
+
+def encode_watch(key: str) -> bytes:
+    """Encode a WatchRequest that creates a watch of one key."""
+    return _encode_field(1, _encode_field(1, key.encode()))
+
+
+def encode_lock(name: str, lease: int) -> bytes:
+    """Encode a LockRequest."""
+    return _encode_field(1, name.encode()) + bytes([2 << 3]) + _encode_varint(lease)
+
+
+def encode_unlock(name: str, lease: int) -> bytes:
+    """Encode an UnlockRequest with the key that etcd derives from a lock and its lease."""
+    return _encode_field(1, f"{name}/{lease:x}".encode())
+
+
 def _encode_field(number: int, data: bytes) -> bytes:
     """Encode a length-delimited protobuf field."""
-    head, size = bytearray([number << 3 | 2]), len(data)
-    while size > 0x7F:
-        head.append(size & 0x7F | 0x80)
-        size >>= 7
-    return bytes([*head, size]) + data
+    return bytes([number << 3 | 2]) + _encode_varint(len(data)) + data
+
+
+def _encode_varint(number: int) -> bytes:
+    encoded = bytearray()
+    while number > 0x7F:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes([*encoded, number])

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import ExitStack
 from typing import Final
 
 from benchmarks import etcd, etcd_grpc
-from benchmarks.bench_etcd import connect_gateway
-from benchmarks.cluster import Serving
+from benchmarks.cluster import Serving, measure_cpu
 from benchmarks.load import VALUE, blocking, make_value, prefixed
 from heroctl_core import AsyncClient, Client
 
@@ -71,8 +70,8 @@ class EtcdClients:
         """Run each workload once."""
         cluster, put = self._cluster, self._put
         workloads = {
-            "gateway_threads": _plan_threads(lambda: connect_gateway(cluster.leader)),
-            "gateway_lone": _plan_lone(lambda: connect_gateway(cluster.leader)),
+            "gateway_threads": _plan_threads(lambda: etcd.connect_gateway(cluster.leader)),
+            "gateway_lone": _plan_lone(lambda: etcd.connect_gateway(cluster.leader)),
         }
         if put is not None:
 
@@ -82,8 +81,7 @@ class EtcdClients:
             workloads["grpc_threads"] = _plan_threads(lambda: write)
             workloads["grpc_lone"] = _plan_lone(lambda: write)
             workloads["grpc_tasks"] = WRITERS * WRITES_EACH, lambda: asyncio.run(self._run_tasks())
-        process_ids = {name: process.pid for name, process in cluster.processes.items()}
-        return _run_workloads(workloads, process_ids, cluster.leader_name())
+        return _run_workloads(workloads, cluster.process_ids(), cluster.leader_name())
 
     async def _run_tasks(self) -> Figures:
         async with etcd_grpc.open_channel(self._cluster.leader, is_async=True) as channel:
@@ -121,26 +119,7 @@ def _run_workloads(
     """Return the figures of each workload, which is given with its number of writes."""
     figures: Figures = {}
     for name, (count, run) in workloads.items():
-        with _measure_cpu(process_ids, leader, count) as cpu:
+        with measure_cpu(process_ids, leader, count) as cpu:
             figures |= prefixed(name, run())
         figures |= prefixed(name, cpu)
     return figures
-
-
-@contextmanager
-def _measure_cpu(process_ids: Mapping[str, int], leader: str, count: int) -> Iterator[Figures]:
-    """Yield figures that, after the block, hold the CPU microseconds per write of each party."""
-
-    def read_cpu_s() -> Figures:
-        nodes = {name: _read_process_cpu_s(pid) for name, pid in process_ids.items()}
-        leader_s = nodes.pop(leader)
-        return {"client": time.process_time(), "leader": leader_s, "followers": sum(nodes.values())}
-
-    before, figures = read_cpu_s(), dict[str, float]()
-    yield figures
-    figures |= {f"{key}_cpu_us": (s - before[key]) / count * 1e6 for key, s in read_cpu_s().items()}
-
-
-def _read_process_cpu_s(pid: int) -> float:
-    """Return the CPU time of a process. Unlike /proc/PID/stat, this is exact."""
-    return time.clock_gettime((~pid << 3) | 2)  # This is Linux's clock_getcpuclockid.

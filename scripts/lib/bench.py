@@ -1,7 +1,8 @@
 """Run a benchmark by name, or list all benchmarks.
 
 A benchmark is a module `benchmarks/bench_<name>.py`. The first line of its docstring says what it
-measures, and its `main(as_json: bool) -> int` returns the exit code.
+measures, and its `main(as_json: bool) -> int` returns the exit code. If the module has
+`add_arguments(parser)`, `main` also receives those options as keyword arguments.
 """
 
 from __future__ import annotations
@@ -27,18 +28,22 @@ def list_benchmarks() -> dict[str, str]:
 def main() -> int:
     """Run the requested benchmark and return its exit code."""
     known = list_benchmarks()
-    parser = argparse.ArgumentParser(prog="scripts/bench", description="Run one benchmark.")
-    parser.add_argument("name", nargs="?", metavar="NAME")
-    parser.add_argument("--json", action="store_true", help="print the figures as one JSON object")
-    arguments = parser.parse_args()
-    if arguments.name is None:
+    if len(sys.argv) == 1:
         for name, summary in known.items():
             print(f"{name:<12} {summary}")
         return 0
-    if arguments.name not in known:
-        parser.error(f"no benchmark {arguments.name!r}; available: {', '.join(known) or 'none'}")
-    module = importlib.import_module(f"benchmarks.bench_{arguments.name}")
-    code: int = module.main(as_json=arguments.json)
+    parser = argparse.ArgumentParser(prog="scripts/bench", description="Run one benchmark.")
+    parser.add_argument("name", metavar="NAME")
+    parser.add_argument("--json", action="store_true", help="print the figures as one JSON object")
+    name = next((word for word in sys.argv[1:] if not word.startswith("-")), "")
+    module = importlib.import_module(f"benchmarks.bench_{name}") if name in known else None
+    if module is not None and hasattr(module, "add_arguments"):
+        module.add_arguments(parser)
+    options = vars(parser.parse_args())
+    if module is None:
+        parser.error(f"no benchmark {name!r}; available: {', '.join(known) or 'none'}")
+    del options["name"]
+    code: int = module.main(as_json=options.pop("json"), **options)
     return code
 
 

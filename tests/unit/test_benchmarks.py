@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import inspect
 import sys
 from importlib import import_module
@@ -31,7 +32,10 @@ def test_benchmark_has_a_question_a_main_and_unique_keys(
     question = (module.__doc__ or "").partition("\n")[0]
     assert question.startswith("How ") and question.endswith(".")
     assert len(question) <= 100
-    assert list(inspect.signature(module.main).parameters) == ["as_json"]
+    parser = argparse.ArgumentParser()
+    getattr(module, "add_arguments", lambda _: None)(parser)
+    options = vars(parser.parse_args([]))
+    assert list(inspect.signature(module.main).parameters) == ["as_json", *options]
     keys = [line.key for line in module.LINES]
     assert len(keys) == len(set(keys)) > 0
     assert all(line.at_most is None or line.at_least is None for line in module.LINES)
