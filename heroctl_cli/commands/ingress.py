@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..resource import build_resource_group
-from .ingress_write import write_ingress
+from .ingress_write import forget_proxy, write_ingress
 
 command = build_resource_group(
     "ingress",
@@ -11,3 +11,4 @@ command = build_resource_group(
     {"HOST": "host", "PATH": "path", "JOB": "job", "PORT": "port", "TLS": "tls"},
 )
 command.add_command(write_ingress)
+command.add_command(forget_proxy)

@@ -1,4 +1,4 @@
-"""`heroctl ingress write`: keep the configuration of nginx or Caddy in line with the routes."""
+"""`heroctl ingress write` and `forget`: keep nginx or Caddy in line with the routes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from heroctl_core import Invalid, NotApplied, Unreachable, UsageError
+from heroctl_core import HeroctlError, Invalid, NotApplied, OutcomeUnknown, Unreachable, UsageError
 
 from ..cluster import connection
 from ..terminal import output, signals
@@ -29,6 +29,14 @@ _PORT = click.IntRange(1, 65535)
     "--reload", metavar="COMMAND", default="",
     help="Run this command, without a shell, after each change of FILE.",
 )  # fmt: skip
+@click.option(
+    "--name", metavar="NAME",
+    help="Register the proxy under this name, so that rollouts wait until it has loaded them.",
+)  # fmt: skip
+@click.option(
+    "--wildcard-tls", is_flag=True,
+    help="Allow new TLS routes for hosts such as *.example.org. Caddy needs a DNS challenge.",
+)  # fmt: skip
 @click.option("--once", is_flag=True, help="Write FILE once and exit.")
 @click.option("--bind", metavar="IP", help="The address on which the proxy listens (default: all).")
 @click.option("--http-port", type=_PORT, default=80, show_default=True, help="For plain routes.")
@@ -40,6 +48,8 @@ def write_ingress(
     file: Path,
     *,
     reload: str,
+    name: str | None,
+    wildcard_tls: bool,
     once: bool,
     bind: str | None,
     http_port: int,
@@ -47,6 +57,7 @@ def write_ingress(
 ) -> None:
     """Write a proxy's configuration once, or until a signal arrives."""
     from heroctl_core.orchestration import IngressWriter, Listeners
+    from heroctl_core.toolkit.values import check_name
 
     from ..terminal import logs
 
@@ -62,17 +73,41 @@ def write_ingress(
         command = shlex.split(reload)
     except ValueError as error:
         raise UsageError(f"--reload is not a valid command line: {error}") from None
+    try:
+        name = name if name is None else check_name(name)
+    except ValueError as error:
+        raise UsageError(f"--name {error}") from None
     with connection.connect(addr) if once else connection.build_service_client(addr) as client:
-        writer = IngressWriter(client, proxy, file, listeners, command)
+        writer = IngressWriter(
+            client, proxy, file, listeners, command, name=name, wildcard_tls=wildcard_tls
+        )
         if once:
-            writer.update()  # Without a log handler, warnings go to stderr as plain lines.
+            # Without a log handler, warnings go to stderr as plain lines.
+            if (failed := writer.update().routes) and (command or name):
+                raise HeroctlError(f"the proxy serves all routes except {', '.join(failed)}")
             result = {"proxy": proxy, "file": str(file)}
             output.print_result(result, text=lambda: output.print_line(f"wrote {file}"))
             return
         signal_queue = signals.create_signal_queue(signal.SIGINT, signal.SIGTERM)
         with logs.server_logging():
             # A missing permission, directory or command ends the program; an outage does not.
-            with suppress(NotApplied, Unreachable):
+            with suppress(NotApplied, OutcomeUnknown, Unreachable):
                 writer.update()
             with writer.start():
                 signal_queue.get()
+
+
+@click.command(
+    "forget",
+    help="Stop waiting for the proxy NAME in rollouts. Stop its writer first, or it registers the "
+    "proxy again.",
+)
+@click.argument("name")
+@connection.add_connection_options
+def forget_proxy(addr: str | None, name: str) -> None:
+    """Delete the record of a proxy."""
+    from heroctl_core.toolkit.jobs import PROXIES_PREFIX
+
+    with connection.connect(addr) as client:
+        client.settings.delete(PROXIES_PREFIX + name)
+    output.print_result({"proxy": name}, text=lambda: output.print_line(f"forgot proxy {name}"))

@@ -30,6 +30,7 @@ PARTIAL_SUFFIX: Final = ".partial"
 LOCK_NAME: Final = "lock"
 UNSYNCED_BYTES_MAX: Final = limits.MIB  # An fsync of another file may have to wait for these.
 _SYSTEMD_UNIT: Final = "heroctl-server.service"
+_MAX_LINKS: Final = 40  # the longest chain of links that Linux follows
 KEPT_COPIES: Final = 3
 KEPT_S: Final = 7 * 24 * 3600
 MIN_FREE_FRACTION: Final = 0.1
@@ -71,6 +72,17 @@ def write_all(fd: int, data: bytes | memoryview) -> None:
         written += os.write(fd, memoryview(data)[written:])
 
 
+def is_descriptor_link(path: Path) -> bool:
+    """Return whether `path` is a link to a file descriptor, as /dev/stdout is."""
+    for _ in range(_MAX_LINKS):
+        if not path.is_symlink():
+            break
+        path = path.parent / path.readlink()
+        if path.parent.name == "fd" and path.name.isdecimal():
+            return True
+    return False
+
+
 class AtomicFile:
     """A context manager that creates a file atomically, or not at all if the block raises.
 
@@ -96,7 +108,7 @@ class AtomicFile:
         with wrap_os_errors(self.path):
             if self.path.is_dir():
                 raise UsageError(f"{self.path} is a directory", hint="specify a file name")
-            if self.path.exists() and not self.path.is_file():
+            if is_descriptor_link(self.path) or (self.path.exists() and not self.path.is_file()):
                 # The rename could otherwise replace /dev/null with a regular file for all programs.
                 raise UsageError(f"{self.path} is not a regular file", hint="specify a file name")
             self._check_target_absent()

@@ -9,15 +9,27 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from ..errors import Invalid
 from .addresses import is_ip_address
-from .ingress_table import RoutingTable
+from .ingress_table import LoadedRoutes, RoutingTable, join_address
 
+MARKER_HOST: Final = "heroctl.invalid"
 _HEADER: Final = "# Written by heroctl ingress write. Changes to this file are overwritten."
 _HOST: Final = re.compile(r"\*|(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*")
+# Other upgrades are not passed on, because a client could then reach paths that have no route.
+_NGINX_WEBSOCKETS: Final = (
+    'set $heroctl_upgrade "";',
+    "set $heroctl_connect close;",
+    "if ($http_upgrade ~* ^websocket$) {",
+    "    set $heroctl_upgrade websocket;",
+    "    set $heroctl_connect upgrade;",
+    "}",
+    "proxy_set_header Upgrade $heroctl_upgrade;",
+    "proxy_set_header Connection $heroctl_connect;",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,42 +54,54 @@ class Site:
     paths: Sequence[tuple[str, Sequence[str]]]  # The root path is "".
 
 
-def build_sites(table: RoutingTable) -> tuple[list[Site], list[str]]:
+class Marker(NamedTuple):
+    """A host on the HTTP port that answers with a digest of the file."""
+
+    host: str
+    digest: str
+
+
+def build_sites(table: RoutingTable | LoadedRoutes) -> tuple[list[Site], dict[str, str]]:
     """Group the routes into sites, with exact hosts before wildcards.
 
-    Also return a warning for each route that is left out.
+    Also return the reason for each route that is left out, by name.
     """
     sites: dict[tuple[str, bool], dict[str, list[str]]] = {}
-    warnings = []
+    reasons = {}
     for name, route in table.routes.items():
         # Both proxies match the decoded path. Bytes that are not UTF-8 become unprintable here.
         host, path = route.host.lower(), unquote(route.path, errors="surrogateescape").rstrip("/")
         if not (_HOST.fullmatch(host) and path.isprintable() and route.path.startswith("/")):
-            warnings.append(f"route {name} is left out: a proxy cannot match its host or path")
+            reasons[name] = "it is left out, because a proxy cannot match its host or path"
+        elif f".{host}".endswith(f".{MARKER_HOST}"):
+            reasons[name] = "it is left out, because its host is reserved"
         elif path in (paths := sites.setdefault((host, route.tls), {})):
-            warnings.append(f"route {name} is left out: another route has its host and path")
+            reasons[name] = "it is left out, because another route has its host and path"
         else:
-            paths[path] = [_join(*upstream) for upstream in table.find_upstreams(route)]
+            paths[path] = list(dict.fromkeys(map(str, table.find_upstreams(route))))
     ordered = sorted(sites, key=lambda key: (key[0] == "*", key[0].startswith("*"), key))
-    return [Site(*key, sorted(sites[key].items(), reverse=True)) for key in ordered], warnings
+    return [Site(*key, sorted(sites[key].items(), reverse=True)) for key in ordered], reasons
 
 
-def render_nginx(sites: Sequence[Site], listeners: Listeners) -> str:
+def render_nginx(sites: Sequence[Site], listeners: Listeners, marker: Marker | None = None) -> str:
     """Return a file for an `include` in nginx's `http` block."""
     lines = [_HEADER]
     pools = sorted({tuple(upstreams) for site in sites for _, upstreams in site.paths if upstreams})
     names = {pool: f"heroctl_{number}" for number, pool in enumerate(pools, 1)}
     for pool, name in names.items():
-        lines += _block(f"upstream {name}", [f"server {upstream};" for upstream in pool])
-    for tls in sorted({site.tls for site in sites}):
+        # By default, one request that fails on every replica disables them all for 10 seconds.
+        lines += _block(f"upstream {name}", [f"server {server} max_fails=0;" for server in pool])
+    for tls in sorted({site.tls for site in sites} | ({False} if marker else set())):
         # nginx sends requests for unknown hosts to the first server of a port.
         lines += _block("server", [_format_nginx_listen(listeners, tls=tls), "return 404;"])
+    if marker:
+        body = [_format_nginx_listen(listeners, tls=False), _format_nginx_name(marker.host)]
+        lines += _block("server", [*body, f'return 200 "{marker.digest}";'])
     for site in sites:
-        # Plain names longer than server_names_hash_bucket_size would make nginx reject the file.
-        pattern = ".+" if site.host == "*" else site.host.replace(".", r"\.").replace("*", "[^.]+")
         body = [
             _format_nginx_listen(listeners, tls=site.tls),
-            f"server_name ~^{pattern}$;",
+            _format_nginx_name(site.host),
+            *_NGINX_WEBSOCKETS,
             "proxy_http_version 1.1;",
             "proxy_connect_timeout 2s;",
             "proxy_next_upstream error timeout;",
@@ -98,12 +122,16 @@ def render_nginx(sites: Sequence[Site], listeners: Listeners) -> str:
     return "\n".join([*lines, ""])
 
 
-def render_caddy(sites: Sequence[Site], listeners: Listeners) -> str:
+def render_caddy(sites: Sequence[Site], listeners: Listeners, marker: Marker | None = None) -> str:
     """Return a file for an `import` at the top level of a Caddyfile."""
     # Caddy refuses to import a file that has only comments.
     lines = [_HEADER, *([] if sites else _block("(heroctl_no_routes)", []))]
+    bind = [f"bind {listeners.address}"] if listeners.address else []
+    if marker:
+        head = f"http://{marker.host}:{listeners.http_port}"
+        lines += _block(head, [*bind, f'respond "{marker.digest}" 200'])
     for site in sites:
-        body = [f"bind {listeners.address}"] if listeners.address else []
+        body = [*bind]
         handlers: list[str] = []
         for number, (path, upstreams) in enumerate(site.paths, 1):
             # Unlike `path`, a regular expression is case-sensitive and can match a literal `*`.
@@ -128,12 +156,14 @@ def _escape_for_caddy(path: str) -> str:
 
 def _format_nginx_listen(listeners: Listeners, *, tls: bool) -> str:
     port = listeners.https_port if tls else listeners.http_port
-    endpoint = _join(listeners.address, port) if listeners.address else port
+    endpoint = join_address(listeners.address, port) if listeners.address else port
     return f"listen {endpoint}{' ssl' if tls else ''};"
 
 
-def _join(address: str, port: int) -> str:
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+def _format_nginx_name(host: str) -> str:
+    # Plain names longer than server_names_hash_bucket_size would make nginx reject the file.
+    pattern = ".+" if host == "*" else host.replace(".", r"\.").replace("*", "[^.]+")
+    return f"server_name ~^{pattern}$;"
 
 
 def _block(head: str, body: Sequence[str]) -> Iterator[str]:
@@ -142,7 +172,7 @@ def _block(head: str, body: Sequence[str]) -> Iterator[str]:
     yield "}"
 
 
-FORMATS: Final[dict[str, Callable[[Sequence[Site], Listeners], str]]] = {
+FORMATS: Final[dict[str, Callable[[Sequence[Site], Listeners, Marker | None], str]]] = {
     "nginx": render_nginx,
     "caddy": render_caddy,
 }

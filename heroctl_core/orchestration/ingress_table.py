@@ -7,7 +7,7 @@ history was deleted. Any other missing row was lost, and its entry stays.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -39,6 +39,33 @@ class RouteEntry:
     def __post_init__(self) -> None:
         _check_types((self.host, self.path, self.job, self.port), (str, str, str, int))
 
+    @property
+    def target(self) -> tuple[str, int]:
+        """The job and the port that receive the traffic."""
+        return self.job, self.port
+
+    def is_same_as(self, other: RouteEntry | None) -> bool:
+        """Return whether both define the same route, in whatever history they were seen."""
+        return other is not None and replace(other, seen_in=self.seen_in) == self
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Upstream:
+    """The IP address and port of a replica, and its machine."""
+
+    address: str
+    port: int
+    machine: str
+
+    def __post_init__(self) -> None:
+        _check_types((is_ip_address(self.address) and self.address, self.port), (str, int))
+
+    def __str__(self) -> str:
+        return join_address(self.address, self.port)
+
+
+Pools = Mapping[tuple[str, int], Sequence[Upstream]]  # by job and port
+
 
 @dataclass(frozen=True, slots=True)
 class MachineEntry:
@@ -54,6 +81,11 @@ class MachineEntry:
             raise ValueError("a machine's address is not an IP address")
         for endpoint in self.endpoints:
             _check_types(endpoint, (str, int, int))
+
+
+def join_address(address: str, port: int) -> str:
+    """Return an IP address and a port as they are written in a URL."""
+    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
 def _check_types(values: tuple[object, ...], types: tuple[type, ...]) -> None:
@@ -72,20 +104,26 @@ class RoutingTable:
     machines: Mapping[str, MachineEntry] = field(default_factory=dict)
     placements: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
-    def find_upstreams(self, route: RouteEntry) -> list[tuple[str, int]]:
+    def find_upstreams(self, route: RouteEntry) -> list[Upstream]:
         """Return the addresses and ports that serve a route.
 
         Lost machines count only if there is no other, because a job outlives its silent agent.
         """
         placement = self.placements.get(route.job, self.machines)
         upstreams = {
-            (machine.address, host_port): machine.is_lost
+            Upstream(machine.address, host_port, name): machine.is_lost
             for name, machine in self.machines.items()
             if name in placement
             for job, port, host_port in machine.endpoints
-            if (job, port) == (route.job, route.port)
+            if (job, port) == route.target
         }
         return sorted([key for key, is_lost in upstreams.items() if not is_lost] or upstreams)
+
+    def is_reused(self, upstream: Upstream, job: str) -> bool:
+        """Return whether the machine of a former upstream of `job` has given its port away."""
+        machine = self.machines.get(upstream.machine)
+        endpoints = machine.endpoints if machine else ()
+        return any(port == upstream.port and other != job for other, _, port in endpoints)
 
     def to_json(self) -> dict[str, Any]:
         """Return the table as a JSON object."""
@@ -94,10 +132,6 @@ class RoutingTable:
     @classmethod
     def from_json(cls, document: Any) -> RoutingTable:
         """Parse the result of `to_json`, or raise an error that depends on the damage."""
-        routes = {
-            name: RouteEntry(**{**route, "seen_in": History(*route["seen_in"])})
-            for name, route in document["routes"].items()
-        }
         machines = {
             name: MachineEntry(
                 machine["address"],
@@ -108,7 +142,38 @@ class RoutingTable:
             for name, machine in document["machines"].items()
         }
         placements = {job: tuple(names) for job, names in document["placements"].items()}
-        return cls(routes, machines, placements)
+        return cls(_parse_routes(document["routes"]), machines, placements)
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedRoutes:
+    """The routes and upstreams in a proxy's file, which can differ from those in the table."""
+
+    routes: Mapping[str, RouteEntry] = field(default_factory=dict)
+    pools: Pools = field(default_factory=dict)
+
+    def find_upstreams(self, route: RouteEntry) -> Sequence[Upstream]:
+        """Return the upstreams of one of the routes."""
+        return self.pools[route.target]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the routes and upstreams as a JSON object."""
+        document = asdict(self)
+        return {**document, "pools": list(document["pools"].items())}
+
+    @classmethod
+    def from_json(cls, document: Any) -> LoadedRoutes:
+        """Parse the result of `to_json`, or raise an error that depends on the damage."""
+        routes = _parse_routes(document["routes"])
+        pools = {tuple(key): [Upstream(**item) for item in pool] for key, pool in document["pools"]}
+        return cls(routes, {route.target: pools[route.target] for route in routes.values()})
+
+
+def _parse_routes(document: Any) -> dict[str, RouteEntry]:
+    return {
+        name: RouteEntry(**{**route, "seen_in": History(*route["seen_in"])})
+        for name, route in document.items()
+    }
 
 
 def merge_routes(

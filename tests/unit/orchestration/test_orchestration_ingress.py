@@ -149,15 +149,17 @@ def test_only_registered_addresses_and_numeric_ports_are_used(
 
 @real_node_only
 def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
+    put_route(setup.cp, "shop", "web", "shop.test", tls=True)  # There is no marker to wait for.
     runs, ready = setup.directory / "runs", setup.directory / "ready"
     writer = setup.open_writer("sh", "-c", f"echo >> {runs}; cat {ready}")
     with pytest.raises(HeroctlError, match=r"exited with code 1: .*No such file"):
         writer.update()
     ready.touch()
+    runs.unlink()
     writer.update()
     put_report(setup.cp, "n1", "127.0.0.1", web=3001, unrouted=3002)
     writer.update()
-    assert runs.read_text() == "\n\n"
+    assert runs.read_text() == "\n"
 
 
 @pytest.mark.parametrize(

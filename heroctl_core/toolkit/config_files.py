@@ -1,0 +1,122 @@
+"""Keep the configuration file of another program current: write it, check it, and reload."""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import subprocess
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ..base import portable
+from ..base.files import AtomicFile, is_descriptor_link, wrap_os_errors, write_atomic
+from ..errors import FileFault, HeroctlError
+
+__all__ = ["ConfigFile", "run_command"]
+
+_OUTPUT_BYTES: Final = 300
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigFile:
+    """A file that is replaced atomically, and only if it differs. Not thread-safe.
+
+    Attributes:
+        path: The file. If it is a link, the link stays and its target is written.
+        mode: The permissions, or None to keep those of an existing file.
+        owner: The user id and the group id. For -1, that of an existing file is kept if possible.
+        default_mode: The permissions of a new file, if `mode` is None.
+        check: A function that receives the path of the new file, and raises to keep the old one.
+        reload: A function that makes the program read the file, and raises if that fails.
+    """
+
+    path: Path
+    mode: int | None = None
+    owner: tuple[int, int] = (-1, -1)
+    default_mode: int = 0o600
+    check: Callable[[Path], object] | None = None
+    reload: Callable[[], object] | None = None
+
+    def write(self, content: bytes) -> bool:
+        """Replace the file unless it has this content, mode and owner. Return whether it did."""
+        with wrap_os_errors(self.path):
+            target = self._follow_link()
+            old = target.stat() if target.is_file() else None
+            old_mode = stat.S_IMODE(old.st_mode) if old else self.default_mode
+            mode = old_mode if self.mode is None else self.mode
+            old_owner = (old.st_uid, old.st_gid) if old else (-1, -1)
+            is_owned = all(new in (-1, now) for new, now in zip(self.owner, old_owner, strict=True))
+            if old and is_owned and mode == old_mode and target.read_bytes() == content:
+                return False
+            with AtomicFile(target, mode=mode) as file:
+                if not portable.IS_WINDOWS:
+                    for kept in ((old_owner[0], -1), (-1, old_owner[1])):
+                        with suppress(PermissionError):  # Only root may give a file away.
+                            os.fchown(file.fd, *kept)
+                    os.fchown(file.fd, *self.owner)
+                file.write(content)
+                if self.check:
+                    self.check(file.partial)
+                if self.reload:
+                    write_atomic(self._reload_marker, b"")
+        return True
+
+    def reload_if_due(self, *, force: bool = False) -> None:
+        """Reload if no reload has succeeded since the last write, even by an earlier process."""
+        if self.reload and (force or self._reload_marker.exists()):
+            self.reload()
+            with wrap_os_errors(self._reload_marker):
+                self._reload_marker.unlink(missing_ok=True)
+
+    @property
+    def _reload_marker(self) -> Path:
+        # The name is hidden, so that a pattern such as `include conf.d/*` does not match it.
+        return self.path.with_name(f".{self.path.name}.reload")
+
+    def _follow_link(self) -> Path:
+        if not self.path.is_symlink() or is_descriptor_link(self.path):
+            return self.path
+        if not portable.IS_WINDOWS and self.path.lstat().st_uid not in (0, os.geteuid()):
+            raise FileFault(f"{self.path} is another user's link", hint="name its target instead")
+        return Path(os.path.realpath(self.path))
+
+
+def run_command(command: Sequence[str], *, timeout_s: float, show_output: bool = False) -> None:
+    """Run a command without input, and wait for it.
+
+    Args:
+        command: The program and its arguments.
+        timeout_s: The time after which the command and its process group are killed.
+        show_output: Send the output to standard error, instead of quoting its end in an error.
+
+    Raises:
+        HeroctlError: The command could not start, timed out or failed.
+    """
+    # A pipe would stay open for as long as a daemon that the command has started.
+    with wrap_os_errors(command[0]), tempfile.TemporaryFile() as output:
+        process = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=2 if show_output else output,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+        try:
+            code = process.wait(timeout_s)
+        except subprocess.TimeoutExpired:
+            raise HeroctlError(f"{command[0]} did not finish within {timeout_s:g} s") from None
+        finally:
+            if process.poll() is None:
+                if not portable.IS_WINDOWS:
+                    os.killpg(process.pid, signal.SIGKILL)
+                process.kill()
+                process.wait()
+        if code:
+            output.seek(max(0, output.seek(0, os.SEEK_END) - _OUTPUT_BYTES))
+            text = output.read().decode(errors="replace").strip()
+            raise HeroctlError(f"{command[0]} exited with code {code}{text and ': '}{text}")
