@@ -257,7 +257,8 @@ class Watches(Service):
     def schedule_notification(self, watch: Watch) -> None:
         """Schedule a call of the `notify` callback of `watch` on the dispatch thread."""
         self._to_notify.append(watch)
-        self._changed.set()
+        if not self._changed.is_set():
+            self._changed.set()
 
     def close(self, fault: HeroctlError | None = None) -> None:
         """End every watch and stop the dispatch thread. Idempotent.
@@ -408,12 +409,14 @@ class Watches(Service):
 
     def _find_matching_watches(self, event: Event) -> Iterator[Watch]:
         _, table, key, *_ = event
+        is_visible: dict[int, bool] = {}  # Watchers that use one token mostly share an Actor.
         for watched_table in (table, ""):
             for length in self._list_watched_prefix_lengths(watched_table, len(key)):
-                yield from filter(
-                    lambda watch: watch.wants(event),
-                    self._watches.get((watched_table, key[:length]), ()),
-                )
+                for watch in self._watches.get((watched_table, key[:length]), ()):
+                    if (actor := id(watch.actor)) not in is_visible:
+                        is_visible[actor] = watch.wants(event)
+                    if is_visible[actor]:
+                        yield watch
 
     def _list_watched_prefix_lengths(self, table: str, key_length: int) -> list[int]:
         """Return the lengths of the watched prefixes in `table`, up to `key_length`."""

@@ -130,7 +130,7 @@ class Watch:
         Returns:
             False if the timeout passed first.
         """
-        return self._ready.wait(timeout_s)
+        return self._ready.is_set() if timeout_s == 0 else self._ready.wait(timeout_s)
 
     def __iter__(self) -> Iterator[Change]:
         """Yield each change as it arrives, until the watch or the node is closed.
@@ -197,7 +197,8 @@ class Watch:
         revision = events[-1][0]
         if revision <= self._after:
             return
-        self._queue.extend((event, revision - 1) for event in events[:-1])
+        for event in events[:-1]:
+            self._queue.append((event, revision - 1))
         self._queue.append((events[-1], revision))
         self._wake_consumer()
 

@@ -188,6 +188,11 @@ class ApiConnection(asyncio.BufferedProtocol):
 
     # -- Sending
 
+    @property
+    def is_writable(self) -> bool:
+        """Whether the client reads its responses fast enough."""
+        return self._writable.is_set()
+
     def write(self, data: bytes) -> None:
         """Send or buffer `data`, or discard it if the connection is closing."""
         if not self._transport.is_closing():

@@ -81,5 +81,6 @@ class EventLoopInbox:
     def _run_callbacks(self) -> None:
         # Reset the flag first, because a callback posted from now on may miss this run.
         self._is_scheduled = False
-        while self._callbacks:
+        # Later callbacks wait for the next run, so that a busy thread cannot starve the sockets.
+        for _ in range(len(self._callbacks)):
             self._callbacks.popleft()()

@@ -175,8 +175,12 @@ class IncomingRequest:
             ConnectionError: The client has disconnected.
             TimeoutError: The client did not read enough within `timeout_s`.
         """
-        self.connection.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
+        self.send_chunk(chunk)
         await self.connection.drain(timeout_s)
+
+    def send_chunk(self, chunk: bytes) -> None:
+        """Send or buffer a chunk of a streamed response."""
+        self.connection.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
 
     def finish_streamed_response(self) -> None:
         """Complete a streamed response."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from ... import limits
 from ...catalogue.watching.watch import Watch
 from ...errors import HeroctlError, NodeFault, RightsChanged
-from ...values.rows import Change
 from .. import wire
 from ..node_interface import ApiNode
 from . import events
@@ -71,7 +71,7 @@ class WatchHandler:
         prefix = call.query.get("prefix", "")
         # The header takes precedence, because a browser reconnects with its original query.
         since = request.headers.get("last-event-id") or call.query.get("since") or None
-        changes_ready = asyncio.Event()
+        changes_ready = _ChangeSignal()
 
         async def open_watch(opener: Callable[..., Watch], since: str | None) -> Watch:
             # The queue limit does not apply. A thousand watchers may reconnect at once when a node
@@ -81,7 +81,7 @@ class WatchHandler:
                     prefix,
                     since=since,
                     actor=exchange.actor,
-                    notify=lambda: self._inbox.post_callback(changes_ready.set),
+                    notify=partial(self._inbox.post_callback, changes_ready.deliver),
                 )
             )
             watch.change_of = watches.collections.shared_change
@@ -128,7 +128,7 @@ class WatchHandler:
             raise RightsChanged("policies or tokens changed while the watch was being opened")
 
     async def _stream_changes(
-        self, exchange: HttpExchange, watch: Watch, mark: str, changes_ready: asyncio.Event
+        self, exchange: HttpExchange, watch: Watch, mark: str, changes_ready: _ChangeSignal
     ) -> None:
         """Send the watch's changes and periodic bookmarks until the watch ends.
 
@@ -136,7 +136,7 @@ class WatchHandler:
             ConnectionError: The client has disconnected.
             TimeoutError: The client has stopped reading.
         """
-        request, timer = exchange.request, _BookmarkTimer(changes_ready.set)
+        request, timer = exchange.request, _BookmarkTimer(changes_ready.wake)
         request.connection.on_close = timer.expire_now
 
         def build_bookmark_event() -> bytes:
@@ -148,18 +148,28 @@ class WatchHandler:
                 watch.cursor, mark, None if is_behind else exchange.age_s
             )
 
+        def send_without_waiting() -> bool:
+            if not request.connection.is_writable:
+                return False
+            if changes := watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX):
+                request.send_chunk(self._encoder.encode_changes(changes, mark))
+            return not watch.wait(0)
+
         try:
             chunk = build_bookmark_event()
             while True:
-                await request.write_chunk(chunk, _READ_TIMEOUT_S)
-                changes = await _wait_for_changes(watch, changes_ready, timer)
+                if chunk:  # An empty chunk would end the response.
+                    await request.write_chunk(chunk, _READ_TIMEOUT_S)
+                if not (timer.is_due or watch.wait(0)):
+                    await changes_ready.wait(send_without_waiting)
+                changes = watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX)
                 chunk = self._encoder.encode_changes(changes, mark)
                 # More changes are pending, but other requests need a turn too.
                 if len(changes) == _BATCH_EVENTS_MAX:
                     async with self._backlog_lock:
                         await asyncio.sleep(0)
                 if timer.is_due:
-                    await request.connection.drain()  # This raises if the client has disconnected.
+                    await request.connection.drain(_READ_TIMEOUT_S)  # It raises after a disconnect.
                     chunk += build_bookmark_event()
         finally:
             timer.cancel()
@@ -167,6 +177,38 @@ class WatchHandler:
 
 def _make_node_stopping_error() -> NodeFault:
     return NodeFault("this node is stopping", hint="watch another node")
+
+
+class _ChangeSignal:
+    """Lets a watch's task sleep while the event loop sends its changes.
+
+    Waking the task would cost as much as sending the change, so it wakes only for a bookmark, a
+    backlog, a slow client or an error.
+    """
+
+    def __init__(self) -> None:
+        self._woken: asyncio.Future[None] | None = None
+        self._send: Callable[[], bool] = lambda: False
+
+    async def wait(self, send: Callable[[], bool]) -> None:
+        """Sleep until `wake` is called, or until `send` leaves changes unsent or raises."""
+        self._send, self._woken = send, asyncio.get_running_loop().create_future()
+        await self._woken
+
+    def wake(self) -> None:
+        """Wake the task if it sleeps."""
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
+
+    def deliver(self) -> None:
+        """Send the waiting changes, unless the task is awake and will find them itself."""
+        if self._woken is None or self._woken.done():
+            return
+        try:
+            if not self._send():
+                self.wake()
+        except Exception as error:  # noqa: BLE001 - the task raises it
+            self._woken.set_exception(error)
 
 
 class _BookmarkTimer:
@@ -209,20 +251,3 @@ class _BookmarkTimer:
             self._on_due()
         else:
             self._timer = self._loop.call_at(self._due_at_s, self._fire_or_reschedule)
-
-
-async def _wait_for_changes(
-    watch: Watch, changes_ready: asyncio.Event, timer: _BookmarkTimer
-) -> list[Change]:
-    """Wait for the next changes that the watcher may see.
-
-    Return an empty list if a bookmark becomes due first or the client disconnects.
-    """
-    while True:
-        changes_ready.clear()
-        if changes := watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX):
-            return changes
-        if timer.is_due:
-            return []
-        if not watch.wait(0):
-            await changes_ready.wait()

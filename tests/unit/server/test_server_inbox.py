@@ -33,6 +33,22 @@ def test_simultaneous_posts_wake_the_loop() -> None:
     assert asyncio.run(post_both())
 
 
+def test_endless_posts_do_not_starve_the_loop() -> None:
+    async def post_until_the_loop_runs_other_work() -> int:
+        inbox, runs = EventLoopInbox(asyncio.get_running_loop()), list[None]()
+
+        def post_again() -> None:
+            runs.append(None)
+            if len(runs) < 100:
+                inbox.post_callback(post_again)
+
+        post_again()
+        await asyncio.sleep(0)
+        return len(runs)
+
+    assert asyncio.run(post_until_the_loop_runs_other_work()) < 100
+
+
 def test_callback_posted_after_the_loop_closed_is_dropped() -> None:
     """The Raft engine can report the outcome of a write after the server has stopped."""
     loop = asyncio.new_event_loop()

@@ -25,6 +25,7 @@ from heroctl_core.errors import (
     NodeFault,
     RightsChanged,
     SlowConsumer,
+    Unreachable,
 )
 from heroctl_core.server.http import watching
 from heroctl_core.state import events
@@ -119,6 +120,31 @@ def test_watch_delivers_only_rows_that_the_token_may_see(served: ServedNode) -> 
     for name in ("hidden", "web-1", "hidden-too", "web-2"):
         served.node.jobs.put(name, {})
     assert [e.body["name"] for e in next_changes(stream, 2)] == ["web-1", "web-2"]
+
+
+def test_watchers_of_one_change_keep_their_own_permissions(served: ServedNode) -> None:
+    token = served.token({"resource": "job", "name": "web", "actions": ["read"]})
+    callers = (None, token, token, None)
+    streams = [open_stream(served.client(caller), prefix="jobs/") for caller in callers]
+    for name in ("hidden", "web"):
+        served.node.jobs.put(name, {})
+    first_names = [next_changes(stream, 1)[0].body["name"] for stream in streams]
+    assert first_names == ["hidden", "web", "web", "hidden"]
+
+
+def test_change_that_cannot_be_sent_breaks_the_stream(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The change has left the watch's queue, so a stream that continued would miss it."""
+
+    def fail(*_: object) -> bytes:
+        raise ValueError("a defect")
+
+    stream = open_stream(served.client(), prefix="jobs/")
+    monkeypatch.setattr(watching.events, "encode_change_event", fail)
+    served.node.jobs.put("web", {})
+    with pytest.raises(Unreachable):
+        next(stream)
 
 
 def test_restore_ends_the_stream_with_epoch_changed(served: ServedNode) -> None:
