@@ -9,26 +9,71 @@ from __future__ import annotations
 
 import gc
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
 SWITCH_INTERVAL_S: Final = 0.0005
+_STARVED_LAG_S: Final = 0.05
+_CALM_LAG_S: Final = 0.01
+_CALM_S: Final = 5.0
 _IDLE_STEPS: Final = 16
 # The kernel rounds this up to 50 µs, which is enough to hand over the GIL.
 _YIELD_S: Final = 0.000_001
 # This is three times the length of a step, so the work uses a quarter of the time.
 _BUSY_PAUSE_S: Final = 0.0003
+_dedicated: Final = threading.Event()
 
 
 def let_threads_alternate() -> None:
     """Lower Python's thread switch interval to half a millisecond.
 
     A waiting thread then gets the GIL sooner. The setting affects the whole process, so the library
-    leaves the decision to the application. `heroctl server` calls this function.
+    itself lowers it only while its Raft thread is starved. `heroctl server` calls this function.
     """
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+
+
+def dedicate_process() -> None:
+    """Declare that this process only runs a node, so that no service competes for the GIL."""
+    _dedicated.set()
+    let_threads_alternate()
+
+
+def is_process_shared() -> bool:
+    """Return whether the nodes of this process are embedded in a service."""
+    return not _dedicated.is_set()
+
+
+class GilPriority:
+    """Shortens the switch interval while other threads keep the Raft thread from the GIL.
+
+    After each system call, the Raft thread waits about one interval for every busy thread.
+    """
+
+    def __init__(self) -> None:
+        self._intervals_s: tuple[float, float] | None = (
+            None  # The application's, and the short one.
+        )
+        self._until_s = 0.0
+
+    def record_lag(self, lag_s: float, now_s: float) -> None:
+        """Record by how much an iteration of the Raft thread was late."""
+        if lag_s > _CALM_LAG_S:
+            self._until_s = now_s + _CALM_S
+        if lag_s > _STARVED_LAG_S and (own_s := sys.getswitchinterval()) > SWITCH_INTERVAL_S:
+            let_threads_alternate()
+            self._intervals_s = own_s, sys.getswitchinterval()
+        elif self._intervals_s and now_s > self._until_s:
+            self.restore()
+
+    def restore(self) -> None:
+        """Restore the application's interval, unless it has set another in the meantime."""
+        if self._intervals_s and sys.getswitchinterval() == self._intervals_s[1]:
+            sys.setswitchinterval(self._intervals_s[0])
+        self._intervals_s = None
 
 
 def freeze_gc() -> None:

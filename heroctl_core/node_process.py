@@ -19,7 +19,7 @@ from . import limits
 from .base import portable
 from .base.redaction import redact
 from .errors import HeroctlError, NodeFault
-from .interpreter import freeze_gc, let_threads_alternate, suspend_gc
+from .interpreter import dedicate_process, freeze_gc, suspend_gc
 from .node.workers.run_directory import NodeOutcome, NodeRequest, RunDirectory
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ def _open_node(request: NodeRequest) -> ControlPlane:
         from .node.workers.request import load_extensions
 
         portable.raise_open_file_limit()
-        let_threads_alternate()
+        dedicate_process()
         extensions = load_extensions(request.extensions)
         node = ControlPlane.open(**request.arguments, socket=True, extensions=extensions, wait_s=0)
         freeze_gc()

@@ -22,8 +22,8 @@ from heroctl_core.config.values import diff_configs, merge_reloadable
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, UsageError
 from heroctl_core.interpreter import (
+    dedicate_process,
     freeze_gc,
-    let_threads_alternate,
     suspend_gc,
 )
 from heroctl_core.limits import RESERVED_FILES
@@ -96,7 +96,7 @@ def _open_node(path: Path, settings: output.CliSettings, *, bootstrap: bool) -> 
     for warning in loaded.warnings:
         _log.warning("%s: %s", path, warning)
     _raise_open_file_limit(config.limits.api_connections)
-    let_threads_alternate()
+    dedicate_process()
     _reject_root_on_other_users_directory(config.node.data_dir)
     return ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0)
 

@@ -8,6 +8,7 @@ a client needs support it. Functions raise OSError as the system calls do.
 from __future__ import annotations
 
 import errno
+import math
 import os
 import re
 import select
@@ -311,6 +312,15 @@ def set_unread_timeout(sock: socket.socket, timeout_ms: int) -> None:
     """Make the kernel close a connection whose peer stops reading. Only Linux can do this."""
     if sys.platform == "linux":
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+
+
+def get_ack_age_s(sock: socket.socket) -> float:
+    """Return the seconds since the peer's host last acknowledged data, or infinity if unknown."""
+    if sys.platform == "linux":
+        with suppress(OSError, struct.error):
+            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 60)
+            return float(struct.unpack_from("I", info, 56)[0]) / 1000  # tcpi_last_ack_recv
+    return math.inf
 
 
 def try_claim_port_range(first_port: int) -> bool:

@@ -54,8 +54,8 @@ class EngineCallQueue:
         return future
 
     def run_pending(self) -> None:
-        """Run all queued functions."""
-        while self._pending:
+        """Run the functions that are queued now, so that a steady caller cannot hold up Raft."""
+        for _ in range(len(self._pending)):
             function, future = self._pending.popleft()
             if future.set_running_or_notify_cancel():
                 try:

@@ -67,6 +67,7 @@ class Elections:
     timeout_s: float
     deadline_s: float = math.inf
     contact_s: float = -math.inf  # Time of the last valid message from a leader.
+    excused_s: float = 0.0  # The part of the silence since then that was only a stall.
     leader_gone: bool = False  # The leader closed its connection.
     search_started_s: float = -math.inf  # When this node started voting or stopped leading.
     timeout_now_term: int | None = None  # Term in which the leader sent this node TimeoutNow.
@@ -83,9 +84,17 @@ class Elections:
     def record_leader_contact(self) -> None:
         """Reset the election timer after a valid message from the leader."""
         self.contact_s = self.clock.monotonic_s()
-        self.leader_gone = False
+        self.leader_gone, self.excused_s = False, 0.0
         self.reset_timeout()
         self._granted.clear()
+
+    def excuse_silence(self, seconds: float, max_s: float) -> None:
+        """Do not count `seconds` of the leader's silence, up to `max_s` in total."""
+        silent_s = self.seconds_since_leader_contact()
+        if not self.leader_gone and silent_s - seconds < self.timeout_s:
+            seconds = min(seconds, silent_s, max_s - self.excused_s)
+            self.excused_s += seconds
+            self.deadline_s += seconds
 
     def on_leader_disconnected(self) -> None:
         """Shorten the election timeout because the leader's connection closed."""
@@ -103,8 +112,8 @@ class Elections:
         return not self.leader_gone and self.seconds_since_leader_contact() < self.timeout_s
 
     def seconds_since_leader_contact(self) -> float:
-        """Return the seconds since the last message from a leader."""
-        return self.clock.monotonic_s() - self.contact_s
+        """Return the seconds since the last message from a leader, without excused stalls."""
+        return self.clock.monotonic_s() - self.contact_s - self.excused_s
 
     def may_find_leader(self) -> bool:
         """Return False once elections have failed for so long that they will not succeed."""
@@ -182,6 +191,7 @@ def run_follower_iteration(node: RaftNode, *, due: bool) -> None:
         if (number := node.reads.start_read_index_request()) is not None:
             node.send(leader, ["read", number])
     if due:
+        node.stalls.excuse_stalled_leader()
         _ping_silent_members(node)
 
 

@@ -95,11 +95,12 @@ class Leadership:
                 "this node was the leader but lost contact with a majority of voters"
             )
         else:
-            within_s = node.timing.election_timeout_s
-            contact_s = node.replication.get_last_quorum_contact_s(
-                node.configuration, node.member_id
-            )
-            self.quorum_until_s = contact_s + within_s
+            self.quorum_until_s = self._compute_quorum_until_s()
+
+    def _compute_quorum_until_s(self) -> float:
+        node = self._node
+        contact_s = node.replication.get_last_quorum_contact_s(node.configuration, node.member_id)
+        return contact_s + node.timing.election_timeout_s
 
     def batch_proposals(self) -> None:
         """Batch pending proposals into one entry, unless more are expected soon.
@@ -189,7 +190,8 @@ class Leadership:
         node.sender.send_chunks(snapshot_recipients, node.log.dump, node.core.term)
         if due:
             node.replication.record_acknowledged_indexes()
-            if self.has_applied_all_committed():
+            # A leader that has excused its own stall may have been replaced in the meantime.
+            if self.has_applied_all_committed() and now < self._compute_quorum_until_s():
                 node.freshness.record_leader_up_to_date(now)
             self._change_membership(now)
             if self.may_append():

@@ -21,6 +21,7 @@ the configuration or the leader. They import this module only for type checking.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -54,6 +55,7 @@ from .pysyncobj_adapter import RaftCore
 from .reads import Freshness, Reads
 from .replication import Replication
 from .reply import AnyReply, OutcomeFuture
+from .stalls import StallDetector
 
 # Entries kept after compaction, so that slightly lagging followers need no snapshot.
 ENTRIES_KEPT_AFTER_COMPACTION: Final = 2_000
@@ -80,6 +82,7 @@ class RaftNode:
         flush: Callable[[], None],
         wake: Callable[[], None],
         kept_entries: int = ENTRIES_KEPT_AFTER_COMPACTION,
+        get_ack_age_s: Callable[[str], float] = lambda _: math.inf,
     ) -> None:
         """Start from the `machine` and `configuration` of the log's Raft snapshot.
 
@@ -111,6 +114,7 @@ class RaftNode:
         self.clocks = Clocks(self)
         self.admin_requests = AdminRequests(self, wake, number=rng.getrandbits(62))
         self.elections = Elections(clock, rng, timing.election_timeout_s)
+        self.stalls = StallDetector(self, get_ack_age_s)
         applied = log.dump.index if log.dump else log.entries[0][1]
         self.core = RaftCore(member_id, log, CoreCallbacks(self), applied_index=applied)
         self.replication = Replication(self.core, log, send)
@@ -303,6 +307,7 @@ class RaftNode:
             )
         self.proposals.drain_inbox()
         self.reads.drain_inbox()
+        self.stalls.excuse_own_stall()
         if self.leading:
             self.leadership.check_quorum()
         else:
@@ -313,7 +318,9 @@ class RaftNode:
         if self.log.dirty:
             self.notify_callers()  # Callers can use the GIL while the disk syncs.
         self._sync_log_and_send_responses()
-        return self._compute_next_wakeup_s()
+        wait_s = self._compute_next_wakeup_s()
+        self.stalls.excuse_own_stall(next_call_in_s=wait_s)
+        return wait_s
 
     def notify_callers(self) -> None:
         """Deliver write outcomes. Call just before blocking: woken callers need the GIL."""
@@ -366,6 +373,7 @@ class RaftNode:
             self.admin_requests.fail_expired()
             self.divergence.exchange_fingerprints()
             self.clocks.run_periodic_work(now)
+            self.stalls.excuse_own_stall()
             if self.has_quorum():
                 self._quorum_grace_until_s = now
             elif now > self._quorum_grace_until_s:

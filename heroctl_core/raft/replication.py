@@ -36,6 +36,7 @@ class FollowerProgress:
     """
 
     answered_s: float
+    excused_s: float = 0.0  # How long the leader itself has been stalled since `answered_s`.
     answered_seq: int = 0
     probing: bool = True
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)  # (seq, bytes)
@@ -49,7 +50,7 @@ class FollowerProgress:
 
     def record_response(self, seq: int, now_s: float) -> None:
         """Record a response to message `seq` and free the window up to that message."""
-        self.answered_s = now_s
+        self.answered_s, self.excused_s = now_s, 0.0
         self.answered_seq = max(self.answered_seq, seq)
         while self.in_flight and self.in_flight[0][0] <= seq:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
@@ -226,7 +227,8 @@ class Replication:
 
     def get_recently_active(self, now_s: float, within_s: float) -> set[str]:
         """Return the followers that responded in this term within the last `within_s`."""
-        return {m for m, f in self.followers.items() if now_s - f.answered_s < within_s}
+        followers = self.followers.items()
+        return {m for m, f in followers if now_s - f.answered_s - f.excused_s < within_s}
 
     def get_caught_up_followers(self) -> frozenset[str]:
         """Return the followers that are missing at most the last few entries."""

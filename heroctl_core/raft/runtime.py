@@ -9,6 +9,7 @@ response is sent.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import random
 import threading
@@ -30,6 +31,7 @@ from ..errors import (
     ReadOnly,
     StateDefect,
 )
+from ..interpreter import GilPriority
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from .calls import EngineCallQueue, make_failed_future
@@ -83,6 +85,7 @@ class Runtime:
         self._free_space = DiskSpaceMonitor(directory.path)
         self._files = FileMonitor(directory)
         self._lost: FileLost | None = None
+        self._gil_priority, self._polled_s = GilPriority(), math.inf
         self._calls = EngineCallQueue(self._transport.wake)
         self.node: RaftNode | None = None
         self._machine = StateMachine()  # Used while no RaftNode is open.
@@ -371,6 +374,7 @@ class Runtime:
         except (HeroctlError, OSError):
             log.exception("the log was not closed cleanly")
         self._has_ended = True
+        self._gil_priority.restore()
         self._calls.close(self._make_unavailable_error)
         self._transport.close()
         self.publish_status()
@@ -407,6 +411,9 @@ class Runtime:
             )
         callers_first = self.node is not None and self.node.awaits_callers
         self._transport.poll(self._wait_s, callers_first=callers_first)
+        now = self._clock.monotonic_s()
+        self._gil_priority.record_lag(now - self._polled_s - self._wait_s, now)
+        self._polled_s = now
         self._calls.run_pending()
         # A forced bootstrap replaces the generation's files while the frozen node has them open.
         active_log = self.node.log if self.node and not self._frozen else None

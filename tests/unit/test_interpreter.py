@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 
 import pytest
 
@@ -33,3 +34,22 @@ def test_gc_is_reenabled_after_an_error() -> None:
         assert not gc.isenabled()
         raise LookupError
     assert gc.isenabled()
+
+
+def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> None:
+    original_s, priority = sys.getswitchinterval(), interpreter.GilPriority()
+    try:
+        sys.setswitchinterval(0.004)
+        priority.record_lag(0.02, 0.0)
+        assert sys.getswitchinterval() == pytest.approx(0.004)
+        for lag_s, now_s in ((0.2, 1.0), (0.2, 2.0), (0.02, 6.0), (0.0, 10.0)):
+            priority.record_lag(lag_s, now_s)
+            assert sys.getswitchinterval() == pytest.approx(interpreter.SWITCH_INTERVAL_S)
+        priority.record_lag(0.0, 12.0)
+        assert sys.getswitchinterval() == pytest.approx(0.004)
+        priority.record_lag(0.2, 13.0)
+        sys.setswitchinterval(0.002)
+        priority.restore()
+        assert sys.getswitchinterval() == pytest.approx(0.002)
+    finally:
+        sys.setswitchinterval(original_s)

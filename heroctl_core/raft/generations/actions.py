@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from ...errors import Damaged, WrongKey
+from ...interpreter import is_process_shared
 from ...version import __version__
 from ..datadir.directory import DataDirectory
 from ..datadir.header import parse_header
@@ -136,7 +137,7 @@ class GenerationActions:
         node.candidates = self.neighbours.get_membership_candidates(node)
         if self._address:
             address = self._address if self.reachability.reaches_itself else ""
-            own = Candidate(self.settings.node_name, address, __version__)
+            own = Candidate(self.settings.node_name, address, __version__, is_process_shared())
             node.candidates[node.member_id] = own
         if self.directory.read_marker("join") and node.member_id in node.configuration.members:
             self.directory.clear_marker("join")
@@ -306,6 +307,7 @@ class GenerationActions:
             extensions=tuple(
                 (extension.name, extension.version) for extension in settings.extensions
             ),
+            embedded=is_process_shared(),
         )
 
     def bootstrap_cluster(self, others: Sequence[Hello]) -> None:

@@ -243,7 +243,10 @@ class PeerTracker:
         """Return the connected peers, members or not, as they describe themselves."""
         return {
             m.hello.member_id: Candidate(
-                m.hello.name, m.hello.address if m.reached else "", m.hello.release
+                m.hello.name,
+                m.hello.address if m.reached else "",
+                m.hello.release,
+                m.hello.embedded,
             )
             for m in self._hellos.values()
             if m.relation is Relation.PEER and m.hello.member_id in node.connected

@@ -72,6 +72,7 @@ def open_node(
         send=transport.send,
         flush=transport.flush,
         wake=transport.wake,
+        get_ack_age_s=transport.get_ack_age_s,
     )
 
 

@@ -159,6 +159,7 @@ class Candidate:
     name: str
     address: str  # Empty until the node has been reached at its advertised address.
     version: str = ""
+    is_embedded: bool = False
 
 
 def plan_next_membership_change(

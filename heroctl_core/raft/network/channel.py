@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from ... import limits
 from ...base.clock import SystemClock, is_certificate_date_error, rfc3339
-from ...base.portable import READABLE, WRITABLE, reduce_tcp_latency
+from ...base.portable import READABLE, WRITABLE, get_ack_age_s, reduce_tcp_latency
 from ...crypto.stream import FrameCipher
 from .authentication import Certificate, Greeting, PeerHandshake
 from .credentials import parse_certificate_subject
@@ -81,6 +81,10 @@ class PeerStream:
     def get_connect_error(self) -> int:
         """Return the result of `connect`: 0 or an errno value."""
         return self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+
+    def get_ack_age_s(self) -> float:
+        """Return the seconds since the peer's host last acknowledged data on this stream."""
+        return get_ack_age_s(self._sock)
 
     def continue_tls_handshake(self) -> int:
         """Advance the TLS handshake. Return 0 when done, or the event to wait for.

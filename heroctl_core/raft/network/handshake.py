@@ -25,6 +25,7 @@ OLDEST_PROTOCOL: Final = 3  # The oldest protocol version that a peer may speak.
 _OPTIONAL_FIELD_DEFAULTS: Final = {
     "confirmed": False,
     "contested": False,
+    "embedded": False,
     "extensions": (),
     "members": (),
     "oldest_protocol": OLDEST_PROTOCOL,
@@ -68,6 +69,7 @@ class Hello:
     release: str = __version__
     seals: bool = True  # The node encrypts its frames when there is no TLS.
     extensions: tuple[tuple[str, int], ...] = ()  # (name, version) of registered extensions.
+    embedded: bool = False  # The node shares its process with a service; see raft/stalls.py.
 
     def to_value(self) -> dict[str, Any]:
         return asdict(self)
@@ -135,7 +137,7 @@ def _find_invalid_hello_field(hello: Hello) -> str:
     if type(hello.schema) is not int:
         return "schema is not an integer"
     flags = (hello.has_quorum, hello.suspended, hello.confirmed, hello.contested, hello.seals)
-    if not all(type(flag) is bool for flag in flags):
+    if not all(type(flag) is bool for flag in (*flags, hello.embedded)):
         return "a flag is not a boolean"
     if bool(hello.cluster_id) != bool(hello.lineage):
         return "cluster id and lineage must both be set or both be empty"

@@ -13,6 +13,7 @@ each other informed.
 from __future__ import annotations
 
 import errno
+import math
 import os
 import socket
 from contextlib import suppress
@@ -97,6 +98,11 @@ class Transport:
         channel = self._outgoing.get(member_id)
         if channel is not None:
             self._queue_frame(channel, frame)
+
+    def get_ack_age_s(self, member_id: str) -> float:
+        """Return the seconds since a member's host last acknowledged data from this node."""
+        channel = self._outgoing.get(member_id)
+        return math.inf if channel is None else channel.stream.get_ack_age_s()
 
     def flush(self) -> None:
         """Send as much queued data as the sockets accept."""

@@ -92,7 +92,7 @@ def test_lineage_extends_its_prefixes(longer: Any, shorter: Any, contained: bool
 
 
 NEWER = {"confirmed", "contested", "extensions", "members", "oldest_protocol", "removed", "schema",
-         "release", "seals"}  # fmt: skip
+         "release", "seals", "embedded"}  # fmt: skip
 
 
 def to_wire(hello: Hello) -> dict[str, Any]:

@@ -1,0 +1,63 @@
+"""Tell a stalled process from a failed one, so that a busy service does not cause elections.
+
+The engine of an embedded node shares the GIL with its service, and may not run for seconds. Safety
+never depends on this module: it only delays elections and a leader's decision to step down.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from .node import RaftNode
+
+STALL_TIMEOUTS_MAX: Final = 5  # The longest stall that is excused, in election timeouts.
+
+
+class StallDetector:
+    """Excuses the silence that a stall causes. Use only from the engine thread.
+
+    `get_ack_age_s` returns the seconds since a member's host acknowledged data from this node.
+    """
+
+    def __init__(self, node: RaftNode, get_ack_age_s: Callable[[str], float]) -> None:
+        self._node = node
+        self._get_ack_age_s = get_ack_age_s
+        self._max_s = STALL_TIMEOUTS_MAX * node.timing.election_timeout_s
+        self._expected_s = math.inf
+
+    def excuse_own_stall(self, next_call_in_s: float = 0.0) -> None:
+        """Do not blame peers for the time since the last call in which this node did not run.
+
+        A server has no service to wait for, and steps down early so that it rejects writes.
+        """
+        node = self._node
+        now = node.clock.monotonic_s()
+        late_s, self._expected_s = now - self._expected_s, now + next_call_in_s
+        if late_s <= node.timing.heartbeat_s or not self._is_embedded(node.member_id):
+            return
+        if node.leading:
+            for follower in node.replication.followers.values():
+                stalled_s = min(late_s, now - follower.answered_s)
+                follower.excused_s = min(self._max_s, follower.excused_s + stalled_s)
+        else:
+            node.elections.excuse_silence(late_s, self._max_s)
+
+    def excuse_stalled_leader(self) -> None:
+        """Wait one more heartbeat for a silent embedded leader whose host acknowledges pings.
+
+        The kernel needs no GIL for that. A crash closes the connection and a lost host acknowledges
+        nothing, so neither is excused.
+        """
+        node, leader = self._node, self._node.core.leader_id
+        if leader is None or not self._is_embedded(leader):
+            return
+        silent_s = node.clock.monotonic_s() - node.last_contact_s.get(leader, -math.inf)
+        if silent_s > 3 * node.timing.heartbeat_s > self._get_ack_age_s(leader):
+            node.elections.excuse_silence(node.timing.heartbeat_s, self._max_s)
+
+    def _is_embedded(self, member_id: str) -> bool:
+        candidate = self._node.candidates.get(member_id)
+        return candidate is not None and candidate.is_embedded

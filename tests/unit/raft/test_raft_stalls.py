@@ -1,0 +1,70 @@
+"""A stalled embedded leader keeps its term, and every other failure is detected as usual."""
+
+from __future__ import annotations
+
+import math
+import socket
+import sys
+
+import pytest
+
+from heroctl_core.base.portable import get_ack_age_s
+from heroctl_core.raft.members.membership import Candidate
+from tests.harness.raft_bench import RaftBench
+
+
+def start_cluster(*, is_embedded: bool, ack_age_s: float = 0.0) -> RaftBench:
+    """Return three nodes, led by a, whose host last acknowledged data `ack_age_s` ago."""
+    bench = RaftBench()
+    bench.start_cluster()
+    for node in bench.nodes.values():
+        node.candidates = {"a": Candidate("node-a", "a:1", is_embedded=is_embedded)}
+        node.stalls._get_ack_age_s = lambda _: ack_age_s
+    return bench
+
+
+def stall_leader(bench: RaftBench, seconds: float) -> None:
+    leader = bench.nodes.pop("a")
+    bench.run(seconds)
+    bench.nodes["a"] = leader
+
+
+def test_embedded_leader_keeps_its_term_and_its_writes_through_a_stall() -> None:
+    bench = start_cluster(is_embedded=True)
+    term, write = bench.nodes["a"].core.term, bench.write("a", 1)
+    stall_leader(bench, 4.0)
+    bench.run(0.3)
+    assert bench.nodes["a"].leading
+    assert {node.core.term for node in bench.nodes.values()} == {term}
+    assert write.exception(0) is None
+
+
+@pytest.mark.parametrize(
+    ("is_embedded", "ack_age_s", "seconds"),
+    [(False, 0.0, 2.1), (True, math.inf, 2.1), (True, 0.0, 7.1)],
+    ids=["paused server", "lost host", "endless stall"],
+)
+def test_silent_leader_is_replaced(is_embedded: bool, ack_age_s: float, seconds: float) -> None:
+    bench = start_cluster(is_embedded=is_embedded, ack_age_s=ack_age_s)
+    stall_leader(bench, seconds)
+    assert bench.nodes["b"].leading or bench.nodes["c"].leading
+
+
+def test_partitioned_leader_steps_down_one_timeout_after_its_own_stall() -> None:
+    bench = start_cluster(is_embedded=True)
+    stall_leader(bench, 3.0)
+    bench.run(0.3, cut="a")
+    assert bench.nodes["a"].leading
+    bench.run(0.8, cut="a")
+    assert not bench.nodes["a"].leading
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports it")
+def test_kernel_acknowledges_data_that_the_process_does_not_read() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+    ):
+        client.send(b"ping")
+        assert get_ack_age_s(client) < 60
+    assert get_ack_age_s(client) == math.inf
