@@ -1,4 +1,4 @@
-"""Keep one token from taking all the locks that the cluster can hold.
+"""Keep one token from taking all the locks, or all the places in their queues.
 
 A lock's row does not name the token that acquired it, so each node counts the locks that were
 acquired through it since it started. The check happens before a command is proposed and is not part
@@ -8,24 +8,18 @@ of the replicated state.
 from __future__ import annotations
 
 import threading
+import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from .. import limits
+from ..base.shares import exceeds_share
 from ..errors import CommandRejected
 from ..raft.interface import Replicator
 from ..state.lock_commands import TakeLock
 from .access_control.authorization import Actor
 from .access_control.command_permissions import check_command_permissions
-
-
-def _exceeds_lock_quota(held_count: int, free_count: int) -> bool:
-    """Return whether one more lock would exceed a token's quota.
-
-    The quota applies only when less than a tenth of the cluster's lock limit would remain free.
-    """
-    return free_count - 1 < min(held_count + 1, limits.LOCKS // 10)
 
 
 class LockShares:
@@ -67,12 +61,12 @@ class LockShares:
     def _check_lock_quota(self, actor: Actor) -> None:
         free = limits.LOCKS - len(self._pending) - len(self._replicator.machine.leases)
         if (
-            _exceeds_lock_quota(self._counts[actor.name], free)
+            exceeds_share(self._counts[actor.name], free, limits.LOCKS)
             or len(self._owners) >= 2 * limits.LOCKS
         ):
             self._forget_released_leases()
         own = self._counts[actor.name]
-        if _exceeds_lock_quota(own, free):
+        if exceeds_share(own, free, limits.LOCKS):
             raise CommandRejected(
                 "too_large",
                 f"{actor.name} holds {own} of {limits.LOCKS} locks, and {free} are free: the rest "
@@ -92,3 +86,33 @@ class LockShares:
         }
         self._counts = Counter(self._owners.values())
         self._pruned_at = version[0], len(self._owners) - len(pending)
+
+
+class WaiterShares:
+    """Per-token counts of the waiters or sessions that wait through this node. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        self._owners: dict[bytes, tuple[str, float]] = {}  # the token and the expiry time, by id
+        self._counts: Counter[str] = Counter()
+        self._next_cleanup_s = 0.0
+
+    def admit(self, ids: Iterable[bytes], actor: Actor, duration_s: float) -> set[bytes]:
+        """Count `ids` for the next `duration_s`, and return those within the actor's share."""
+        if actor.operator:
+            return set(ids)
+        now_s, admitted = time.monotonic(), set()
+        with self._mutex:
+            if now_s >= self._next_cleanup_s:
+                self._next_cleanup_s = now_s + 1.0
+                self._owners = {key: own for key, own in self._owners.items() if own[1] > now_s}
+                self._counts = Counter(name for name, _ in self._owners.values())
+            for key in ids:
+                if key not in self._owners:
+                    free = limits.LOCK_WAITERS - len(self._owners)
+                    if exceeds_share(self._counts[actor.name], free, limits.LOCK_WAITERS):
+                        continue
+                    self._counts[actor.name] += 1
+                self._owners[key] = actor.name, now_s + duration_s
+                admitted.add(key)
+        return admitted

@@ -12,9 +12,9 @@ from ..base.deprecation import DeprecatedAlias
 from ..base.futures import map_future
 from ..base.quoting import as_text, quote
 from ..base.service import Service
-from ..errors import Conflict, LockHeld, NoLeader
-from ..raft.interface import READ_TIMEOUT_S, Renewal, Replicator, Waiter
-from ..raft.waiter_ids import make_turn_request, make_withdrawal
+from ..errors import Conflict, LockHeld, NoLeader, Overloaded
+from ..raft.interface import READ_TIMEOUT_S, TURN_WAIT_S, Renewal, Replicator, Waiter
+from ..raft.waiter_ids import PARK_OFFER, PARK_S, LockTurn, make_turn_request, make_withdrawal
 from ..state.commands import Command
 from ..state.lock_commands import BreakLock, DropLocks, TakeLock
 from ..state.locks import TTL_MS
@@ -23,6 +23,7 @@ from ..values.rows import HeldLock as HeldLock
 from ..values.rows import Written
 from ..values.value import build_row_value
 from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
+from .lock_shares import WaiterShares
 from .reads import Consistency, Fields, StateReader
 from .resources.base import ReadOnlyResource
 from .values import check_name, check_new_name, invalid_input
@@ -117,6 +118,7 @@ class Leases(Service):
         self._reader = reader
         self._replicator = replicator
         self.new_request_id = writer.new_request_id
+        self._waiter_shares, self._session_shares = WaiterShares(), WaiterShares()
 
     @staticmethod
     def take_command(name: str, lease: bytes, holder: str, ttl_s: float, note: str = "") -> Command:
@@ -197,8 +199,12 @@ class Leases(Service):
         for name in sorted({*leases.values(), *(waiter.lock for waiter in waiting)}):
             actor.check("write", "lock", name)
         permitted = self._authorize_lease_renewals(leases.keys(), actor)
-        if permitted or waiting:
-            return self._replicator.renew_leases(permitted, waiting)
+        admitted = self._waiter_shares.admit((w.waiter for w in waiting), actor, TURN_WAIT_S)
+        if permitted or admitted:
+            queued = [waiter for waiter in waiting if waiter.waiter in admitted]
+            return self._replicator.renew_leases(permitted, queued)
+        if waiting and not leases:
+            raise _make_too_many_waiters_error(actor)
         # The leader would answer an empty renewal with the waiters of every lock.
         empty_renewal: Future[Renewal] = Future()
         empty_renewal.set_result(Renewal(frozenset()))
@@ -239,12 +245,25 @@ class Leases(Service):
             empty if none became first in line within about two seconds. The result is None if the
             leader runs an older release, in which case the caller must poll.
         """
-        check_permission(actor, "write", "lock", name)
+        return map_future(self._poll_turn(session, name, (), actor), lambda turn: turn.may_try)
+
+    def _poll_turn(
+        self, session: bytes, name: str, parked: Collection[Waiter], actor: Actor = OPERATOR
+    ) -> Future[LockTurn]:
+        """Long-poll the leader like `await_turn`, and keep `parked` in line in the meantime."""
+        for lock in sorted({name, *(waiter.lock for waiter in parked)}):
+            check_permission(actor, "write", "lock", lock)
+        ids, wait_s = {waiter.waiter for waiter in parked}, PARK_S if parked else TURN_WAIT_S
+        has_place = self._session_shares.admit([session], actor, wait_s)
+        if not has_place or self._waiter_shares.admit(ids, actor, wait_s) != ids:
+            raise _make_too_many_waiters_error(actor)
         marker = make_turn_request(session)
-        return map_future(
-            self._replicator.renew_leases([marker]),
-            lambda renewal: renewal.may_try if marker in renewal.alive else None,
-        )
+
+        def build_turn(renewal: Renewal) -> LockTurn:
+            may_try = renewal.may_try if marker in renewal.alive else None
+            return LockTurn(may_try, may_park=PARK_OFFER in renewal.alive)
+
+        return map_future(self._replicator.renew_leases([marker], parked), build_turn)
 
     def withdraw(self, waiters: Mapping[bytes, str], *, actor: Actor = OPERATOR) -> Future[Renewal]:
         """Remove waiters that have given up from their queues.
@@ -280,3 +299,7 @@ class Leases(Service):
 
     look_s = DeprecatedAlias("poll_interval_s")
     changes = DeprecatedAlias("count_changes")
+
+
+def _make_too_many_waiters_error(actor: Actor) -> Overloaded:
+    return Overloaded(f"{actor.name} has too many lock waiters: the rest is kept for other tokens")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from copy import copy
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .. import released_messages
@@ -12,6 +13,7 @@ from ..base.files import register_fork_cleanup
 from ..base.thread_pool import DaemonThreadPool
 from ..errors import CommandRejected, NotApplied, UsageError
 from ..raft.interface import Renewal, Waiter
+from ..raft.waiter_ids import PARK_S, LockTurn
 from ..tasks.records import parse_task_run
 from ..tasks.scheduling import TaskHolder, TaskPlan
 from ..values.tasks import TaskRun, TaskRunState
@@ -57,10 +59,7 @@ class RemoteLocks:
 
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
         """Renew lock leases in the background, and return a future for the response."""
-        waiters = [
-            {"waiter": w.waiter.hex(), "lock": w.lock, "holder": w.holder, "waited_ms": w.waited_ms}
-            for w in waiting
-        ]
+        waiters = _serialize_waiters(waiting)
         body = {"leases": {lease.hex(): name for lease, name in leases.items()}, "waiting": waiters}
         return self._submit_to_thread_pool(self._send_renewal, body)
 
@@ -71,26 +70,28 @@ class RemoteLocks:
         )
         return Renewal(frozenset(alive), frozenset(may_try))
 
-    def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
+    def _poll_turn(self, session: bytes, name: str, parked: Collection[Waiter]) -> Future[LockTurn]:
         """Start a long poll that ends when a waiter of `session` may try to acquire its lock.
 
         The poll has its own thread, so that it cannot delay lease renewals.
-
-        Returns:
-            A future for the ids of the waiters that are first in line, which is empty if the poll
-            timed out. Its result is None if the cluster is too old to support long polls.
         """
-        call = build_call("POST", "/v1/lock-turns", body={"session": session.hex(), "lock": name})
+        waiting = {"waiting": _serialize_waiters(parked)} if parked else {}
+        body = {"session": session.hex(), "lock": name, **waiting}
+        call, timeout_s = build_call("POST", "/v1/lock-turns", body=body), REQUEST_TIMEOUT_S
+        if parked:
+            # Only a repeatable request reuses a connection, and only a bound one may take long.
+            call, timeout_s = replace(call, may_repeat=True, is_bound=True), timeout_s + PARK_S
 
-        def poll_for_lock_turn() -> frozenset[bytes] | None:
+        def poll_for_lock_turn() -> LockTurn:
             try:
-                response: LockTurnJson = self._calls.request(call, REQUEST_TIMEOUT_S).body
+                response: LockTurnJson = self._calls.request(call, timeout_s).body
             except CommandRejected as error:
                 if error.reason == "not_found":  # The node runs 0.5.0, which lacks the route.
-                    return None
+                    return LockTurn(None)
                 raise
             may_try = frozenset(map(bytes.fromhex, response["may_try"]))
-            return None if response["must_poll"] else may_try
+            may_park = response.get("may_park", False)
+            return LockTurn(None if response["must_poll"] else may_try, may_park)
 
         return start_in_thread(poll_for_lock_turn)
 
@@ -131,6 +132,13 @@ class RemoteLocks:
     def close(self) -> None:
         """Cancel the queued requests, without waiting for those in progress."""
         self._threads.shutdown(wait=False, cancel_futures=True)
+
+
+def _serialize_waiters(waiters: Collection[Waiter]) -> list[dict[str, object]]:
+    return [
+        {"waiter": w.waiter.hex(), "lock": w.lock, "holder": w.holder, "waited_ms": w.waited_ms}
+        for w in waiters
+    ]
 
 
 class RemoteTasks:

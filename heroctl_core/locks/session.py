@@ -26,7 +26,7 @@ from ..errors import (
     UsageError,
 )
 from ..raft.interface import Renewal, Waiter
-from ..raft.waiter_ids import SESSION_BYTES, compute_lease_prefix, make_waiter_id
+from ..raft.waiter_ids import SESSION_BYTES, LockTurn, compute_lease_prefix, make_waiter_id
 from ..state.locks import LEASE_BYTES
 from .acquisition import Acquisition, LocalWaiter, LockRequest
 from .lock import Lock
@@ -43,7 +43,7 @@ log = logging.getLogger("heroctl.locks")
 class LockService(Protocol):
     """The backend that grants locks.
 
-    While `await_turn` is unavailable, the session polls `count_changes` every `poll_interval_s`.
+    While `_poll_turn` is unavailable, the session polls `count_changes` every `poll_interval_s`.
     """
 
     poll_interval_s: float
@@ -60,11 +60,8 @@ class LockService(Protocol):
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
         """Renew `leases`, which maps lease ids to lock names; see `Replicator.renew_leases`."""
 
-    def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
-        """Return a future for the ids of the session's waiters that may now acquire a lock.
-
-        See `Leases.await_turn` for details.
-        """
+    def _poll_turn(self, session: bytes, name: str, parked: Collection[Waiter]) -> Future[LockTurn]:
+        """Long-poll for the session's turn, and keep the `parked` waiters in line meanwhile."""
 
     def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
         """Remove `waiters`, which maps waiter ids to lock names, from their queues."""
@@ -155,6 +152,10 @@ class LockSession:
         self._held_by_name: dict[str, Lock] = {}
         self._queue: dict[bytes, LocalWaiter] = {}
         self._listen_s = -math.inf  # When to ask for a turn; infinite while a request is pending.
+        self._may_park = False  # Whether the leader has offered it in its last response.
+        self._parked: frozenset[bytes] = (
+            frozenset()
+        )  # The pending request stands for their reports.
         self._thread: threading.Thread | None = None
         self.before_close: set[Callable[[], object]] = set()  # Group members leave through this.
 
@@ -273,7 +274,10 @@ class LockSession:
                 if is_polling and (seen := self._service.count_changes()) != changes:
                     changes, self._reported_s = seen, -math.inf
                 due_s = min([lock.renew_s for lock in held], default=math.inf)
-                if queued:
+                unparked = [waiter for waiter in queued if waiter.waiter not in self._parked]
+                if self._may_park and listen_s <= now_s:
+                    self._reported_s = now_s  # The long poll that is about to start reports them.
+                if unparked:
                     due_s = min(due_s, self._reported_s + WAITER_REPORT_INTERVAL_S)
                 if due_s <= now_s:
                     due_s, self._reported_s = now_s, now_s
@@ -283,31 +287,38 @@ class LockSession:
                 self._next_wakeup_s = min(due_s, expiry_s, poll_s, listen_s)
             reported = _select_waiters_to_report(queued)
             if due_s == now_s:
-                self._send_renewal(held, reported, now_s)
+                self._send_renewal(
+                    held, [w for w in reported if w.waiter not in self._parked], now_s
+                )
             elif unreported := [waiter for waiter in reported if not waiter.was_reported]:
                 self._send_renewal([], unreported, now_s)
             elif listen_s <= now_s:
-                self._start_lock_turn_long_poll(queued[0].lock)
+                self._start_lock_turn_long_poll(queued[0].lock, reported, now_s)
             else:
                 self._wake.wait(min(self._next_wakeup_s - now_s, threading.TIMEOUT_MAX))
                 self._wake.clear()
 
-    def _start_lock_turn_long_poll(self, name: str) -> None:
+    def _start_lock_turn_long_poll(
+        self, name: str, waiters: Sequence[LocalWaiter], now_s: float
+    ) -> None:
         """Start the one long poll that serves all waiters of this session."""
         self._listen_s = math.inf
+        parked = [w.to_waiter(self.holder, now_s) for w in waiters] if self._may_park else []
+        self._parked = frozenset(waiter.waiter for waiter in parked)
         try:
-            response = self._service.await_turn(self._id, name)
+            response = self._service._poll_turn(self._id, name, parked)
         except HeroctlError as error:
             response = Future()
             response.set_exception(error)
         response.add_done_callback(self._handle_lock_turn_response)
 
-    def _handle_lock_turn_response(self, response: Future[frozenset[bytes] | None]) -> None:
-        delay_s = 0.0
+    def _handle_lock_turn_response(self, response: Future[LockTurn]) -> None:
+        delay_s, self._may_park = 0.0, False
         if (error := response.exception()) is not None:
             log.info("lock waiters poll until the leader can notify them: %s", error)
             delay_s = WAITER_REPORT_INTERVAL_S
-        elif (may_try := response.result()) is not None:
+        elif (may_try := response.result().may_try) is not None:
+            self._may_park = response.result().may_park and not may_try
             self._notify_waiters(may_try)
         else:
             delay_s = _UPGRADE_CHECK_INTERVAL_S
@@ -317,7 +328,8 @@ class LockSession:
                     "fair lock queues wait for the upgrade of all nodes: until then, waiters poll "
                     "and may be served out of order"
                 )
-        self._listen_s = seconds_since_boot() + delay_s
+        with self._lock:
+            self._listen_s, self._parked = seconds_since_boot() + delay_s, frozenset()
         self._wake.set()
 
     def _notify_waiters(self, waiter_ids: Collection[bytes]) -> None:

@@ -8,7 +8,7 @@ raft/lease_manager.py.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
@@ -27,18 +27,24 @@ from ..errors import (
     RecoveryError,
 )
 from ..state.envelope import LOCKS_SCHEMA, OLDEST_SCHEMA
+from ..state.locks import LEASE_BYTES
 from ..state.validation import validate_renewal
 from .interface import READ_TIMEOUT_S, AdminOperation, Member, NodeHeartbeats, Renewal, Waiter
 from .reply import fail_if_pending
-from .waiter_ids import parse_turn_request
+from .waiter_ids import PARK_S, parse_turn_request
 
 if TYPE_CHECKING:
     from .node import RaftNode
 
 ADMIN_TIMEOUT_S: Final = 10.0
-_REQUESTS_MAX: Final = 64
-_RENEWALS_MAX: Final = 1_000
-_TURN_REQUESTS_MAX: Final = 1_000
+# Each kind of request has its own limit, so that none can crowd out renewals or heartbeats.
+_PENDING_MAX: Final = {
+    "admin requests": 64,
+    "heartbeats": limits.HEARTBEAT_NODES,
+    "lock renewals": limits.LOCKS,
+    "reports of lock waiters": limits.LOCK_WAITERS,
+    "long polls of lock waiters": limits.LOCK_WAITERS,
+}
 _ERRORS: Final = {kind.reason: kind for kind in (NoLeader, NotApplied, Overloaded, RecoveryError)}
 
 Members = tuple[Member, ...]
@@ -63,6 +69,11 @@ class PendingAdminRequest:
     number: int = 0
     sent_to: tuple[str, int] | None = None
 
+    @property
+    def kind(self) -> str:
+        """The key of this request's limit in _PENDING_MAX."""
+        return "heartbeats" if self.operation is AdminOperation.HEARTBEAT else "admin requests"
+
 
 @dataclass(slots=True, eq=False)
 class PendingRenewal(PendingAdminRequest):
@@ -71,6 +82,18 @@ class PendingRenewal(PendingAdminRequest):
     leases: tuple[bytes, ...] = ()
     waiters: tuple[Waiter, ...] = ()
     received: tuple[Waiter, ...] = ()  # The waiters from earlier parts of the response.
+
+    @property
+    def kind(self) -> str:
+        if parse_turn_request(self.leases):
+            return "long polls of lock waiters"
+        has_lease = any(len(lease) == LEASE_BYTES for lease in self.leases)
+        return "lock renewals" if has_lease else "reports of lock waiters"
+
+    @property
+    def is_parked(self) -> bool:
+        """Whether this is a long poll that parks its waiters."""
+        return bool(self.waiters and parse_turn_request(self.leases))
 
     def handle_response(self, renewal: Renewal) -> None:
         """Process the leader's response, or one part of it."""
@@ -94,11 +117,11 @@ class AdminRequests:
         self._wake = wake
         self._number = number
         self._inbox: deque[PendingAdminRequest] = deque()
-        self._pending: list[PendingAdminRequest] = []
-        # The leader holds these for seconds. They are kept apart, so that they neither use up the
-        # limit on renewals nor slow down every iteration.
-        self._turn_requests: list[PendingAdminRequest] = []
-        self._turn_leader: tuple[str, int] | None = None  # The leader that has all of them.
+        # A thousand long polls may be pending, so no iteration may scan all requests.
+        self._pending: dict[int, PendingAdminRequest] = {}  # By number, until they complete.
+        self._counts: Counter[str] = Counter()  # The pending requests by kind.
+        self._unsent: list[PendingAdminRequest] = []
+        self._leader: tuple[str, int] | None = None  # The leader that has all the others.
         self._closed_error: Callable[[], HeroctlError] | None = None
 
     def submit(self, operation: AdminOperation, member: str) -> Future[Any]:
@@ -112,9 +135,9 @@ class AdminRequests:
         """Queue a lease renewal and return a future for the leader's response."""
         validate_renewal(list(leases), [_encode_waiter(waiter) for waiter in waiters])
         until_s = self._node.clock.monotonic_s() + READ_TIMEOUT_S
-        return self._enqueue_request(
-            PendingRenewal(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
-        )
+        request = PendingRenewal(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
+        request.until_s += PARK_S * request.is_parked
+        return self._enqueue_request(request)
 
     def _enqueue_request(self, request: PendingAdminRequest) -> Future[Any]:
         request.future.set_running_or_notify_cancel()
@@ -125,64 +148,52 @@ class AdminRequests:
         self._wake()
         return request.future
 
-    @property
-    def has_pending(self) -> bool:
-        return bool(self._inbox or self._pending)
-
     def send_pending(self) -> None:
         """Send the leader, which may be this node, every request it has not received."""
-        if not self.has_pending and not self._turn_requests:
-            return
-        while self._inbox:
-            request = self._inbox.popleft()
-            if isinstance(request, PendingRenewal) and parse_turn_request(request.leases):
-                self._queue_lock_turn_request(request)
-                continue
-            same_kind = [
-                w for w in self._pending if (w.operation is None) == (request.operation is None)
-            ]
-            limit = _REQUESTS_MAX if request.operation else _RENEWALS_MAX
-            if len(same_kind) < limit:
-                self._pending.append(request)
-            else:
-                fail_if_pending(
-                    request.future,
-                    Overloaded(f"too many pending requests to the leader (the limit is {limit})"),
-                )
-        self._pending = [w for w in self._pending if not w.future.done()]
+        for _ in range(len(self._inbox)):
+            self._track_request(self._inbox.popleft())
         node = self._node
-        leader = node.leader_id
-        if leader is None:
+        if not self._pending or (leader := node.leader_id) is None:
             return
         if not node.leading and leader not in node.connected:
             return
-        turn_requests = self._turn_requests if self._turn_leader != (leader, node.core.term) else []
-        self._turn_leader = (leader, node.core.term)
-        for request in self._pending + [r for r in turn_requests if not r.future.done()]:
-            if request.sent_to != (leader, node.core.term) and not self._complete_if_leader_changed(
-                request, leader
-            ):
+        is_new_leader = self._leader != (leader, node.core.term)
+        requests = list(self._pending.values()) if is_new_leader else self._unsent
+        self._leader, self._unsent = (leader, node.core.term), []
+        for request in requests:
+            if not (request.future.done() or self._complete_if_leader_changed(request, leader)):
                 self._send_request(request, leader)
 
-    def _queue_lock_turn_request(self, request: PendingRenewal) -> None:
-        self._turn_requests = [r for r in self._turn_requests if not r.future.done()]
-        if len(self._turn_requests) < _TURN_REQUESTS_MAX:
-            self._turn_requests.append(request)
-            self._turn_leader = None
-        else:
-            message = (
-                f"too many processes are waiting for locks (the limit is {_TURN_REQUESTS_MAX})"
-            )
+    def _track_request(self, request: PendingAdminRequest) -> None:
+        kind = request.kind
+        if self._counts[kind] >= (limit := _PENDING_MAX[kind]):
+            message = f"too many pending {kind} (the limit is {limit})"
             fail_if_pending(request.future, Overloaded(message))
+            return
+
+        def forget_request(_: object) -> None:
+            self._counts[kind] -= 1
+            del self._pending[request.number]
+
+        self._counts[kind] += 1
+        self._assign_number(request)
+        self._unsent.append(request)
+        request.future.add_done_callback(forget_request)
+
+    def _assign_number(self, request: PendingAdminRequest) -> None:
+        self._number = request.number = self._number + 1
+        self._pending[request.number] = request
 
     def _send_request(self, request: PendingAdminRequest, leader: str) -> None:
         node = self._node
-        self._number += 1
-        request.number, request.sent_to = self._number, (leader, node.core.term)
+        if request.sent_to is not None:  # A late response of an earlier term must not match.
+            del self._pending[request.number]
+            self._assign_number(request)
+        request.sent_to = leader, node.core.term
         # Resolve the name to an id now, because it may belong to another member on a retry.
         if request.operation is AdminOperation.REMOVE:
             request.member = node.configuration.find_member_id(request.member) or request.member
-        number = self._number
+        number = request.number
         if isinstance(request, PendingRenewal):
             self._send_renewal(request, leader)
         elif request.operation is not None and node.leading:
@@ -209,7 +220,12 @@ class AdminRequests:
             node.send(leader, ["renew", request.number, request.leases, waiters])
 
     def _complete_if_leader_changed(self, request: PendingAdminRequest, leader: str) -> bool:
-        """Complete a transfer request if the leader has already changed as requested."""
+        """Complete a request that a change of leader has fulfilled or made obsolete."""
+        if isinstance(request, PendingRenewal):
+            # The waiters of a parked poll are out of date, so their session must report again.
+            if done := request.is_parked and request.sent_to is not None:
+                request.future.set_result(Renewal(frozenset(request.leases)))
+            return done
         if request.operation is AdminOperation.STEP_DOWN:
             done = leader != self._node.member_id
         elif request.operation is AdminOperation.TRANSFER and request.member:
@@ -224,25 +240,25 @@ class AdminRequests:
 
     def handle_response(self, leader: str, number: int, response: bytes) -> str | None:
         """Process the leader's response. Return a reason to disconnect it, or None."""
-        for request in self._pending + self._turn_requests:
-            if request.number == number and request.sent_to and request.sent_to[0] == leader:
-                try:
-                    outcome = decode_response(response)
-                except ValueError as error:
-                    return str(error)
-                if isinstance(outcome, HeroctlError):
-                    fail_if_pending(request.future, outcome)
-                elif isinstance(request, PendingRenewal) and isinstance(outcome, Renewal):
-                    request.handle_response(outcome)
-                elif not request.future.done():
-                    request.future.set_result(outcome)
+        request = self._pending.get(number)
+        if request is None or request.sent_to is None or request.sent_to[0] != leader:
+            return None
+        try:
+            outcome = decode_response(response)
+        except ValueError as error:
+            return str(error)
+        if isinstance(outcome, HeroctlError):
+            fail_if_pending(request.future, outcome)
+        elif isinstance(request, PendingRenewal) and isinstance(outcome, Renewal):
+            request.handle_response(outcome)
+        elif not request.future.done():
+            request.future.set_result(outcome)
         return None
 
     def fail_expired(self) -> None:
         """Fail the requests whose deadline has passed."""
         now = self._node.clock.monotonic_s()
-        self._turn_requests = [r for r in self._turn_requests if not r.future.done()]
-        for request in self._pending + self._turn_requests:
+        for request in list(self._pending.values()):
             if request.until_s <= now:
                 within = f"within {ADMIN_TIMEOUT_S if request.operation else READ_TIMEOUT_S:g} s"
                 fail_if_pending(
@@ -256,15 +272,14 @@ class AdminRequests:
 
     def fail_pending(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending requests because no leader can execute them right now."""
-        self._pending += [*self._inbox, *self._turn_requests]
-        self._turn_requests.clear()
-        self._inbox.clear()
-        for request in self._pending:
+        requests = [*self._pending.values()]
+        requests += [self._inbox.popleft() for _ in range(len(self._inbox))]
+        for request in requests:
             unknown = OutcomeUnknown(error().message, hint=_CHECK_MEMBERS_HINT)
             fail_if_pending(
                 request.future, unknown if request.sent_to and request.operation else error()
             )
-        self._pending.clear()
+        self._unsent.clear()
 
     def close(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending and future requests because the node has stopped."""

@@ -26,7 +26,7 @@ from ..state.rows import LOCKS
 from .interface import Renewal, Waiter
 from .leases import LeaseTracker
 from .lock_queues import Claim, LockWaitQueues
-from .waiter_ids import parse_turn_request, parse_withdrawals
+from .waiter_ids import PARK_OFFER, parse_turn_request, parse_withdrawals
 
 if TYPE_CHECKING:
     from ..state.machine import StateMachine
@@ -73,14 +73,18 @@ class LeaseManager:
     ) -> None:
         """Record a renewal of lock leases, and call `respond` with the result.
 
-        `respond` is called only after a quorum confirms that this node still leads. The exception
-        is a long poll for a lock waiter's turn, which renews nothing and so needs no quorum.
+        `respond` is called only after a quorum confirms that this node still leads. The reports
+        and long polls of waiters renew nothing, so they need no quorum.
         """
         node, tracker = self._node, self._leases
         if (session := parse_turn_request(leases)) is not None:
-            marker, now = frozenset(leases), node.clock.monotonic_s()
-            self._wait_queues.listen(session, lambda turns: respond(Renewal(marker, turns)), now)
-            self.notify_waiters(now, due=True)
+            queues, now = self._wait_queues, node.clock.monotonic_s()
+            markers = frozenset([*leases, PARK_OFFER] if queues.offers_parking else leases)
+            queues.listen(session, lambda turns: respond(Renewal(markers, turns)), now, waiters)
+            queues.offer_free_locks(node.machine.leases, now)
+            return
+        if waiters and not leases:
+            respond(self._build_renewal_response(leases, waiters))
             return
         tracker.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 

@@ -3,6 +3,7 @@
 Only the state machine grants locks, so exclusion does not depend on this module. The leader keeps
 the order by refusing every attempt except that of the first waiter. The queues last for one term.
 Waiters report every second how long they have waited, from which the next leader rebuilds them.
+A parked waiter does not report: it stays in line while its session's long poll is pending.
 """
 
 from __future__ import annotations
@@ -16,10 +17,12 @@ from typing import Final, NamedTuple
 
 from .. import limits
 from .interface import TURN_WAIT_S, Waiter
-from .waiter_ids import compute_lease_prefix, get_session
+from .waiter_ids import PARK_S, compute_lease_prefix, get_session
 
 WAITER_TIMEOUT_S: Final = 2.0  # A waiter that has not reported for this long is dropped.
 TURN_S: Final = 1.0  # A notified waiter that does not acquire the lock in this time is skipped.
+# Reports reveal a failed waiter or node sooner, so sessions park only when there are this many.
+PARKING_SESSIONS_MIN: Final = 50
 
 TurnListener = Callable[[frozenset[bytes]], object]
 _SINCE: Final = attrgetter("since_s")
@@ -38,6 +41,7 @@ class _Entry:
     since_s: float
     reported_s: float
     notified_s: float = math.inf  # When it was told that the lock is free.
+    is_parked: bool = False
 
     def has_made(self, claim: Claim) -> bool:
         """Check whether this waiter made the lock attempt described by `claim`.
@@ -55,6 +59,12 @@ class _WaitQueue:
     lease: bytes | None = b""  # The lease last seen to hold the lock, or None if it was free.
 
 
+class _LongPoll(NamedTuple):
+    until_s: float
+    listener: TurnListener
+    parked: list[_Entry]
+
+
 class LockWaitQueues:
     """The queues of one leader, by lock name. Only `find_waiter_ahead` is thread-safe."""
 
@@ -64,7 +74,7 @@ class LockWaitQueues:
         self._entries: dict[bytes, _Entry] = {}
         # When each waiter left. A report that was already under way must not list it again.
         self._left_s: dict[bytes, float] = {}
-        self._listeners: dict[bytes, tuple[float, TurnListener]] = {}  # By session, with deadline.
+        self._listeners: dict[bytes, _LongPoll] = {}  # By session.
         self._next_cleanup_s = 0.0
 
     def find_waiter_ahead(self, name: str, claim: Claim) -> Waiter | None:
@@ -96,14 +106,29 @@ class LockWaitQueues:
                 names.add(entry.waiter.lock)
         self._sync_queues_with_lock_holders(names, now_s)
 
-    def listen(self, session: bytes, listener: TurnListener, now_s: float) -> None:
+    @property
+    def offers_parking(self) -> bool:
+        """Whether so many sessions wait that they should park their waiters."""
+        return len(self._listeners) >= PARKING_SESSIONS_MIN
+
+    def listen(
+        self, session: bytes, listener: TurnListener, now_s: float, waiters: Collection[Waiter] = ()
+    ) -> None:
         """Register `listener` to be told when a waiter of `session` may acquire its lock.
 
         The listener is called once: with a set that holds the waiter's id, or with an empty set
-        after TURN_WAIT_S seconds. Call `advance` afterward, because the lock may already be free.
+        after TURN_WAIT_S seconds. With `waiters`, it parks them and waits up to PARK_S. Call
+        `offer_free_locks` afterward, because the lock may already be free.
         """
-        self._notify_session(session, frozenset())
-        self._listeners[session] = (now_s + TURN_WAIT_S, listener)
+        self._notify_session(session, frozenset(), now_s)
+        for waiter in waiters:
+            self._record_waiter(waiter, now_s)
+        own = [w.waiter for w in waiters if get_session(w.waiter) == session]
+        parked = [self._entries[waiter] for waiter in own if waiter in self._entries]
+        for entry in parked:
+            entry.is_parked = True
+        wait_s = PARK_S if waiters and len(parked) == len(waiters) else TURN_WAIT_S
+        self._listeners[session] = _LongPoll(now_s + wait_s, listener, parked)
 
     def advance(self, held_leases: Container[bytes], now_s: float) -> None:
         """Notify the first waiter of each free lock, and end long polls that timed out.
@@ -111,10 +136,14 @@ class LockWaitQueues:
         `held_leases` contains the ids of the leases that currently hold locks.
         """
         self._drop_stale_waiters(now_s)
+        self.offer_free_locks(held_leases, now_s)
+        for session in [s for s, poll in self._listeners.items() if poll.until_s <= now_s]:
+            self._notify_session(session, frozenset(), now_s)
+
+    def offer_free_locks(self, held_leases: Container[bytes], now_s: float) -> None:
+        """Notify the first waiter of each lock whose lease is not among `held_leases`."""
         names = [name for name, queue in self._queues.items() if queue.lease not in held_leases]
         self._sync_queues_with_lock_holders(names, now_s)
-        for session in [s for s, (until_s, _) in self._listeners.items() if until_s <= now_s]:
-            self._notify_session(session, frozenset())
 
     def list_waiters(self, now_s: float) -> tuple[Waiter, ...]:
         """Return the lock waiters that have not been offered their lock, longest wait first."""
@@ -163,21 +192,33 @@ class LockWaitQueues:
             waiter = first.waiter.waiter
             if now_s - first.notified_s >= TURN_S:
                 self._record_waiter_left_queue(waiter, now_s)
+                self._unpark_queue(queue, now_s)
             elif not _has_waiter_timed_out(first, now_s):
-                session = get_session(waiter)
-                if first.notified_s > now_s and self._notify_session(session, frozenset([waiter])):
+                session, turn = get_session(waiter), frozenset([waiter])
+                if first.notified_s > now_s and self._notify_session(session, turn, now_s):
                     first.notified_s = now_s
                 return
             self._remove_waiter(first)
 
-    def _notify_session(self, session: bytes | None, waiters: frozenset[bytes]) -> bool:
+    def _unpark_queue(self, queue: _WaitQueue, now_s: float) -> None:
+        """Make all parked waiters report, so that dead ones do not each cost a turn."""
+        for entry in queue.entries:
+            if entry.is_parked:
+                self._notify_session(get_session(entry.waiter.waiter), frozenset(), now_s)
+
+    def _notify_session(
+        self, session: bytes | None, waiters: frozenset[bytes], now_s: float
+    ) -> bool:
         """Answer a client session's long poll with the `waiters` that may acquire a lock.
 
         Returns False if the session has no pending long poll.
         """
         if session is None or session not in self._listeners:
             return False
-        self._listeners.pop(session)[1](waiters)
+        poll = self._listeners.pop(session)
+        for entry in poll.parked:
+            entry.is_parked, entry.reported_s = False, now_s
+        poll.listener(waiters)
         return True
 
     def _offer_lock_if_first_in_queue(self, waiter: Waiter, now_s: float) -> bool:
@@ -212,4 +253,4 @@ class LockWaitQueues:
 
 
 def _has_waiter_timed_out(entry: _Entry, now_s: float) -> bool:
-    return now_s - entry.reported_s > WAITER_TIMEOUT_S
+    return not entry.is_parked and now_s - entry.reported_s > WAITER_TIMEOUT_S

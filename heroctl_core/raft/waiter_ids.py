@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 from ..state.locks import LEASE_BYTES
 
@@ -17,6 +17,17 @@ SESSION_BYTES: Final = 8
 _SESSION_WAITER: Final = b"fifo"  # Waiters of 0.5.0 have entirely random ids.
 _AWAIT_TURN: Final = b"!turn"
 _WITHDRAW: Final = b"!withdraw"
+# Among the live leases of the response to a long poll: the session may park its waiters. Its next
+# poll then carries them, is held for up to PARK_S, and replaces their reports in the meantime.
+PARK_OFFER: Final = b"!park"
+PARK_S: Final = 15.0
+
+
+class LockTurn(NamedTuple):
+    """The result of a session's long poll. `may_try` is None if the leader has no long polls."""
+
+    may_try: frozenset[bytes] | None
+    may_park: bool = False
 
 
 def make_waiter_id(session: bytes, number: int) -> bytes:

@@ -157,6 +157,7 @@ class LockRenewalJson(TypedDict):
 class LockTurnJson(TypedDict):
     may_try: list[HexId]
     must_poll: bool
+    may_park: NotRequired[Newer[bool]]
 
 
 @component

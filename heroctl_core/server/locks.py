@@ -16,6 +16,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
 from ..errors import NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Waiter
+from ..raft.waiter_ids import LockTurn
 from ..responses.common import HexId, Name
 from ..responses.resources import LockJson, LockRenewalJson, LockTurnJson
 from ..state.commands import Command
@@ -99,21 +100,25 @@ def await_lock_turn(
     *,
     session: Annotated[str, Schema(str, pattern=_SESSION_PATTERN.pattern)],
     lock: Name,
+    waiting: list[Annotated[Json, _WAITER]] | None = None,
 ) -> Future[ApiReply]:
     """Wait up to about two seconds until a waiter of the session may acquire its lock.
 
     `lock` names one of the locks for which the session waits. `may_try` lists the waiters that are
     first in line for a free lock. If `must_poll` is true, the leader runs an older release, and the
-    client must poll with lock renewals instead.
+    client must poll with lock renewals instead. If `may_park` is true, the next request may list
+    the session's waiters in `waiting`. It then waits up to 15 seconds, during which they keep their
+    places without renewals.
     """
     if not _SESSION_PATTERN.fullmatch(session):
         raise documents.make_invalid_error(f"session: {session[:40]!r} is not 16 hex digits")
 
-    def build_lock_turn_reply(may_try: frozenset[bytes] | None) -> ApiReply:
-        waiters = sorted(map(bytes.hex, may_try or ()))
-        return ApiReply(LockTurnJson(may_try=waiters, must_poll=may_try is None))
+    def build_lock_turn_reply(turn: LockTurn) -> ApiReply:
+        waiters, must_poll = sorted(map(bytes.hex, turn.may_try or ())), turn.may_try is None
+        return ApiReply(LockTurnJson(may_try=waiters, must_poll=must_poll, may_park=turn.may_park))
 
-    turn = node.leases.await_turn(bytes.fromhex(session), check_name("lock", lock), actor=actor)
+    parked = list(_parse_waiters(waiting or []))
+    turn = node.leases._poll_turn(bytes.fromhex(session), check_name("lock", lock), parked, actor)
     return map_future(turn, build_lock_turn_reply)
 
 

@@ -1,7 +1,7 @@
 """Check in a simulated cluster that lock waiters are served in their order of arrival.
 
-Waiters arrive through random nodes while the lock is held. Some are notified and some poll, as in
-0.5.0. One gives up or dies, and a newcomer tries to take the lock at every step.
+Waiters arrive through random nodes while the lock is held. Some are notified, some also park, and
+some poll, as in 0.5.0. One gives up or dies, and a newcomer tries to take the lock at every step.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 _LOCK: Final = "queue"
 _WAITER_COUNT: Final = 4
 _ARRIVAL_INTERVAL_S: Final = 0.2  # This exceeds the delay of a report on a reliable network.
-_DEADLINE_S: Final = 15.0
+_HOLD_TIMES_S: Final = (0.2, 0.2, 2.6)  # The last outlasts a waiter that neither reports nor parks.
+_DEADLINE_S: Final = 18.0
 
 
 @dataclass(slots=True, eq=False)
@@ -41,6 +42,7 @@ class _Contender:
     name: str
     node: RaftNode
     session: bytes | None  # None for a contender that polls.
+    parks: bool = False
     since_s: float = 0.0
     report_s: float = 0.0
     fence: int = 0
@@ -75,12 +77,12 @@ class _Contender:
 
     def wait_in_line(self, now_s: float) -> None:
         renew = self.node.admin_requests.renew_leases
-        if now_s >= self.report_s:
+        waiter = Waiter(self.waiter, _LOCK, self.name, int((now_s - self.since_s) * 1000))
+        if now_s >= self.report_s and not self.parks:
             self.report_s = now_s + (1.0 if self.session else 0.3)
-            waiter = Waiter(self.waiter, _LOCK, self.name, int((now_s - self.since_s) * 1000))
             self.responses.append(renew((), [waiter]))
         if self.session and (self.turn is None or self.turn.done()):
-            self.turn = renew([make_turn_request(self.session)], ())
+            self.turn = renew([make_turn_request(self.session)], [waiter] * self.parks)
             self.responses.append(self.turn)
         done = [response for response in self.responses if response.done()]
         self.responses = [response for response in self.responses if response not in done]
@@ -114,7 +116,8 @@ def check_fifo_order(world: LockWorld) -> None:
     line = [create(f"waiter-{n}", polls=rng.random() < 0.3) for n in range(_WAITER_COUNT)]
     for position, waiter in enumerate(line):
         waiter.since_s = world.now_s + position * _ARRIVAL_INTERVAL_S
-    release_s: float | None = line[-1].since_s + _ARRIVAL_INTERVAL_S
+        waiter.parks = waiter.session is not None and rng.random() < 0.5
+    release_s: float | None = line[-1].since_s + rng.choice(_HOLD_TIMES_S)
     while not all(waiter.fence for waiter in line) and not is_disturbed():
         if world.now_s > deadline_s:
             raise Violation("a waiter was never served")
@@ -137,3 +140,4 @@ def check_fifo_order(world: LockWorld) -> None:
         if (order := sorted(served, key=lambda contender: contender.fence)) != served:
             raise Violation(f"served out of order: {', '.join(each.name for each in order)}")
         world.stats["served in order"] += len(line)
+        world.stats["served after parking"] += sum(waiter.parks for waiter in line)

@@ -93,15 +93,18 @@ STAGED: dict[str, Callable[[LockRules], bool]] = {
     "lock-dropped": renew_during_expiry,
     "lock-drop-in-turn": drop_at_a_deposed_leader,
 }
-# For each rule: a seed that fails without it, and the expected violation.
+# For each rule: a seed that fails without it, and the expected violation. Faults, clients and
+# the network draw from one generator, so one frame more or less changes the rest of a run. Between
+# 2% and 10% of the seeds reach the rarer violations. After a change of the protocol, check that
+# this share has not fallen before you record another seed.
 MET_BY_SEEDS = {
     "lock-full-ttl": (2, "two have the lock"),
     "lock-order": (0, "served out of order"),
-    "lock-own-clock": (17, "two have the lock"),
-    "lock-from-sending": (56, "two have the lock"),
-    "lock-restore-wait": (5, "two have the lock"),
-    "lock-restore-revision": (2, "came after"),
-    "lock-restore-online": (18, "two have the lock"),
+    "lock-own-clock": (5, "two have the lock"),
+    "lock-from-sending": (6, "two have the lock"),
+    "lock-restore-wait": (38, "two have the lock"),
+    "lock-restore-revision": (17, "came after"),
+    "lock-restore-online": (5, "two have the lock"),
 }
 
 
@@ -138,4 +141,5 @@ def test_seeds_exercise_lock_handovers() -> None:
         stats.update(run.stats)
     least = {"granted": 60, "renewed": 120, "released": 10, "died": 5, "told to try": 15}
     least |= {"restored": 8, "restored online": 15, "suspended": 15, "served in order": 60}
+    least |= {"served after parking": 15}
     assert not {what: stats[what] for what, count in least.items() if stats[what] < count}

@@ -13,10 +13,12 @@ import pytest
 
 from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUnknown, UsageError
 from heroctl_core.locks import election, lock, session
+from heroctl_core.locks.acquisition import LocalWaiter
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.lock import Lock
 from heroctl_core.locks.session import LockSession
 from heroctl_core.raft.interface import Renewal, Waiter
+from heroctl_core.raft.waiter_ids import LockTurn
 from tests.harness.clock import ManualClock
 from tests.harness.polling import wait
 
@@ -36,6 +38,7 @@ class FakeLeaseService:
         self.released: list[bytes] = []
         self.takes_s = 0.0  # This delay applies to every `take`.
         self.seen = 0
+        self.polls: list[tuple[Collection[Waiter], Future[LockTurn]]] | None = None
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes
@@ -59,9 +62,12 @@ class FakeLeaseService:
         future.set_result(None)
         return future
 
-    def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
-        future: Future[frozenset[bytes] | None] = Future()
-        future.set_result(None)  # As under a 0.5.0 leader, waiters must poll.
+    def _poll_turn(self, session: bytes, name: str, parked: Collection[Waiter]) -> Future[LockTurn]:
+        future: Future[LockTurn] = Future()
+        if self.polls is None:
+            future.set_result(LockTurn(None))  # As under a 0.5.0 leader, waiters must poll.
+        else:
+            self.polls.append((parked, future))
         return future
 
     def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
@@ -310,3 +316,25 @@ def test_election_restarts_failed_work_under_a_new_lock(
     assert started[1].is_held and service.released == [started[0].lease]
     candidate.close()
     assert not started[1].is_held and len(service.released) == 2 and len(started) == 2
+
+
+def test_parked_waiter_reports_again_only_after_its_long_poll_ends(
+    service: FakeLeaseService, locks: LockSession, clock: ManualClock
+) -> None:
+    polls = service.polls = []
+    locks.acquire("held", ttl_s=5)
+    waiter = LocalWaiter(locks.new_waiter_id(), "a", clock.monotonic_s(), lambda: None)
+    locks.enqueue([waiter])
+    wait(lambda: polls)
+    assert not polls[0][0]
+    polls[0][1].set_result(LockTurn(frozenset(), may_park=True))
+    wait(lambda: len(polls) == 2)
+    assert [parked.waiter for parked in polls[1][0]] == [waiter.waiter]
+    service.asked.clear()
+    advance_and_wake(locks, clock, 2.0)
+    wait(lambda: service.asked)
+    assert service.asked[0][0] and not service.asked[0][1]
+    polls[1][1].set_result(LockTurn(frozenset()))
+    advance_and_wake(locks, clock, 1.0)
+    wait(lambda: len(polls) == 3 and service.asked[-1][1])
+    assert not polls[2][0]
