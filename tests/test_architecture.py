@@ -120,9 +120,12 @@ NOT_PORTABLE = re.compile(
     r"""|["']/proc\b|bind\(f?"\\0|^import (fcntl|grp|pwd|resource|termios)$""",
     re.MULTILINE,
 )
-# The launcher runs without the package on its path, so it guards its one call itself.
+# The launchers run without the package on their path, so they guard their calls themselves.
 # Containers exist only on Linux.
-LINUX_ONLY_MODULES = ("base.portable", "heroctl_cli.terminal.launch", "orchestration.containers")
+LINUX_ONLY_MODULES = (
+    *("base.portable", "heroctl_cli.terminal.launch"),
+    *("orchestration.launcher", "orchestration.containers"),
+)
 
 
 @dataclass(frozen=True, slots=True)

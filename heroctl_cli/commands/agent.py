@@ -43,7 +43,12 @@ def _parse_port_range(text: str) -> range:
     "--driver", "drivers", type=click.Choice(["podman", "docker", "process"]), multiple=True,
     default=["podman"], show_default=True, envvar="HEROCTL_DRIVER",
     help="What runs the jobs (HEROCTL_DRIVER). Repeat it to combine an engine with process, which "
-    "runs jobs without an image as the agent's user and without isolation.",
+    "runs jobs without an image, all as one user.",
+)  # fmt: skip
+@click.option(
+    "--job-user", envvar="HEROCTL_JOB_USER", metavar="USER",
+    help="The user that runs process jobs if the agent is root (HEROCTL_JOB_USER). The default is "
+    "nobody, but an existing data directory keeps its user.",
 )  # fmt: skip
 @click.option(
     "--data-dir", "directory", type=click.Path(path_type=Path), default="/var/lib/heroctl-agent",
@@ -56,7 +61,12 @@ def _parse_port_range(text: str) -> range:
 )  # fmt: skip
 @connection.add_connection_options
 def command(
-    addr: str | None, machine: str | None, drivers: tuple[str, ...], directory: Path, ports: range
+    addr: str | None,
+    machine: str | None,
+    drivers: tuple[str, ...],
+    job_user: str | None,
+    directory: Path,
+    ports: range,
 ) -> None:
     """Run the agent, unless a subcommand was given."""
     context = click.get_current_context()
@@ -80,7 +90,7 @@ def command(
     with (
         connection.build_service_client(addr) as client,
         server_logging(),
-        Agent(client, machine, directory, drivers, ports),
+        Agent(client, machine, directory, drivers, ports, job_user=job_user),
     ):
         log = logging.getLogger("heroctl.agent")
         log.info("running jobs on %s with %s", machine, " and ".join(drivers))

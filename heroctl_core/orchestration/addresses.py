@@ -33,4 +33,5 @@ def resolve_host(text: str) -> str | None:
     except OSError:
         return None
     addresses = filter(is_ip_address, (str(record[4][0]) for record in records))
-    return min(addresses, key=lambda address: (":" in address, address), default=None)
+    # A machine's own name may have a loopback address in addition to the one that others use.
+    return min(addresses, key=lambda ip: (":" in ip, ip.startswith("127."), ip), default=None)

@@ -11,25 +11,35 @@ from typing import TYPE_CHECKING, Final, Self
 
 from ..errors import UsageError
 from ..toolkit.files import lock_dir, wrap_os_errors
+from ..toolkit.jobs import ALLOCATIONS_PREFIX
 from ..toolkit.pinned_code import pin_code
 from .agent_loops import AgentLoops
 from .containers import ContainerDriver
 from .drivers import Driver
+from .job_user import choose_job_user
 from .orders import OrderStore
 from .ports import PortPool
 from .processes import ProcessDriver
 
 if TYPE_CHECKING:
-    from .. import Client
+    from .. import Change, Client, Context, Controller
 
 PROCESSES_DIRECTORY: Final = "processes"
+_REMOVAL_POLL_S: Final = 1.0
 
 
 class Agent:
     """A running agent. Closing it leaves its jobs running, and the next agent adopts them."""
 
     def __init__(
-        self, client: Client, machine: str, directory: Path, drivers: Collection[str], ports: range
+        self,
+        client: Client,
+        machine: str,
+        directory: Path,
+        drivers: Collection[str],
+        ports: range,
+        *,
+        job_user: str | None = None,
     ) -> None:
         """Start the agent in background threads. The cluster need not be reachable.
 
@@ -39,11 +49,13 @@ class Agent:
             directory: Where the agent keeps its orders and its jobs' secrets.
             drivers: Some of `podman`, `docker` and `process`, with at most one engine.
             ports: The ports on which jobs are published.
+            job_user: The name or id of the user that runs process jobs. The default for root is
+                the user that `directory` was last used with, or `nobody` if it is new.
 
         Raises:
             Busy: Another agent uses `directory`.
             FileFault: The directory cannot be used.
-            UsageError: The drivers conflict, or an engine is not installed.
+            UsageError: The drivers conflict, an engine is not installed, or `job_user` is unusable.
         """
         _check_drivers(drivers)
         pin_code()
@@ -52,8 +64,10 @@ class Agent:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             stack.enter_context(lock_dir(directory))
             orders = OrderStore(machine, directory / "orders")
-            by_kind = _build_drivers(drivers, machine, directory)
+            by_kind = _build_drivers(drivers, machine, directory, job_user)
             AgentLoops(client, machine, orders, by_kind, PortPool(ports), time).start(stack)
+            if isinstance(engine := by_kind.get("container"), ContainerDriver):
+                stack.enter_context(_delete_volumes_of_deleted_jobs(client, engine))
             self._stack = stack.pop_all()
 
     def close(self) -> None:
@@ -77,15 +91,35 @@ def _check_drivers(names: Collection[str]) -> None:
             raise UsageError(f"{engine} is not installed", hint=hint)
 
 
-def _build_drivers(names: Collection[str], machine: str, directory: Path) -> dict[str, Driver]:
+def _delete_volumes_of_deleted_jobs(client: Client, driver: ContainerDriver) -> Controller:
+    """Start the controller that deletes a job's last orphaned volumes after the job."""
+
+    def delete(job: str, _: Context) -> float | None:
+        if client.settings.get(ALLOCATIONS_PREFIX + job, default=None) is None:
+            if driver.list_instances(job):
+                return _REMOVAL_POLL_S
+            driver.orphans.delete(job)
+        return None
+
+    def select(change: Change) -> list[str]:
+        return [change.name.removeprefix(ALLOCATIONS_PREFIX)] if change.action == "delete" else []
+
+    watch = {f"settings/{ALLOCATIONS_PREFIX}": select}
+    return client.control("volumes", delete, keys=driver.orphans.list_jobs, watch=watch)
+
+
+def _build_drivers(
+    names: Collection[str], machine: str, directory: Path, job_user: str | None
+) -> dict[str, Driver]:
     """Return the drivers by the kind that a job's spec asks for."""
     drivers: dict[str, Driver] = {}
     for name in sorted(names):
         # These directories hold secrets, and the one above them may have been created by the user.
         path = directory / (PROCESSES_DIRECTORY if name == "process" else "containers")
-        path.mkdir(mode=0o700, exist_ok=True)
         if name == "process":
-            drivers["process"] = ProcessDriver(path)
+            user = choose_job_user(directory.resolve(), job_user, is_new=not path.exists())
+            drivers["process"] = ProcessDriver(path, user)
         else:
             drivers["container"] = ContainerDriver(name, machine, path)
+        path.mkdir(mode=0o700, exist_ok=True)
     return drivers

@@ -7,6 +7,7 @@ import json
 import logging
 import math
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -19,8 +20,10 @@ from typing import Any, Final, NamedTuple
 
 from ..toolkit.files import write_atomic
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
+from .orphans import OrphanedVolumes
 
 ENGINE_TIMEOUT_S: Final = 60.0
+_LISTING_TIMEOUT_S: Final = 15.0  # All checks of containers wait for a listing.
 # Each call of the engine costs far more CPU time than the agent does, so a listing is reused for
 # this long. In between, only containers that were changed or whose process exited are inspected.
 LISTING_MAX_AGE_S: Final = 60.0
@@ -28,6 +31,7 @@ _MACHINE_LABEL: Final = "heroctl.machine"
 _CONFIG_LABEL: Final = "heroctl.instance"
 # In any other state, such as `paused` or `stopping`, the container still has a process.
 _STOPPED_STATES: Final = {"configured", "created", "initialized", "exited", "stopped", "dead"}
+_UNNAMED_VOLUME: Final = re.compile(r"[0-9a-f]{64}")
 _PARSE_ERRORS: Final = (AttributeError, KeyError, TypeError, ValueError)
 
 log = logging.getLogger("heroctl.agent")
@@ -36,6 +40,8 @@ log = logging.getLogger("heroctl.agent")
 class _Container(NamedTuple):
     instance: Instance
     pid: int  # of its main process on this machine, or 0
+    unnamed_volumes: Mapping[str, str]  # by path
+    has_error: bool  # whether the engine remembers a failed start
 
 
 class ContainerDriver:
@@ -47,45 +53,62 @@ class ContainerDriver:
         self._containers: dict[str, _Container] = {}
         self._changed: set[str] = set()  # the names of containers that must be inspected again
         self._listing_expires_s = -math.inf
+        self._listing_error: str | None = None
+        self._failed_starts: set[str] = set()
+        self.orphans = OrphanedVolumes(directory / "orphans", self._run)
 
     def list_instances(self, job: str | None = None) -> list[Instance]:
         """Return the containers of one job, or of all."""
-        with self._lock:
-            self._changed.update(
-                name
-                for name, (_, pid) in self._containers.items()
-                if pid and not Path(f"/proc/{pid}").exists()
-            )
-            try:
-                self._refresh()
-            except DriverError:  # A container may have been removed, or was never created.
-                self._listing_expires_s = -math.inf
-                self._refresh()
+        # A hanging engine occupies one caller at a time, so that the others can check processes.
+        if not self._lock.acquire(blocking=(error := self._listing_error) is None):
+            raise DriverError(str(error))
+        try:
+            self._refresh()
+            self._listing_error = None
             instances = [container.instance for container in self._containers.values()]
+        except DriverError as failure:
+            self._listing_error = failure.message
+            raise
+        finally:
+            self._lock.release()
         return [instance for instance in instances if job in (None, instance.config.job)]
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
         """Pull the image if it is missing, and create the container."""
         spec = config.version.spec
-        # A secret must not be in the client's arguments, which all users can see, or in its
-        # environment, where a variable such as DOCKER_HOST would redirect it.
         variables = decode_secret_variables(config, secrets)
-        env_file = "".join(f"{name}={value}\n" for name, value in variables.items())
         self._pull_if_missing(str(spec.image), spec.update.deadline_s)
-        options = [*self._build_options(config), *self._write_secret_files(config, secrets)]
+        for path, name in spec.secret_files.items():
+            file = self._get_secret_file(config, path)
+            file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            # The directory protects the file on the host. In the container, any user may read it.
+            write_atomic(file, secrets[name])
+            file.chmod(0o444)
+        self._create(config, variables, {})
+
+    def recreate(self, config: InstanceConfig) -> None:
+        """Replace the container with a new one that has the same secrets and volumes."""
+        output = self._run("container", "inspect", config.name)
         try:
-            with self._changing(config):
-                self._run("create", *options, str(spec.image), *spec.command, stdin=env_file)
-        except DriverError:
-            # The name may be taken by a container that the previous agent was still creating.
-            if all(item.config.name != config.name for item in self.list_instances(config.job)):
-                self._delete_secret_files(config)
-            raise
+            (document,) = json.loads(output)
+            env = dict(line.partition("=")[::2] for line in document["Config"]["Env"])
+            variables = {name: env[name] for name in config.version.spec.secrets}
+        except _PARSE_ERRORS:
+            raise DriverError(f"{self._engine} container inspect: unexpected output") from None
+        volumes = _parse_container(config.name, document).unnamed_volumes
+        with self._changing(config):
+            self._run("rm", config.name)
+        self._create(config, variables, volumes)
 
     def start(self, config: InstanceConfig) -> None:
-        """Start the container."""
+        """Start the container. After a failed start, Docker may have dropped its network."""
+        known = self._containers.get(config.name)
+        if config.name in self._failed_starts or (known is not None and known.has_error):
+            self.recreate(config)
+        self._failed_starts.add(config.name)
         with self._changing(config):
             self._run("start", config.name)
+        self._failed_starts.discard(config.name)
 
     def stop(self, config: InstanceConfig, timeout_s: float) -> None:
         """Stop the container, killing it after `timeout_s`."""
@@ -95,8 +118,14 @@ class ContainerDriver:
 
     def remove(self, config: InstanceConfig) -> None:
         """Remove the container, and its image if this agent pulled it and nothing else uses it."""
+        known = self._containers.get(config.name)
+        volumes = [*known.unnamed_volumes.values()] if known else []
+        self.orphans.add(config.job, volumes)
         with self._changing(config):
             self._run("rm", config.name)
+        if volumes:
+            self.orphans.delete(config.job, kept=volumes)
+        self._failed_starts.discard(config.name)
         with self._lock:
             self._containers.pop(config.name, None)
             self._changed.discard(config.name)
@@ -112,18 +141,50 @@ class ContainerDriver:
             else:
                 marker.unlink(missing_ok=True)
 
+    def _create(
+        self, config: InstanceConfig, variables: Mapping[str, str], volumes: Mapping[str, str]
+    ) -> None:
+        """Create the container with these secret variables, and these unnamed volumes by path."""
+        spec = config.version.spec
+        # A secret must not be in the client's arguments, which all users can see, or in its
+        # environment, where a variable such as DOCKER_HOST would redirect it.
+        env_file = "".join(f"{name}={value}\n" for name, value in variables.items())
+        options = [*self._build_options(config)]
+        options += [f"--volume={name}:{path}" for path, name in volumes.items()]
+        try:
+            with self._changing(config):
+                self._run("create", *options, str(spec.image), *spec.command, stdin=env_file)
+        except DriverError:
+            self.orphans.add(config.job, volumes.values())
+            # The name may be taken by a container that the previous agent was still creating.
+            if all(item.config.name != config.name for item in self.list_instances(config.job)):
+                self._delete_secret_files(config)
+            raise
+        self._failed_starts.discard(config.name)
+
     def _refresh(self) -> None:
+        self._changed.update(
+            name
+            for name, container in self._containers.items()
+            if container.pid and not Path(f"/proc/{container.pid}").exists()
+        )
         if time.monotonic() < self._listing_expires_s:
-            self._containers |= self._inspect(self._changed)
-        else:
+            try:
+                self._containers |= self._inspect(self._changed)
+            except DriverError:  # A container may have been removed, or was never created.
+                self._listing_expires_s = -math.inf
+        if time.monotonic() >= self._listing_expires_s:
             # The engines disagree on the format of `ps`, but not on that of `inspect`.
             label = f"label={_MACHINE_LABEL}={self._machine}"
-            self._containers = self._inspect(self._run("ps", "-aq", "--filter", label).split())
+            ids = self._run("ps", "-aq", "--filter", label, timeout_s=_LISTING_TIMEOUT_S)
+            self._containers = self._inspect(ids.split())
             self._listing_expires_s = time.monotonic() + LISTING_MAX_AGE_S
         self._changed.clear()
 
     def _inspect(self, names: Collection[str]) -> dict[str, _Container]:
-        output = self._run("container", "inspect", *names) if names else "[]"
+        if not names:
+            return {}
+        output = self._run("container", "inspect", *names, timeout_s=_LISTING_TIMEOUT_S)
         try:
             documents = {item["Name"].removeprefix("/"): item for item in json.loads(output)}
         except _PARSE_ERRORS:
@@ -167,18 +228,12 @@ class ContainerDriver:
             yield f"--volume={config.get_volume_name(volume.name)}:{volume.path}"
         if spec.memory_mb is not None:
             yield f"--memory={spec.memory_mb}m"
+        for path in spec.secret_files:
+            yield f"--volume={self._get_secret_file(config, path)}:{path}:ro,z"
 
-    def _write_secret_files(
-        self, config: InstanceConfig, secrets: Mapping[str, bytes]
-    ) -> Iterator[str]:
-        """Write the secret files, and yield the options that mount them."""
-        directory = self._directory / "secrets" / config.name
-        for index, (path, name) in enumerate(sorted(config.version.spec.secret_files.items())):
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            # The directory protects the file on the host. In the container, any user may read it.
-            write_atomic(directory / str(index), secrets[name])
-            (directory / str(index)).chmod(0o444)
-            yield f"--volume={directory / str(index)}:{path}:ro,z"
+    def _get_secret_file(self, config: InstanceConfig, path: str) -> Path:
+        index = sorted(config.version.spec.secret_files).index(path)
+        return self._directory / "secrets" / config.name / str(index)
 
     def _delete_secret_files(self, config: InstanceConfig) -> None:
         if (directory := self._directory / "secrets" / config.name).exists():
@@ -212,23 +267,32 @@ class ContainerDriver:
         except OSError as error:
             raise DriverError(f"{action}: {error.strerror}") from error
         if result.returncode:
+            # Docker gives the reason first, and then a summary that names only the container.
             lines = result.stderr.decode(errors="replace").strip().splitlines()
-            errors = [line for line in lines if line.startswith("Error")] or lines
-            reason = errors[-1].removeprefix("Error: ") if errors else f"code {result.returncode}"
-            raise DriverError(f"{action}: {reason}")
+            first = next((index for index, line in enumerate(lines) if line.startswith("Error")), 0)
+            reason = "; ".join(line.removeprefix("Error: ") for line in lines[first:] if line)
+            raise DriverError(f"{action}: {reason or f'code {result.returncode}'}")
         return result.stdout.decode(errors="replace")
 
 
 def _parse_container(name: str, container: Mapping[str, Any]) -> _Container:
     try:
         state = container["State"]
+        volumes = {
+            mount["Destination"]: mount["Name"]
+            for mount in container.get("Mounts") or ()
+            if _UNNAMED_VOLUME.fullmatch(mount.get("Name") or "")
+        }
+        paths = ", ".join(sorted(volumes))
+        warning = f"each update empties the image's volume {paths}; add it to the job's volumes"
         instance = Instance(
             InstanceConfig.parse(container["Config"]["Labels"][_CONFIG_LABEL]),
             is_running=state["Status"] not in _STOPPED_STATES,
             started_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
             exit_code=state["ExitCode"],
+            warning=warning if volumes else None,
         )
-        return _Container(instance, state["Pid"])
+        return _Container(instance, state["Pid"], volumes, bool(state.get("Error")))
     except _PARSE_ERRORS:
         # Ignoring it could start a job twice.
         raise DriverError(f"cannot read the container {name}; remove or rename it") from None

@@ -78,6 +78,7 @@ class Instance:
     is_running: bool
     started_s: float  # the Unix time of its last start
     exit_code: int | None = None
+    warning: str | None = None
 
 
 class Driver(Protocol):
@@ -88,6 +89,9 @@ class Driver(Protocol):
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
         """Prepare an instance, so that it can start later without the cluster or a registry."""
+
+    def recreate(self, config: InstanceConfig) -> None:
+        """Give a stopped instance the ports of `config`. It keeps its secrets and volumes."""
 
     def start(self, config: InstanceConfig) -> None:
         """Start an instance that does not run."""

@@ -34,10 +34,10 @@ def record_check(health: Health, problem: str | None, now_s: float, min_healthy_
     return Health(health.is_ready or now_s - since_s >= min_healthy_s, since_s)
 
 
-def run_check(address: str, port: int, path: str | None) -> str | None:
-    """Request `path`, or only connect if it is None. Return the problem, or None if healthy."""
+def run_check(address: str, port: int, path: str | None, host: str | None = None) -> str | None:
+    """Request `path` of `host`, or only connect without a path. Return the problem, if any."""
     try:
-        return _check_tcp(address, port) if path is None else _check_http(address, port, path)
+        return _check_tcp(address, port) if path is None else _check_http(address, port, path, host)
     except TimeoutError:
         return f"no response within {CHECK_TIMEOUT_S:g} s"
     except OSError as error:
@@ -61,11 +61,12 @@ class _DeadlineSocket(socket.socket):
         return super().recv_into(*args, **kwargs)
 
 
-def _check_http(address: str, port: int, path: str) -> str | None:
+def _check_http(address: str, port: int, path: str, host: str | None) -> str | None:
     with closing(http.client.HTTPConnection(address, port, timeout=CHECK_TIMEOUT_S)) as connection:
         connection.connect()
         connection.sock = _DeadlineSocket(connection.sock, CHECK_TIMEOUT_S)
-        connection.request("GET", path, headers={"Connection": "close"})
+        headers = {"Connection": "close"} | ({"Host": host} if host else {})
+        connection.request("GET", path, headers=headers)
         with connection.getresponse() as response:
             # Unread data would reset the connection, which servers log.
             response.read1(_BODY_BYTES)

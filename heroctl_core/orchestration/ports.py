@@ -8,8 +8,9 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Collection
+from ipaddress import ip_address
 
-from .addresses import resolve_host
+from .addresses import is_ip_address, resolve_host
 from .drivers import DriverError
 
 
@@ -27,9 +28,22 @@ class PortPool:
         with self._lock:
             for _ in self._range:
                 self._queue.rotate(-1)
-                if self._queue[0] not in reserved and _is_free(address, self._queue[0]):
+                if self._queue[0] not in reserved and self.is_free(address, self._queue[0]):
                     return self._queue[0]
         raise DriverError(f"no port from {self._range[0]} to {self._range[-1]} is free")
+
+    def is_free(self, address: str, port: int) -> bool:
+        """Return whether a program could listen on the port now."""
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+            # Closed connections of a removed instance must not keep its port from being used.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((address, port))
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    return False
+                raise DriverError(f"cannot listen on {address}: {error.strerror}") from error
+        return True
 
 
 def resolve_address(host: str) -> str:
@@ -39,14 +53,12 @@ def resolve_address(host: str) -> str:
     return address
 
 
-def _is_free(address: str, port: int) -> bool:
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
-        # Closed connections of a removed instance must not keep its port from being used.
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((address, port))
-        except OSError as error:
-            if error.errno == errno.EADDRINUSE:
-                return False
-            raise DriverError(f"cannot listen on {address}: {error.strerror}") from error
-    return True
+def find_address_warning(host: str, address: str) -> str | None:
+    """Return a warning if ports are published on a loopback `address` that was not asked for."""
+    if is_ip_address(host) or host.split(".")[-1] == "localhost" or not is_ip_address(address):
+        return None
+    warning = (
+        f"{host} is the loopback address {address} here, which other machines cannot reach; "
+        "correct /etc/hosts, or enroll the machine with --address IP"
+    )
+    return warning if ip_address(address).is_loopback else None

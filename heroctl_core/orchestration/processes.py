@@ -1,4 +1,4 @@
-"""Run jobs as plain processes of the agent's user, without any isolation.
+"""Run jobs as plain processes, which all have the same user.
 
 Each instance has a directory. It counts as running while its processes hold the file lock that they
 inherited, so a process id that was reused after a reboot is never mistaken for it.
@@ -6,6 +6,7 @@ inherited, so a process id that was reused after a reboot is never mistaken for 
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import shutil
@@ -20,28 +21,35 @@ from typing import Final
 
 from ..errors import FileFault
 from ..toolkit.files import write_atomic
+from . import launcher
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
+from .job_user import JobUser
 
 if sys.platform != "win32":
     import fcntl
 
 _KILL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.02
-# This shell leads the process group and outlives the agent. It records the group's id and the
-# command's exit code, and then kills whatever the command left behind.
-_WRAPPER: Final = 'trap : TERM; echo $$ > "$0/pid"; "$@"; echo $? > "$0/exit"; kill -KILL 0'
+# The launcher is sent to the interpreter as text, so it still starts after the package is replaced.
+_LAUNCHER_SOURCE: Final = inspect.getsource(launcher)
+_LAUNCHER_COMMAND: Final = (os.path.realpath(sys.executable), "-IS", "-Xutf8", "-")
 
 
 class ProcessDriver:
-    """A driver that keeps its instances and volumes in `directory`, which nothing else may use."""
+    """A driver that keeps its instances and volumes in `directory`, which nothing else may use.
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    With a `user`, the work directories and volumes in it are links to that user's directory.
+    """
+
+    def __init__(self, directory: Path, user: JobUser | None = None) -> None:
+        self._directory, self._user = directory, user
         # This also keeps a test of a file lock from colliding with a start.
         self._lock = threading.Lock()
         configs = map(_read_config, directory.glob("*/config"))
         self._configs = {config.name: config for config in configs}
         self._children: list[subprocess.Popen[bytes]] = []
+        if user is not None:
+            user.check_movable(directory.glob("volumes/*"))
 
     def list_instances(self, job: str | None = None) -> list[Instance]:
         """Return the instances of one job, or of all, and rotate their logs if they are full."""
@@ -54,49 +62,54 @@ class ProcessDriver:
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
         """Create the instance's directory, and store its environment there."""
-        spec, directory = config.version.spec, self._directory / config.name
+        directory = self._directory / config.name
         env = {"PATH": os.environ.get("PATH", os.defpath), "BIND_ADDRESS": config.address}
-        for volume in spec.volumes:
-            path = self._directory / "volumes" / config.get_volume_name(volume.name)
-            path.mkdir(parents=True, exist_ok=True)
-            env["VOLUME_" + volume.name.upper().replace("-", "_").replace(".", "_")] = str(path)
         env |= config.build_environment(config.host_ports)
         env |= decode_secret_variables(config, secrets)
-        (directory / "work").mkdir(parents=True, exist_ok=True)
-        write_atomic(directory / "env", json.dumps(env).encode())
-        write_atomic(directory / "config", config.serialize().encode())
-        with self._lock:
-            self._configs[config.name] = config
+        directory.mkdir(exist_ok=True)
+        self._store(config, env)
+
+    def recreate(self, config: InstanceConfig) -> None:
+        """Store the instance's new ports."""
+        env = _read_environment(self._directory / config.name / "env")
+        variables = config.build_environment(config.host_ports)
+        kept = {name: env[name] for name in config.version.spec.secrets}
+        self._store(config, env | variables | kept)
 
     def start(self, config: InstanceConfig) -> None:
-        """Start the command in a new session."""
-        directory = self._directory / config.name
+        """Start the command under a launcher, in a new session."""
+        spec, directory = config.version.spec, self._directory / config.name
         env = _read_environment(directory / "env")
-        with self._lock, (directory / "lock").open("a") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            for name in ("pid", "exit"):
-                (directory / name).unlink(missing_ok=True)
-            os.utime(lock.fileno())  # This is the time of the start.
-            with (directory / "output.log").open("ab") as output:
-                child = subprocess.Popen(
-                    ["/bin/sh", "-c", _WRAPPER, directory, *config.version.spec.command],
-                    cwd=directory / "work",
-                    env=env,
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=output,
-                    pass_fds=[lock.fileno()],
-                    start_new_session=True,
+        for volume in spec.volumes:
+            name = config.get_volume_name(volume.name)
+            path = self._provide(self._directory / "volumes" / name, f"volume-{name}")
+            variable = "VOLUME_" + volume.name.upper().replace("-", "_").replace(".", "_")
+            if variable not in {*spec.env, *spec.secrets}:
+                env[variable] = path
+        work = self._provide(directory / "work", f"work-{config.name}")
+        arguments = (list(spec.command), env, work, self._user and self._user.ids)
+        child = self._start_launcher(directory)
+        assert child.stdin is not None and child.stdout is not None
+        with child.stdout:
+            with child.stdin:
+                child.stdin.write(f"{_LAUNCHER_SOURCE}\nlaunch{arguments!a}\n".encode())
+            failure = child.stdout.read().decode(errors="replace")
+        if failure:
+            child.wait()
+            if self._user is not None:
+                failure += (
+                    f" (as the user {self._user.name}, who must be able to reach this path; "
+                    "see the agent's --job-user and --data-dir)"
                 )
-            self._children.append(child)
+            raise DriverError(f"cannot start the command: {failure}")
 
     def stop(self, config: InstanceConfig, timeout_s: float) -> None:
-        """Send SIGTERM to the instance's process group, and SIGKILL after `timeout_s`."""
+        """Send SIGTERM to all processes of the instance, and SIGKILL after `timeout_s`."""
         if not (
             self._signal_and_wait(config, signal.SIGTERM, timeout_s)
             or self._signal_and_wait(config, signal.SIGKILL, _KILL_TIMEOUT_S)
         ):
-            raise DriverError("a process survived SIGKILL; the command must not start a daemon")
+            raise DriverError("a process survived SIGKILL")
 
     def remove(self, config: InstanceConfig) -> None:
         """Delete the instance's directory."""
@@ -104,8 +117,47 @@ class ProcessDriver:
         with self._lock:
             (directory / "config").unlink(missing_ok=True)
             del self._configs[config.name]
-        if directory.exists():
-            shutil.rmtree(directory)
+        for path in ((directory / "work").resolve(), directory):
+            if path.exists():
+                shutil.rmtree(path)
+
+    def _store(self, config: InstanceConfig, env: Mapping[str, str]) -> None:
+        write_atomic(self._directory / config.name / "env", json.dumps(env).encode())
+        write_atomic(self._directory / config.name / "config", config.serialize().encode())
+        with self._lock:
+            self._configs[config.name] = config
+
+    def _provide(self, path: Path, name: str) -> str:
+        """Create a work directory or volume, and return the path at which the job finds it."""
+        path.parent.mkdir(exist_ok=True)
+        if self._user is not None:
+            self._user.hand_over(path, name)
+        path = path.resolve() if path.is_symlink() else path
+        path.mkdir(exist_ok=True)
+        return str(path)
+
+    def _start_launcher(self, directory: Path) -> subprocess.Popen[bytes]:
+        """Start the launcher's interpreter, which holds the instance's lock from then on."""
+        with self._lock:
+            (directory / "lock").touch()  # This is the time of the start.
+            with (directory / "lock").open() as lock, (directory / "output.log").open("ab") as log:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                for name in ("pid", "exit"):
+                    (directory / name).unlink(missing_ok=True)
+                if self._user is not None:  # Only the owner could open /dev/stdout.
+                    os.fchown(log.fileno(), *self._user.ids[:2])
+                child = subprocess.Popen(
+                    [*_LAUNCHER_COMMAND, directory.name],  # The name is shown by ps.
+                    cwd=directory,
+                    env={name: os.environ[name] for name in {"LD_LIBRARY_PATH"} & {*os.environ}},
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=log,
+                    pass_fds=[lock.fileno()],
+                    start_new_session=True,
+                )
+            self._children.append(child)
+        return child
 
     def _signal_and_wait(self, config: InstanceConfig, number: int, timeout_s: float) -> bool:
         """Send one signal to the instance, and return whether it has exited within `timeout_s`."""
@@ -117,9 +169,8 @@ class ProcessDriver:
                     return True
             # An instance that has only just started may not have recorded its id yet.
             if not is_sent and (group := _read_number(pid_file)):
-                is_sent = True
                 try:
-                    os.killpg(group, number)
+                    is_sent = _signal_instance(group, number)
                 except ProcessLookupError:
                     pid_file.unlink()  # The id is free, so it must never be signaled again.
             if time.monotonic() >= deadline_s:
@@ -139,6 +190,17 @@ class ProcessDriver:
             # A child that another thread is starting could otherwise hold the lock until its exec.
             fcntl.flock(lock, fcntl.LOCK_UN)
         return Instance(config, False, started_s, _read_number(directory / "exit"))
+
+
+def _signal_instance(group: int, number: int) -> bool:
+    """Signal the instance with this process group, and return whether one signal is enough."""
+    os.killpg(group, 0)
+    # The launcher passes SIGTERM on to other groups. It is killed last, or they would be lost.
+    if number == signal.SIGKILL and launcher.signal_descendants(group, number):
+        os.killpg(group, signal.SIGCONT)  # A suspended launcher would never reap them.
+        return False
+    os.killpg(group, number)
+    return True
 
 
 def _read_config(path: Path) -> InstanceConfig:

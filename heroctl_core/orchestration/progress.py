@@ -71,5 +71,7 @@ def _describe_replica(machine: str, digest: str | None, seen: Observation) -> st
     if replica is None or digest not in (replica.version, KEEP):
         return f"{digest} starting"
     if replica.is_ready:
-        return f"{replica.version} ready"
+        return f"{replica.version} ready" + (
+            f"; warning: {replica.warning}" if replica.warning else ""
+        )
     return f"{replica.version} not ready" + (f": {replica.error}" if replica.error else "")

@@ -11,6 +11,7 @@ from ..toolkit.jobs import JobVersion
 from .drivers import Instance
 from .health import Health, record_check, run_check
 from .orders import Order
+from .ports import find_address_warning
 from .report import Endpoint, ReplicaReport
 from .steps import Action, Step, compute_backoff_s
 
@@ -96,7 +97,8 @@ class Replica:
             config, check = instance.config, spec.health
             problem = None
             if check is not None:
-                problem = run_check(config.address, config.host_ports[check.port], check.path)
+                port = config.host_ports[check.port]
+                problem = run_check(config.address, port, check.path, check.host)
             now_s = self.clock.monotonic()
             is_ready, uptime_s = health.is_ready, now_s - self.started_s.get(digest, now_s)
             self.health[digest] = record_check(health, problem, now_s, spec.update.min_healthy_s)
@@ -153,6 +155,7 @@ class Replica:
             is_gone=self.digest is None and not self.health and not is_busy,
             failures=self.failures,
             error=self.error or problem or self.cleanup_error,
+            warning=self._find_warning(),
             endpoints=tuple(
                 Endpoint(port, self.instances[digest].config.host_ports[name])
                 for digest in sorted(self.ready - retiring)
@@ -166,6 +169,11 @@ class Replica:
         timers = [*self.retry_s.values(), *self.drained_s.values()]
         due_s = [*self.next_check_s.values(), *(end_s for end_s in timers if end_s > now_s)]
         return max(0.0, min([*due_s, now_s + CHECK_INTERVAL_S]) - now_s)
+
+    def _find_warning(self) -> str | None:
+        if (instance := self.instances.get(self.digest or "")) is None or self.order is None:
+            return None
+        return find_address_warning(self.order.address, instance.config.address) or instance.warning
 
     def _forget_health(self, digest: str) -> None:
         self.health.pop(digest, None)

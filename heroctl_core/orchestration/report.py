@@ -15,7 +15,7 @@ from ..errors import Invalid
 from ..toolkit.jobs import JobVersion
 
 MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
-_ERROR_CHARACTERS: Final = 200
+_ERROR_CHARACTERS: Final = 600  # Docker's errors are long, and end with the reason.
 _DIGEST: Final = re.compile(r"[0-9a-f]{12}")
 _JOB_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
@@ -39,6 +39,7 @@ class ReplicaReport:
         failures: The exits and failed starts of that version since its job revision was ordered.
         error: The last error, which must not contain variables, secrets or the job's output.
         endpoints: The ports of all versions that may receive traffic.
+        warning: A likely mistake that does not keep the job from running.
     """
 
     order: int = 0
@@ -48,6 +49,7 @@ class ReplicaReport:
     failures: int = 0
     error: str | None = None
     endpoints: tuple[Endpoint, ...] = ()
+    warning: str | None = None
 
     def verify_version(self, job: str, published: object) -> JobVersion | None:
         """Parse the version that the agent has published, unless it is not the reported one."""
@@ -67,6 +69,7 @@ class ReplicaReport:
             "failures": min(self.failures, MAX_FAILURES),
             "error": _sanitize(self.error),
             "endpoints": [list(endpoint) for endpoint in self.endpoints],
+            **({"warning": _sanitize(self.warning)} if self.warning else {}),
         }
 
     @classmethod
@@ -81,9 +84,11 @@ class ReplicaReport:
                 "failures": int(failures),
                 "error": str() | None as error,
                 "endpoints": list(pairs),
+                **optional,
             } if version is None or _DIGEST.fullmatch(version):
                 endpoints = tuple(Endpoint(*pair) for pair in pairs if _is_port_pair(pair))
-                return cls(order, version, is_ready, is_gone, failures, _sanitize(error), endpoints)
+                error, warning = _sanitize(error), _sanitize(optional.get("warning"))
+                return cls(order, version, is_ready, is_gone, failures, error, endpoints, warning)
         return cls(error="the agent's report is malformed")
 
 
@@ -155,8 +160,11 @@ def _is_port_pair(value: object) -> bool:
     )
 
 
-def _sanitize(error: str | None) -> str | None:
+def _sanitize(error: object) -> str | None:
     """Shorten an error, and remove the characters that could control a terminal."""
-    if error is None:
+    if not isinstance(error, str):
         return None
-    return "".join(char if char.isprintable() else " " for char in error[:_ERROR_CHARACTERS])
+    if len(error) > _ERROR_CHARACTERS:
+        half = _ERROR_CHARACTERS // 2
+        error = f"{error[: half - 3]}...{error[-half:]}"
+    return "".join(char if char.isprintable() else " " for char in error)

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from .. import Client, Context
 
 _WORKERS: Final = 8  # Each health check that times out occupies one.
+_DISCOVERY: Final = "driver/"  # With the kind of a driver, it is a key that cannot name a job.
 
 log = logging.getLogger("heroctl.agent")
 
@@ -31,6 +32,7 @@ class LocalJob(NamedTuple):
 
     report: ReplicaReport
     version: JobVersion | None
+    is_observed: bool = True  # False until the job's driver has listed its instances
 
 
 class Supervisor:
@@ -55,21 +57,25 @@ class Supervisor:
         self._states: dict[str, LocalJob] = {}
         self._reported: Mapping[str, LocalJob] = {}
         self._has_listed = False
+        self._discovered: dict[str, bool] = {}  # whether each driver's last full listing succeeded
+        self._kinds: dict[str, set[str]] = {}  # the drivers that may have instances of each job
+        keys = [_DISCOVERY + kind for kind in drivers]
         self.controller = client.control(
-            "supervisor", self._supervise, keys=self.list_jobs, workers=_WORKERS
+            "supervisor", self._reconcile, keys=lambda: [*keys, *self.list_jobs()], workers=_WORKERS
         )
 
     def list_jobs(self) -> set[str]:
         """Return the jobs that have an order or an instance on this machine."""
-        return self._orders.list_jobs() | {item.config.job for item in self._list_instances()}
+        return self._orders.list_jobs() | set(self._kinds)
 
     def collect_states(self) -> dict[str, LocalJob] | None:
         """Return the state of every job, or None until all of them have been checked once.
 
         A partial report would take healthy replicas out of the proxy.
         """
-        states = dict(self._states)
-        self._has_listed = self._has_listed or self.list_jobs() <= states.keys()
+        states, results = dict(self._states), [*self._discovered.values()]
+        if len(results) == len(self._drivers) and any(results):
+            self._has_listed = self._has_listed or self.list_jobs() <= states.keys()
         return states if self._has_listed else None
 
     def confirm_report(self, states: Mapping[str, LocalJob]) -> None:
@@ -79,8 +85,31 @@ class Supervisor:
             if previous.get(job) != state:
                 self.controller.enqueue(job)
 
-    def _list_instances(self, job: str | None = None) -> list[Instance]:
-        return [item for driver in self._drivers.values() for item in driver.list_instances(job)]
+    def _reconcile(self, key: str, context: Context) -> float | None:
+        if not key.startswith(_DISCOVERY):
+            return self._supervise(key, context)
+        kind, is_listed = key.removeprefix(_DISCOVERY), False
+        try:
+            for instance in self._drivers[kind].list_instances():
+                if kind not in (kinds := self._kinds.setdefault(instance.config.job, set())):
+                    kinds.add(kind)
+                    self.controller.enqueue(instance.config.job)
+            is_listed = True
+        finally:
+            self._discovered[kind] = is_listed
+        return None
+
+    def _list_instances(self, replica: Replica) -> list[Instance]:
+        """Ask only the drivers that the job uses, so that a failing engine blocks no process."""
+        kinds = self._kinds.setdefault(replica.job, set())
+        if replica.order is not None:
+            versions = replica.order.allocation.versions.values()
+            kinds.update(version.spec.driver for version in versions)
+        drivers = [driver for kind, driver in self._drivers.items() if kind in kinds or not kinds]
+        instances = [item for driver in drivers for item in driver.list_instances(replica.job)]
+        if instances and replica.job not in self._steps:
+            self._kinds[replica.job] = {item.config.version.spec.driver for item in instances}
+        return instances
 
     def _supervise(self, job: str, _: Context) -> float | None:
         replica = self._replicas.setdefault(job, Replica(job, self._clock))
@@ -89,10 +118,8 @@ class Supervisor:
             replica.follow(self._orders.get(job))
         engine_error = None
         try:
-            replica.observe(self._list_instances(job))
+            replica.observe(self._list_instances(replica))
         except DriverError as error:
-            if job not in self._states:
-                raise
             engine_error = error.message  # Containers may outlive their engine, so checks continue.
         replica.check_health()
 
@@ -104,8 +131,13 @@ class Supervisor:
         retiring = select_retiring(order, replica.instances, replica.ready) if order else set()
         version = None if replica.digest is None else replica.get_version(replica.digest)
         report = replica.build_report(retiring, is_busy=not is_settled)
-        state = LocalJob(replace(report, error=engine_error or report.error), version)
-        if self._states.get(job) != state:
+        is_observed = engine_error is None or (
+            job in self._states and self._states[job].is_observed
+        )
+        state = LocalJob(replace(report, error=engine_error or report.error), version, is_observed)
+        if (previous := self._states.get(job)) != state:
+            if report.warning and (previous is None or previous.report.warning != report.warning):
+                log.warning("job %s: %s", job, report.warning)
             self._states[job] = state
             self._on_change()
         drained = replica.update_drains(retiring, is_reported=self._reported.get(job) == state)
@@ -120,6 +152,7 @@ class Supervisor:
         if order is not None:
             self._orders.discard(job, order)
         del self._replicas[job]
+        self._kinds.pop(job, None)
         self._states.pop(job, None)
         self._on_change()
 
@@ -164,6 +197,9 @@ class Supervisor:
     def _change_instance(self, action: Action, config: InstanceConfig, version: JobVersion) -> None:
         driver = self._drivers[version.spec.driver]
         if action is Action.START:
+            if (ports := self._choose_ports(config, config.host_ports)) != config.host_ports:
+                log.warning("job %s moves to another port, because its own is taken", config.job)
+                driver.recreate(config := replace(config, host_ports=ports))
             driver.start(config)
         elif action is Action.STOP:
             driver.stop(config, version.spec.update.stop_s)
@@ -182,12 +218,21 @@ class Supervisor:
                 raise DriverError(f"secret {name} no longer has the ordered value; put it again")
             secrets[name] = secret.value
         address = resolve_address(order.address) if spec.ports else order.address
-        configs = [instance.config for instance in self._list_instances()]
-        reserved = {port for config in configs for port in config.host_ports.values()}
-        reserved.update(spec.host_ports.values())
-        ports = {
-            name: spec.host_ports.get(name) or self._ports.take(address, reserved)
-            for name in spec.ports
-        }
-        config = InstanceConfig(order.machine, job, version, address, ports)
+        config = InstanceConfig(order.machine, job, version, address, {})
+        config = replace(config, host_ports=self._choose_ports(config, {}))
         self._drivers[spec.driver].create(config, secrets)
+
+    def _choose_ports(self, config: InstanceConfig, previous: Mapping[str, int]) -> dict[str, int]:
+        """Return the host ports of an instance. It keeps the `previous` ones that are free."""
+        spec, address = config.version.spec, config.address
+        ports = dict(spec.host_ports)
+        for name, port in previous.items():
+            if name not in ports and self._ports.is_free(address, port):
+                ports[name] = port
+        instances = self._drivers[spec.driver].list_instances()
+        instances += [
+            item for other in [*self._replicas.values()] for item in other.instances.values()
+        ]
+        reserved = {port for item in instances for port in item.config.host_ports.values()}
+        reserved.update(ports.values())
+        return {name: ports.get(name) or self._ports.take(address, reserved) for name in spec.ports}

@@ -41,6 +41,7 @@ class HealthCheck:
 
     port: str
     path: str | None = None
+    host: str | None = None  # the request's Host header
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +244,7 @@ _parse_line = _text_matching(r"[^\0\r\n]*", "a single line")
 _parse_variable = _text_matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable name such as DB_HOST")
 _parse_port_name = _text_matching(r"[a-z][a-z0-9_]{0,30}", "a lowercase port name such as http")
 _parse_url_path = _text_matching(r"/[!-~]*", "a URL path such as /healthz")
+_parse_host = _text_matching(r"[A-Za-z0-9_.:\[\]-]{1,260}", "a host name such as shop.example.org")
 _parse_path = _text_matching(
     r"(/(?!\.\.?(/|$))[\w.@+-]+)+", "an absolute path of letters, digits and . _ - @ +"
 )
@@ -256,11 +258,14 @@ def _parse_secret_name(where: str, value: object) -> str:
 
 
 def _parse_health(where: str, value: object) -> HealthCheck:
-    keys = _parse_keys(where, value, ("port", "path"), required=("port",))
+    keys = _parse_keys(where, value, HealthCheck.__match_args__, required=("port",))
     if not isinstance(keys["port"], str):
         raise ValueError(f"{where}.port must be the name of a port in spec.ports, such as http")
     path = _parse_url_path(f"{where}.path", keys["path"]) if "path" in keys else None
-    return HealthCheck(_parse_port_name(f"{where}.port", keys["port"]), path)
+    host = _parse_host(f"{where}.host", keys["host"]) if "host" in keys else None
+    if host and not path:
+        raise ValueError(f"{where}.host needs a path, because a TCP check sends no request")
+    return HealthCheck(_parse_port_name(f"{where}.port", keys["port"]), path, host)
 
 
 def _parse_update(where: str, value: object) -> UpdatePolicy:

@@ -41,7 +41,7 @@ class Machine:
 
     def start_agent(self, name: str = "m1") -> Agent:
         ports = range(min(self._ports), max(self._ports) + 1)
-        return Agent(self.cp, name, self.data_dir, ["process"], ports)
+        return Agent(self.cp, name, self.data_dir, ["process"], ports, job_user=str(os.geteuid()))
 
     def order(self, version: str | None, job: str = "web", **keys: Any) -> int:
         """Order a version, or a stop, and return the revision of the order."""
