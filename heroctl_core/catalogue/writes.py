@@ -30,6 +30,7 @@ from .access_control.authorization import Actor, check_actor_type
 from .access_control.command_permissions import check_command_permissions
 from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
 from .access_control.grants import check_escalation
+from .access_control.routes import check_route_permissions
 from .payloads import validate_payloads
 from .reads import F, append_to_docstring, check_type
 
@@ -176,6 +177,7 @@ class CommandWriter:
         )  # The permission checks rely on the types.
         if not actor.operator:
             check_command_permissions(actor, command, self._find_name_of_token_to_delete(command))
+            check_route_permissions(actor, command, self._replicator.machine)
             if (bound := check_escalation(actor, command, self._read_acl_row)) is not command:
                 kind, body = to_operation(bound)
         validate_payloads(kind, body)

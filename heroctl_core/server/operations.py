@@ -12,9 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cache
+from operator import itemgetter
 from typing import Annotated, Any, Final, NamedTuple, TypeVar, cast
 
 from .. import limits
+from ..base.codec import unpack
 from ..base.formatting import describe_type
 from ..base.redaction import is_plain_word
 from ..catalogue.access_control.authorization import Actor
@@ -277,7 +279,7 @@ def _apply_operation_in_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOpe
 def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> Iterator[Row]:
     """Yield the rows of the state that are needed to validate the operations in a dry run.
 
-    Ingress routes that the operations overwrite are left out, so that two routes can swap their
+    Ingress routes that the operations move are left out, so that two routes can swap their
     host and path without a false conflict.
     """
     names_by_kind: dict[str, set[str]] = {kind: set() for kind in _CHECK_KINDS}
@@ -293,11 +295,13 @@ def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> I
         item.kind == "ingress" or (item.action, item.kind) == ("delete", "job")
         for item in operations
     ):
-        moved = {
-            str(item.name) for item in operations if (item.action, item.kind) == ("put", "ingress")
+        locations = {
+            str(item.name): (item.call.body.get("host"), item.call.body.get("path", "/"))
+            for item in operations
+            if (item.action, item.kind) == ("put", "ingress")
         }
         for key, row in view.items("ingress"):
-            if key not in moved:
+            if key not in locations or locations[key] == itemgetter("host", "path")(unpack(row)):
                 yield "ingress", key, row
     for table, kinds in (("acl", _ACL_KINDS), ("metrics", ("metrics",))):
         if any(names_by_kind[kind] for kind in kinds):

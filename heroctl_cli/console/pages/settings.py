@@ -10,7 +10,12 @@ from typing import Any, Final, Self
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 from heroctl_core.responses.resources import SettingJson
-from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX
+from heroctl_core.toolkit.jobs import (
+    ALLOCATIONS_PREFIX,
+    DRAINS_PREFIX,
+    PROXIES_PREFIX,
+    RUNNING_PREFIX,
+)
 from heroctl_core.toolkit.values import TextParseError, load_json
 
 from ...terminal.output import escape_control_characters
@@ -134,7 +139,7 @@ def load_setting_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     model = SettingPage(
         name,
         value,
-        name.startswith((ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX)),
+        name.startswith((ALLOCATIONS_PREFIX, DRAINS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX)),
         build_version_entries(history),
         fetch_permitted_writers(cluster, "setting", name),
     )

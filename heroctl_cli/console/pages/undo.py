@@ -12,7 +12,7 @@ from heroctl_core import limits
 from heroctl_core.errors import CommandRejected
 from heroctl_core.responses.cluster import AuditRecordJson
 from heroctl_core.responses.resources import MetaJson
-from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX
+from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX
 from heroctl_core.toolkit.kinds import KINDS
 from heroctl_core.toolkit.text import quote_last_argument, shell_quote
 
@@ -20,7 +20,8 @@ from ..cluster import ClusterApi, call_if_permitted
 from ..page import ConsolePage, PageRequest, parse_number
 
 _RESTORABLE_KINDS: Final = ("job", "secret", "setting", "node", "ingress", "policy", "role")
-_SCHEDULING_PREFIXES: Final = (ALLOCATIONS_PREFIX, RUNNING_PREFIX)  # Change the job instead.
+# The orchestrator writes these. Change the job or the route instead.
+_SCHEDULING_PREFIXES: Final = (ALLOCATIONS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,8 @@ from ...state.command_kinds import from_operation
 from ...state.commands import Command
 from ...state.compatibility import EXPECTATION_TABLES
 from ...state.rows import LOCKS
-from .authorization import Actor, check_actor_type
+from ...values.proxy_record import PROXIES_PREFIX
+from .authorization import Actor, check_actor_type, check_permission
 
 _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     **{
@@ -82,11 +83,19 @@ def check_command_permissions(
         raise CommandRejected("invalid", f"{type(command).__name__} is not a command")
     action, resource = _REQUIRED_PERMISSIONS[type(command)]
     for name in _list_affected_resource_names(command, token_name):
-        actor.check(action, resource, name)
+        check_write_permission(actor, action, resource, name)
         if resource == "setting" and name.startswith("heroctl/"):
             from .allocations import check_reserved_setting
 
             check_reserved_setting(actor, action, name)
+
+
+def check_write_permission(actor: Actor, action: str, resource: str, name: str) -> None:
+    """Raise Denied unless the actor may write or delete this row."""
+    if resource == "setting" and name.startswith(PROXIES_PREFIX):
+        # A proxy's record holds up rollouts and releases replicas, which no other setting can.
+        action, resource, name = "status", "ingress", name.removeprefix(PROXIES_PREFIX)
+    check_permission(actor, action, resource, name)
 
 
 def _authorize_transaction_operation(actor: Actor, operation: list[Any]) -> None:

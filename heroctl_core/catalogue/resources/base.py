@@ -22,7 +22,8 @@ from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
 from ...values.rows import Written
 from ...values.value import NO_DEFAULT, D, V, build_row_value
-from ..access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
+from ..access_control.authorization import OPERATOR, Actor, check_actor_type
+from ..access_control.command_permissions import check_write_permission
 from ..reads import (
     Consistency,
     Fields,
@@ -311,7 +312,7 @@ class Resource(ReadOnlyResource[V]):
         self, action: str, name: str, expect: int | None, actor: Actor
     ) -> None:
         """Check the permission before the arguments, so that a denied caller learns nothing."""
-        check_permission(actor, action, self.right, as_text(name))
+        check_write_permission(actor, action, self.right, as_text(name))
         check_name(self.noun, name)
         validate_expected_revision(expect)
 

@@ -9,7 +9,8 @@ from ...state.commands import Command, DeleteSetting, PutSetting, RevertSetting
 from ...values.rows import Setting as Setting
 from ...values.rows import Written
 from ...values.value import build_row_value
-from ..access_control.authorization import OPERATOR, Actor, check_permission
+from ..access_control.authorization import OPERATOR, Actor
+from ..access_control.command_permissions import check_write_permission
 from ..reads import Fields
 from ..values import check_new_name, decode_stored_field, encode_json, validate_expected_revision
 from ..writes import document_write
@@ -63,7 +64,7 @@ class Settings(Versioned[Setting], kind="setting"):
         Returns:
             The revision of the write.
         """
-        check_permission(actor, "write", "setting", as_text(name))
+        check_write_permission(actor, "write", "setting", as_text(name))
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
     def build_value(self, name: str, fields: Fields) -> Setting:

@@ -181,7 +181,8 @@ def test_submit_requires_exactly_the_permission_of_the_command(
     all_but = actor(Rule("*", "*", ("*",)), Rule(resource, name, (action,), "deny"))
     with pytest.raises(CommandRejected):
         catalogue.submit(command, all_but)
-    catalogue.submit(command, actor(Rule(resource, name, (action,)))).result()
+    for_job = [Rule("job", "web", ("write",))] if isinstance(command, PutIngress) else []
+    catalogue.submit(command, actor(Rule(resource, name, (action,)), *for_job)).result()
 
 
 def test_metrics_batch_needs_permission_for_every_series(catalogue: Catalogue) -> None:

@@ -163,8 +163,8 @@ CONFLICTS = [
 
 
 def test_conflict_names_only_objects_that_the_token_may_read(occupied: ServedNode) -> None:
-    narrow, _ = grant(occupied, "* * shop*")
-    reader, _ = grant(occupied, "* * shop*", "list * *", name="reader")
+    narrow, _ = grant(occupied, "* * shop*", "write ingress host:*")
+    reader, _ = grant(occupied, "* * shop*", "write ingress host:*", "list * *", name="reader")
     for method, path, body in CONFLICTS:
         for token in (narrow, reader):
             headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
@@ -175,7 +175,7 @@ def test_conflict_names_only_objects_that_the_token_may_read(occupied: ServedNod
 
 
 def test_library_hides_the_other_object_of_a_conflict(occupied: ServedNode) -> None:
-    _, actor = grant(occupied, "* * shop*")
+    _, actor = grant(occupied, "* * shop*", "write ingress host:*")
     node = occupied.node
     with pytest.raises(CommandRejected, match=r"is taken by ingress \(hidden\)$"):
         node.ingress.put("shop", **ROUTE, actor=actor)

@@ -1,0 +1,91 @@
+"""A narrow token can route only to its own jobs and hosts, and cannot speak for a proxy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from heroctl_core import Denied
+from tests.harness.memory_node import ServedNode
+
+TEAM = [{"resource": r, "name": "shop*", "actions": ["write"]} for r in ("job", "ingress")]
+OLD = {"host": "billing.test", "path": "/old", "job": "billing", "port": 80}
+Put = Callable[[str, dict[str, Any]], object]
+
+
+def allow(resource: str, name: str, action: str = "write") -> dict[str, Any]:
+    return {"resource": resource, "name": name, "actions": [action]}
+
+
+def connect(served: ServedNode, way: str, rules: list[dict[str, Any]]) -> Put:
+    """Return a function that puts a route with a new token, or raises Denied."""
+    token = served.token(*rules)
+    client, actor = served.client(token), served.node.acl.authenticate(token)
+
+    def check(name: str, route: dict[str, Any]) -> None:
+        body = {"operations": [{"action": "put", "kind": "ingress", "name": name, **route}]}
+        for problem in client.request("POST", "/v1/check", body=body).body["items"]:
+            assert problem["reason"] == "denied"
+            raise Denied("denied", problem["detail"])
+
+    ways: dict[str, Put] = {
+        "http": lambda name, route: client.ingress.put(name, **route),
+        "python": lambda name, route: served.node.ingress.put(name, **route, actor=actor),
+        "transaction": lambda n, route: client.transaction(
+            [client.ingress.put_command(n, **route)]
+        ),
+        "check": check,
+    }
+    return ways[way]
+
+
+@pytest.fixture(autouse=True)
+def routes(served: ServedNode) -> None:
+    for job in ("billing", "shop"):
+        served.node.jobs.put(job, {})
+    served.node.ingress.put("billing", host="billing.test", job="billing", port=80)
+    served.node.ingress.put("tenants", host="*.tenants.test", job="billing", port=80)
+    served.node.ingress.put("shop-old", **OLD)
+
+
+@pytest.mark.parametrize("way", ["http", "python", "transaction", "check"])
+def test_route_needs_its_job_and_its_host(served: ServedNode, way: str) -> None:
+    put = connect(served, way, [*TEAM, allow("ingress", "host:shared.tenants.test")])
+    own = {"job": "shop", "port": 80}
+    for host in ("billing.test", "a.tenants.test", "*.test", "*"):
+        with pytest.raises(Denied, match="other routes match its host"):
+            put("shop-new", {**own, "host": host, "path": "/login"})
+    with pytest.raises(Denied, match="other routes match its host"):
+        put("shop-old", OLD | own)
+    for change in ({"host": "shop.test"}, {"port": 81}, {"path": "/new"}):
+        with pytest.raises(Denied, match="needs write on job billing"):
+            put("shop-old", OLD | change)
+    put("shop-old", OLD | {"tls": False})
+    put("shop-a", {**own, "host": "shop.test"})
+    put("shop-b", {**own, "host": "shop.test", "path": "/api"})
+    put("shop-c", {**own, "host": "shared.tenants.test"})
+
+
+def test_token_that_may_write_all_routes_needs_no_job(served: ServedNode) -> None:
+    connect(served, "http", [allow("ingress", "*")])("any", OLD | {"path": "/new"})
+
+
+def test_writing_settings_is_not_enough_for_a_proxy_record(served: ServedNode) -> None:
+    token = served.token(allow("setting", "*", "*"))
+    settings, name = served.client(token).settings, "heroctl/proxies/edge"
+    for revision in (1, 2):
+        served.node.settings.put(name, {"revision": revision})
+    for write in (lambda n: settings.put(n, {}), settings.delete, settings.revert):
+        with pytest.raises(Denied, match="status ingress edge"):
+            write(name)
+
+
+def test_status_on_a_proxy_covers_only_its_record(served: ServedNode) -> None:
+    token = served.token(allow("ingress", "edge", "status"))
+    actor, settings = served.node.acl.authenticate(token), served.client(token).settings
+    settings.put("heroctl/proxies/edge", {})
+    served.node.settings.delete("heroctl/proxies/edge", actor=actor)
+    with pytest.raises(Denied):
+        settings.put("heroctl/proxies/other", {})
