@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.base.formatting import format_size, shell_quote
-from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.crypto.keys import BackupKey, expand_keys
 from heroctl_core.errors import UsageError
 from heroctl_core.snapshot.archive import Outline, report_errors_as
 
@@ -134,7 +134,7 @@ def serialize_archive_metadata(outline: Outline, keys: Sequence[BackupKey]) -> d
         "heroctl_version": header.heroctl_version,
         "encrypted": outline.manifest.encryption is not None,
         "key_ids": list(outline.key_ids),
-        "key_files": {key.key_id: key.source for key in keys if key.key_id in outline.key_ids},
+        "key_files": {k.key_id: k.source for k in expand_keys(keys) if k.key_id in outline.key_ids},
         "size_bytes": outline.size_bytes,
         "sha256": outline.sha256,
         "sections": {entry.name: entry.records for entry in outline.manifest.sections},

@@ -71,8 +71,8 @@ def create_cluster(
             f"{files.config_file} belongs to a member of an existing cluster: nothing was changed",
             hint="use heroctl join or heroctl recover, or move the file aside",
         )
-    has_key = node.key_file is not None or files.key_file.exists()
-    key = files.load_key(node.key_file) if has_key else generate_key()
+    has_key = node.key_files or files.key_file.exists()
+    key = files.load_key(node.read_keys()) if has_key else generate_key()
     effective = config
     if url is None:
         bucket.reject_if_given()

@@ -40,7 +40,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     claims = identify_member(member)
     cluster, key_id = claims.cluster_name, claims.key_id
     config = files.check_config(node.build_config(cluster, node.choose_address([member])))
-    key = files.load_key(node.key_file)
+    key = files.load_key(node.read_keys())
     if key.key_id != key_id:
         raise WrongKey(
             f"cluster {cluster} at {member} uses key {key_id}, but this is key {key.key_id}",

@@ -14,7 +14,7 @@ import click
 
 from heroctl_core.base.files import write_atomic
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.crypto.keys import combine_keys, expand_keys, generate_key_file, load_key_file
 from heroctl_core.errors import NoKey, UsageError
 
 from ..cluster import connection, local
@@ -98,7 +98,7 @@ def _print_public_key(file: Path) -> None:
 
 @click.command(
     "kit",
-    help="Write this node's recovery kit to FILE. It has the backup key and the commands that "
+    help="Write this node's recovery kit to FILE. It has all backup keys and the commands that "
     "recover the cluster. The file gets mode 600, and an existing file is never overwritten.",
 )
 @click.argument("file", type=click.Path(path_type=Path))
@@ -112,10 +112,10 @@ def _write_recovery_kit(file: Path) -> None:
             "no server.yaml names a backup key",
             hint="run this on a node, as root or with HEROCTL_CONFIG set",
         )
-    key_file, *other_files = config.backup.encryption_key_file
-    key = load_key_file(key_file)
+    keys = [load_key_file(path) for path in config.backup.encryption_key_file]
+    key, path = combine_keys(keys[0], keys), config.secrets.key_file
     write_atomic(file, format_kit(key, config), overwrite=False)
-    for path in filter(None, (*other_files, config.secrets.key_file)):
+    if path is not None and not (path.exists() and load_key_file(path) in expand_keys(keys)):
         output.warn(f"the kit does not contain the key in {path}: keep a copy of that file too")
     output.print_result(
         {"file": str(file), "key_id": key.key_id},

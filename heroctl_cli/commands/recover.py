@@ -37,7 +37,7 @@ from ..setup.destination import (
     choose_cluster,
     cluster_option,
 )
-from ..setup.keys import read_kit_destinations
+from ..setup.keys import merge_kits, read_kit_destinations
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output, progress
@@ -106,7 +106,8 @@ def recover_cluster(
     others_destroyed: bool,
 ) -> None:
     node.files.check_usable(offline.DataDirStage.RESTORED)
-    key = node.files.load_key(node.key_file)
+    kits = node.read_keys()
+    key = node.files.load_key(kits)
     storage = build_destination(url, bucket)
     # This configuration holds the bucket's credentials, and is never written.
     source = model.Config(
@@ -128,8 +129,11 @@ def recover_cluster(
         others_destroyed=others_destroyed,
         has_unit=node.is_service,
     )
-    repository = DiscoveringRepository(source, [key], read_kit_destinations(node.key_file, storage))
+    suggested = [each for file in node.key_files for each in read_kit_destinations(file, storage)]
+    repository = DiscoveringRepository(source, kits or [key], suggested)
     with repository.recover(request, TerminalReporter()) as state:
+        if kits and not node.files.key_file.exists():
+            key = merge_kits(kits, repository.newest_key_ids)
         state = replace(state, stored_ends=state.stored_ends or find_stored_ends(source, [key]))
         setup = _plan_setup(node, source.cluster.name, state, key, rehearsal=rehearsal)
         result = _restore(node, setup, state, key, options, dry_run=dry_run, yes=yes)

@@ -13,10 +13,10 @@ import click
 from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
-from heroctl_core.crypto.keys import BackupKey, load_key_file
+from heroctl_core.crypto.keys import BackupKey, expand_keys, load_key_file
 from heroctl_core.errors import RecoveryError, WrongKey
 
-from .keys import read_backup_key
+from ..terminal import output
 from .node_options import NodeOptions
 
 if_needed_option: Final = click.option(
@@ -49,18 +49,22 @@ def load_existing_config(node: NodeOptions) -> Config | None:
         if requested not in (None, actual):
             raise build_mismatch_error(what, actual, requested)
     keys = load_installed_keys(config)
-    if node.key_file is not None and (given := read_backup_key(node.key_file)) not in keys:
-        raise WrongKey(
-            f"this machine is already set up without key {given.key_id}: nothing was changed",
-            hint="pass the cluster's recovery kit",
-        )
+    for given in node.read_keys():
+        # Provisioning may have the new kit before this machine's turn in a key change.
+        if given not in keys and not set(keys).issubset(expand_keys([given])):
+            raise WrongKey(
+                f"this machine is already set up without key {given.key_id}: nothing was changed",
+                hint="pass the cluster's recovery kit",
+            )
+        if given not in keys:
+            output.warn(f"key {given.key_id} is not installed here yet: heroctl key install KIT")
     return config
 
 
 def load_installed_keys(config: Config) -> list[BackupKey]:
     """Return all keys that the node's configuration names."""
     paths = (config.secrets.key_file, *config.backup.encryption_key_file)
-    return [load_key_file(path) for path in paths if path is not None]
+    return expand_keys(load_key_file(path) for path in paths if path is not None)
 
 
 def is_joining(config: Config) -> bool:

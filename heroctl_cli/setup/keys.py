@@ -9,7 +9,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -19,11 +19,20 @@ import click
 
 from heroctl_core import limits
 from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.portable import IS_WINDOWS
 from heroctl_core.base.redaction import redact
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.config.s3_providers import resolve_endpoint
-from heroctl_core.crypto.keys import BackupKey, format_key_file, load_key_file, parse_key
+from heroctl_core.crypto.keys import (
+    BackupKey,
+    combine_keys,
+    expand_keys,
+    format_key_file,
+    list_key_ids,
+    load_key_file,
+    parse_key,
+)
 from heroctl_core.errors import NoKey, UsageError
 
 from ..terminal import output
@@ -45,14 +54,51 @@ def read_backup_key(file: str) -> BackupKey:
             ) from error
     if not sys.stdin.isatty():
         return parse_key(sys.stdin.buffer.read(limits.KEY_FILE_BYTES), "stdin")
-    entered = output.run_prompt(lambda: click.prompt("backup key", hide_input=True, err=True))
+    entered = output.run_prompt(_prompt_for_kit)
     try:
-        return parse_key(str(entered).encode(), "you typed")
+        return parse_key(entered.encode(), "you typed")
     except NoKey as error:
         raise NoKey(
             "the text that you entered is not a backup key",
-            hint="paste the last line of the recovery kit, or the content of the key file",
+            hint="paste the whole file, or only the last line of the recovery kit",
         ) from error
+
+
+def _prompt_for_kit() -> str:
+    """Read lines without echo, up to the first one that is not a comment."""
+    if IS_WINDOWS or not os.isatty(0):  # This console has no POSIX terminal settings.
+        return str(click.prompt("backup key", hide_input=True, err=True))
+    import termios  # Windows has no such module.
+
+    before, hidden = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
+    hidden[3] &= ~termios.ECHO
+    # A prompt for each line would discard the rest of a pasted kit.
+    termios.tcsetattr(sys.stdin, termios.TCSADRAIN, hidden)
+    try:
+        click.echo("backup key: ", nl=False, err=True)
+        lines = [input()]
+        while lines[-1].strip()[:1] in ("", "#"):
+            lines.append(input())
+    except (KeyboardInterrupt, EOFError):
+        raise click.Abort from None
+    finally:
+        termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, before)
+    click.echo(err=True)
+    return "\n".join(lines)
+
+
+def merge_kits(kits: Sequence[BackupKey], newest_ids: Collection[str] = ()) -> BackupKey:
+    """Return one key that carries all keys of `kits`.
+
+    A kit is newer than those that it contains. Among unrelated kits, one with a key in `newest_ids`
+    comes first, and otherwise their order is kept.
+    """
+    replaced = {key for kit in kits for key in expand_keys([kit])[1:]}
+    ordered = sorted(
+        kits,
+        key=lambda kit: (kit in replaced, set(newest_ids).isdisjoint(list_key_ids([kit]))),
+    )
+    return combine_keys(ordered[0], ordered)
 
 
 def format_kit(key: BackupKey, config: Config) -> bytes:
@@ -63,6 +109,8 @@ def format_kit(key: BackupKey, config: Config) -> bytes:
         "",
         "The last line is the backup key. Anyone who has it can read all backups and secrets.",
     ]
+    if expand_keys([key])[1:]:
+        lines.append("Keep the whole file: the lines above the key open the older backups.")
     if controls_cluster:
         lines.append("Anyone who has it and can reach a Raft port also controls the cluster.")
     lines += ["Keep this file in a vault outside the cluster, with mode 600.", ""]
@@ -86,12 +134,12 @@ def format_kit(key: BackupKey, config: Config) -> bytes:
     return kit
 
 
-def read_kit_destinations(file: str | None, given: Storage) -> list[Storage]:
+def read_kit_destinations(file: str, given: Storage) -> list[Storage]:
     """Return the destinations in the `heroctl recover` lines of a recovery kit file.
 
     A kit has no credentials, so buckets at the same endpoint as `given` use its credentials.
     """
-    if file is None or not Path(file).is_file():  # Stdin or a pipe cannot be read again.
+    if not Path(file).is_file():  # Stdin or a pipe cannot be read again.
         return []
     with wrap_os_errors(file):
         text = Path(file).read_text(errors="replace")

@@ -8,7 +8,7 @@ finishes it. A state therefore belongs to an earlier attempt only if server.yaml
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -18,11 +18,11 @@ from heroctl_core.config import model
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.peers import name_peers
 from heroctl_core.config.yaml_text import dump
-from heroctl_core.crypto.keys import BackupKey, format_key_file, load_key_file
+from heroctl_core.crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file
 from heroctl_core.errors import FileFault, RecoveryError, WrongKey
 from heroctl_core.node.offline import DataDirStage, LocalSettings, classify_data_dir
 
-from .keys import read_backup_key
+from .keys import merge_kits, read_backup_key
 
 KEY_FILE_NAME: Final = "backup.key"
 _HEAD: Final = "# The configuration of this HeroCtl node. To list all keys: heroctl config show\n"
@@ -70,18 +70,20 @@ class NodeFiles:
             "Provisioning scripts pass --if-needed to init and join",
         )
 
-    def load_key(self, given_file: str | None) -> BackupKey:
-        """Return the key in `given_file`, or else the installed key, or else ask for one.
+    def load_key(self, given: Sequence[BackupKey]) -> BackupKey:
+        """Return the keys `given` as one kit, or else the installed key, or else ask for one.
 
         Raises:
             WrongKey: Another key is already installed.
         """
         if not self.key_file.exists():
-            return read_backup_key(given_file or "-")
+            return merge_kits(given or [read_backup_key("-")])
         installed = load_key_file(self.key_file)
-        if given_file is not None and (given := read_backup_key(given_file)) != installed:
+        if missing := [
+            each for each in list_key_ids(given) if each not in list_key_ids([installed])
+        ]:
             raise WrongKey(
-                f"{self.key_file} has key {installed.key_id}, but key {given.key_id} was given",
+                f"{self.key_file} has key {installed.key_id}, but key {missing[0]} was given",
                 hint="a key is never overwritten, because archives may need it: move it aside",
             )
         return installed

@@ -20,13 +20,20 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import require_posix
 from heroctl_core.config import model
 from heroctl_core.config.peers import derive_node_name
+from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import NodeFault, UsageError
 
 from ..terminal import output
+from .keys import read_backup_key
 from .node_files import NodeFiles
 
 F = TypeVar("F", bound=Callable[..., Any])
 _START_UNIT: Final = ("systemctl", "start", "heroctl-server")
+
+
+class _KeyFile(click.Path):
+    envvar_list_splitter = "\0"  # The variable names one file, whatever its path contains.
+
 
 _OPTIONS: Final = (
     click.option(
@@ -44,10 +51,12 @@ _OPTIONS: Final = (
     click.option("--name", metavar="NAME", help="Name of this node. Default: its address."),
     click.option(
         "--key-file",
-        type=click.Path(allow_dash=True),
+        "key_files",
+        type=_KeyFile(allow_dash=True),
+        multiple=True,
         envvar="HEROCTL_KEY_FILE",
         help="Recovery kit or backup key file (HEROCTL_KEY_FILE). Use - to type the key or read it "
-        "from stdin.",
+        "from stdin. Can be repeated.",
     ),
     click.option(
         "--config",
@@ -71,13 +80,17 @@ class NodeOptions:
     address: str | None
     advertise: str | None
     name: str | None
-    key_file: str | None
+    key_files: tuple[str, ...]
     start: bool
 
     @property
     def is_service(self) -> bool:
         """Whether the systemd unit runs this node."""
         return self.files.config_file == model.DEFAULT_CONFIG_FILE and has_systemd_unit()
+
+    def read_keys(self) -> list[BackupKey]:
+        """Read the keys of --key-file. Call this only once, because one may come from stdin."""
+        return [read_backup_key(file) for file in self.key_files]
 
     def choose_address(self, other_members: Iterable[str] = ()) -> str:
         """Return --address, or else the local address from which `other_members` are reached."""
@@ -169,7 +182,9 @@ def add_node_options(function: F) -> F:
         _check_config_path(config_file)
         is_default = config_file == model.DEFAULT_CONFIG_FILE
         data_dir = model.DEFAULT_DATA_DIR if is_default else config_file.with_name("data")
-        values = (given.pop(name) for name in ("address", "advertise", "name", "key_file", "start"))
+        values = (
+            given.pop(name) for name in ("address", "advertise", "name", "key_files", "start")
+        )
         node = NodeOptions(NodeFiles(config_file, data_dir), *values)
         if node.start and not node.is_service:
             raise UsageError(

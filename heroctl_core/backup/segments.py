@@ -122,6 +122,7 @@ class SegmentStore:
     def __init__(self, storages: Sequence[BackupStorage], warn: Warn = lambda _: None) -> None:
         self.unlisted: dict[str, StorageError] = {}
         self.unreadable: dict[str, ArchiveError | StorageError] = {}
+        self.first_without_key: str | None = None  # The first segment that no given key opened.
         self.key_error: ArchiveError | None = None
         self._storages = storages
         self._warn = warn
@@ -267,6 +268,8 @@ class SegmentStore:
                     return self._decode_and_verify_segment(name, data, keys)
                 except (NoKey, WrongKey, UnsupportedVersion) as error:
                     self.key_error = self.key_error or error
+                    if isinstance(error, WrongKey):
+                        self.first_without_key = self.first_without_key or name
                 except (ArchiveError, StorageError) as error:
                     self.unreadable[name] = error
                     self._warn(f"{error}: trying another segment")

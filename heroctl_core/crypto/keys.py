@@ -2,6 +2,9 @@
 
 The bytes of a key leave this module only as the content of a key file. Other modules ask the key to
 wrap, unwrap or derive.
+
+A key file also holds the keys that its key has replaced, each wrapped in a comment line. The loaded
+key carries them, so that it opens everything that they encrypted.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import base64
 import hmac
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import ClassVar, Final, Never
 
@@ -35,6 +38,9 @@ KEY_BYTES: Final = 32
 KEY_ID_BYTES: Final = 8
 _ID_LABEL: Final = b"heroctl key id"
 _PRIVATE_LABEL: Final = "heroctl recipient v1"
+_EARLIER_LABEL: Final = "heroctl earlier key v1"
+_EARLIER_PREFIX: Final = "earlier-key:"
+_EARLIER_KEY: Final = re.compile(rf"{_EARLIER_PREFIX}(\S*)")
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
 _KEY_LINE: Final = re.compile(rf"\S{{43}}=|{_HEX.pattern}")
 _COMMENT_LINE: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
@@ -77,8 +83,9 @@ class BackupKey:
         ValueError: `key` is not 32 bytes long.
     """
 
-    __slots__ = ("_key", "key_id", "source")
+    __slots__ = ("_earlier", "_key", "key_id", "source")
 
+    _earlier: tuple[BackupKey, ...]  # The keys that this one has replaced, newest first.
     _key: bytes
     key_id: str
     source: str
@@ -88,6 +95,7 @@ class BackupKey:
         if len(key) != KEY_BYTES:
             raise ValueError(f"a backup key must have {KEY_BYTES} bytes, not {len(key)}")
         object.__setattr__(self, "_key", bytes(key))
+        object.__setattr__(self, "_earlier", ())
         object.__setattr__(self, "key_id", compute_key_id(key).hex())
         object.__setattr__(self, "source", source)
 
@@ -157,6 +165,24 @@ class BackupKey:
         raise TypeError("a backup key cannot be pickled, to prevent storing it by accident")
 
 
+def expand_keys(keys: Iterable[BackupKey]) -> list[BackupKey]:
+    """Return each of `keys` followed by the keys that it has replaced, without duplicates."""
+    return list(dict.fromkeys(each for key in keys for each in (key, *key._earlier)))
+
+
+def list_key_ids(keys: Iterable[BackupKey]) -> list[str]:
+    """Return the ids of `keys` and of the keys that they have replaced."""
+    return [key.key_id for key in expand_keys(keys)]
+
+
+def combine_keys(newest: BackupKey, earlier: Iterable[BackupKey]) -> BackupKey:
+    """Return a copy of `newest` that carries exactly the keys of `earlier`."""
+    combined = BackupKey(newest._key, source=newest.source)
+    others = (BackupKey(k._key, source=k.source) for k in expand_keys(earlier) if k != newest)
+    object.__setattr__(combined, "_earlier", tuple(others))
+    return combined
+
+
 def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) -> BackupKey:
     """Load a key file written by `openssl rand -base64 32` or `-hex 32`, or raise NoKey."""
     try:
@@ -174,7 +200,23 @@ def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) ->
 
 def parse_key(text: bytes, source: str) -> BackupKey:
     """Parse the content of a key file, or raise NoKey with a message that names `source`."""
-    return BackupKey(_decode_key(source, text), source=source)
+    try:
+        content = parse_secret(text, source, allow_any_text=True)
+    except FileFault as error:
+        raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
+    key = BackupKey(_decode_key(source, content), source=source)
+    return combine_keys(key, [_unwrap_earlier_key(key, w) for w in _EARLIER_KEY.findall(content)])
+
+
+def _unwrap_earlier_key(newest: BackupKey, wrapped: str) -> BackupKey:
+    try:
+        key = aes_key_unwrap(newest.derive(_EARLIER_LABEL), from_base64(wrapped))
+        return BackupKey(key, source=newest.source)
+    except (InvalidUnwrap, ValueError) as error:
+        raise NoKey(
+            f"key file {newest.source}: an {_EARLIER_PREFIX} line is damaged or from another kit",
+            hint="use another copy of the kit; without that line, older backups cannot be read",
+        ) from error
 
 
 def generate_key_file(path: Path | str) -> BackupKey:
@@ -206,7 +248,9 @@ def generate_key(*, source: str = "") -> BackupKey:
 
 def format_key_file(key: BackupKey, comment: str = "") -> bytes:
     """Return the content of a key file: `comment` as lines that start with #, then the secret."""
-    head = "".join(f"# {line}".rstrip() + "\n" for line in comment.splitlines())
+    wrapped = (aes_key_wrap(key.derive(_EARLIER_LABEL), each._key) for each in key._earlier)
+    earlier = [_EARLIER_PREFIX + base64.b64encode(each).decode() for each in wrapped]
+    head = "".join(f"# {line}".rstrip() + "\n" for line in (*comment.splitlines(), *earlier))
     return head.encode() + base64.b64encode(key._key) + b"\n"
 
 
@@ -238,12 +282,8 @@ def _find_key_in_kit(text: str) -> bytes | None:
     return next((key for key in keys if compute_key_id(key).hex() in key_ids), None)
 
 
-def _decode_key(path: str, data: bytes) -> bytes:
+def _decode_key(path: str, text: str) -> bytes:
     """Decode a base64 or hexadecimal key. Error messages must never quote the content."""
-    try:
-        text = parse_secret(data, path, allow_any_text=True)
-    except FileFault as error:
-        raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
     if (key := _find_key_in_kit(text)) is not None:
         return key
     if _COMMENT_LINE.search(text):  # A recovery kit is a key file with comments.

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from ..base.codec import pack, unpack
 from ..errors import Damaged, NoKey, WrongKey
-from .keys import KEY_BYTES, KEY_ID_BYTES, BackupKey
+from .keys import KEY_BYTES, KEY_ID_BYTES, BackupKey, expand_keys
 
 KEYRING_ID_BYTES: Final = 16
 DATA_KEYS_MAX: Final = 1000
@@ -181,7 +181,7 @@ def _find_key(keys: Sequence[BackupKey], key_id: bytes, needs: str) -> BackupKey
     """Return the key with this id, or raise an error whose message starts with `needs`."""
     if not keys:
         raise NoKey(f"{needs}, and no key was given", hint=_MISSING_KEY_HINT)
-    for key in keys:
+    for key in expand_keys(keys):
         if key.key_id == key_id.hex():
             return key
     raise WrongKey(
@@ -191,7 +191,8 @@ def _find_key(keys: Sequence[BackupKey], key_id: bytes, needs: str) -> BackupKey
 
 def format_key_ids(keys: Sequence[BackupKey]) -> str:
     """Format key ids and the files that they came from, for use in a message."""
-    return ", ".join(f"{key.key_id} ({key.source})" if key.source else key.key_id for key in keys)
+    held = expand_keys(keys)
+    return ", ".join(f"{key.key_id} ({key.source})" if key.source else key.key_id for key in held)
 
 
 def read_wrapping_key_id(data: bytes) -> str:

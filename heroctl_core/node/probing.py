@@ -8,7 +8,7 @@ from typing import Final
 
 from ..base.clock import Clock
 from ..config.model import Config
-from ..crypto.keys import BackupKey
+from ..crypto.keys import BackupKey, expand_keys
 from ..errors import Unreachable, UsageError
 from ..raft.network.authentication import Certificate, Greeting
 from ..raft.network.credentials import DerivedTls, TlsCredentials
@@ -63,7 +63,7 @@ def probe_peers(
     if not addresses:
         return []
     owner = Certificate(cluster_name, config.node.name if config is not None else "probe")
-    credentials, derived = None, {}
+    keys, credentials, derived = expand_keys(keys), None, {}
     if config is not None and config.tls.auto:
         sources = [DerivedTls(key, owner, ca_file=config.tls.ca_file) for key in keys]
         derived = {source.key.key_id: TlsCredentials(source, clock) for source in sources}

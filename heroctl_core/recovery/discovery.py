@@ -14,7 +14,7 @@ from ..config.model import Config, Storage
 from ..config.s3_providers import resolve_endpoint
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, ConfigError
-from ..snapshot.archive import open_archive
+from ..snapshot.archive import open_archive, outline
 from .downloads import Downloader, Reporter
 from .repository import BackupRepository
 from .request import RecoveryRequest
@@ -26,8 +26,8 @@ def find_new_destinations(known: Sequence[Storage], named: Iterable[Storage]) ->
     places, names = set(map(_identify_place, known)), {storage.name for storage in known}
     return [
         replace(storage, name=format_destination(storage)) if storage.name in names else storage
-        for storage in named
-        if _identify_place(storage) not in places
+        for place, storage in {_identify_place(storage): storage for storage in named}.items()
+        if place not in places
     ]
 
 
@@ -51,6 +51,7 @@ class DiscoveringRepository(BackupRepository):
         super().__init__(open_locations(config), config.cluster.name, keys)
         self._configured = config.backup.storage
         self._suggested = suggested
+        self.newest_key_ids: Sequence[str] = ()  # The keys of the newest snapshot, once it is read.
 
     def _open_recovery_catalog(
         self, request: RecoveryRequest, downloader: Downloader, reporter: Reporter
@@ -78,6 +79,7 @@ class DiscoveringRepository(BackupRepository):
         points = filter_requested_points(catalog.snapshot_points, query)
         for point in sorted(points, key=lambda point: (point.wall_ms, point.revision))[::-1]:
             if download := downloader.download(catalog.snapshots[str(point.snapshot)]):
+                self.newest_key_ids = outline(download.path).key_ids
                 # The restore reports a configuration that cannot be read.
                 with (
                     suppress(ArchiveError, ConfigError),

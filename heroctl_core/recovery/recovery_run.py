@@ -23,7 +23,8 @@ from ..backup.timelines import (
     has_snapshot_before_target,
 )
 from ..base.clock import rfc3339
-from ..crypto.keys import BackupKey
+from ..base.formatting import shell_quote
+from ..crypto.keys import BackupKey, list_key_ids
 from ..errors import HeroctlError, NoKey, RecoveryError, StorageError, WrongKey
 from ..snapshot.archive import outline
 from . import shortfalls
@@ -31,6 +32,7 @@ from .chain import RecoveryTarget
 from .downloads import DownloadedSnapshot, Downloader, Reporter
 from .replay import Replay, SegmentSource, load_snapshot_for_replay, measure_clock_offset
 from .request import RecoveryRequest
+from .retired_keys import FORGERY_RISK, drop_replaced_keys
 from .selection import SnapshotSelector
 from .shortfalls import Shortfall
 
@@ -65,7 +67,15 @@ class RecoveryRun:
         )
         if request.prefer_running or request.timeline is not None:
             running = ()
-        self._selector = SnapshotSelector(catalog, downloader, reporter, self._query, running)
+        self._selector = SnapshotSelector(
+            catalog,
+            downloader,
+            reporter,
+            self._query,
+            running,
+            keys=keys,
+            allow_older=request.allow_older,
+        )
         self.timeline, self._base, self.download = self._selector.select()
         qualifier = "" if self._query.is_latest else " before the target"
         reporter.note(f"the newest snapshot{qualifier} is {self.download.label}")
@@ -136,7 +146,7 @@ class RecoveryRun:
             for name, error in unlisted.items()
         )
         if not any(objects) and (gap := replay.find_gap()) is not None:
-            found.append(Shortfall(gap))
+            found.append(Shortfall(self._describe_retired_segment() or gap))
         # The mount point of a disk that is not mounted is an empty directory.
         stored = self._list_destinations_with_backups()
         empty = [each.name for each in self._catalog.locations if each.is_directory]
@@ -147,6 +157,17 @@ class RecoveryRun:
             error = RecoveryError(text, hint="mount its disk, or check its path")
             found.append(Shortfall(error, name))
         return found
+
+    def _describe_retired_segment(self) -> HeroctlError | None:
+        """Return the error for a segment that was not replayed because its key is retired."""
+        store = self._catalog.segments
+        name = store.first_without_key
+        if name is None or set(store.read_key_ids(name)).isdisjoint(list_key_ids(self._keys)):
+            return None
+        return RecoveryError(
+            f"{name} has a retired key, but follows a snapshot with a newer one: {FORGERY_RISK}",
+            hint=f"trust it with --timeline {shell_quote(str(self._base.snapshot))}",
+        )
 
     @property
     def _is_timeline_given(self) -> bool:
@@ -224,10 +245,11 @@ class RecoveryRun:
     def _replay_from_snapshot(
         self, base: TimelinePoint, download: DownloadedSnapshot, *, by_wall: bool = False
     ) -> Replay:
-        manifest, request = outline(download.path).manifest, self._request
+        outlined = outline(download.path)
+        manifest, request = outlined.manifest, self._request
         source = SegmentSource(SegmentStore([]), {}, self._keys)
         if manifest.encryption is not None and not request.snapshot_only:
-            source = self._list_segments(base)
+            source = self._list_segments(base, outlined.key_ids)
         target = RecoveryTarget(request.before, request.at_ms)
         replay = Replay(download.path, manifest.header, source, target, by_wall_clock=by_wall)
         following = filter_segments_after_snapshot(source.current, manifest.header)
@@ -241,8 +263,8 @@ class RecoveryRun:
             replay.run(progress)
         return replay
 
-    def _list_segments(self, base: TimelinePoint) -> SegmentSource:
-        """List the segments between a snapshot and the target."""
+    def _list_segments(self, base: TimelinePoint, key_ids: Sequence[str]) -> SegmentSource:
+        """List the segments between a snapshot with the keys `key_ids` and the target."""
         timeline_id, query, following = (
             self.timeline.id,
             self._query,
@@ -271,7 +293,11 @@ class RecoveryRun:
             if get_segment_timeline(segment) == timeline_id
             or (query.timeline is None and get_segment_timeline(segment) not in rejected)
         }
-        return SegmentSource(store, current, self._keys, is_segment_needed_for_target)
+        keys = self._keys
+        # An earlier snapshot may have been rewrapped, unlike the segments that follow it.
+        if following is None and query.timeline != base.snapshot:
+            keys = drop_replaced_keys(keys, key_ids)
+        return SegmentSource(store, current, keys, is_segment_needed_for_target)
 
     def _find_next_snapshot(self, base: TimelinePoint) -> TimelinePoint | None:
         later = (point for point in self.timeline.snapshots if point.revision > base.revision)

@@ -18,7 +18,7 @@ from ..backup.save import count_objects, unwrap_keyring
 from ..base.clock import Clock
 from ..base.formatting import shell_quote
 from ..catalogue.resources.jobs import has_managed_jobs
-from ..crypto.keys import BackupKey
+from ..crypto.keys import BackupKey, list_key_ids
 from ..errors import RecoveryError, WrongKey
 from ..raft.apply_failure import describe_error
 from ..snapshot.archive import ArchiveReader
@@ -56,8 +56,7 @@ def make_archive_source(
             count_objects(content.view),
             # If no key matches, the caller supplied the archive's file key and so holds one of its
             # keys.
-            tuple(i for i in outline.key_ids if i in {key.key_id for key in keys})
-            or outline.key_ids,
+            tuple(i for i in outline.key_ids if i in list_key_ids(keys)) or outline.key_ids,
         )
         return facts, content
 

@@ -23,6 +23,7 @@ from ..backup.timelines import (
 )
 from ..base.clock import rfc3339
 from ..base.formatting import shell_quote
+from ..crypto.keys import BackupKey
 from ..errors import (
     Damaged,
     HeroctlError,
@@ -34,7 +35,9 @@ from ..errors import (
     UnsupportedVersion,
     UsageError,
 )
+from ..snapshot.archive import outline
 from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former_version
+from .retired_keys import FORGERY_RISK, list_newer_key_ids, read_snapshot_key_ids
 from .shortfalls import describe_unreadable
 
 _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
@@ -54,7 +57,12 @@ class SnapshotSelector:
         reporter: Reporter,
         query: StateQuery,
         running: Sequence[str] = (),
+        *,
+        keys: Sequence[BackupKey] = (),
+        allow_older: bool = False,
     ) -> None:
+        self._keys = keys
+        self._allow_older = allow_older
         self._running = running
         self._discarded: list[StoredSnapshot] = []
         self._catalog = catalog
@@ -85,9 +93,9 @@ class SnapshotSelector:
                 raise self._build_no_snapshot_error()
             base = select_snapshot(timeline, self._query)
             download = self.download(base)
-            if download is not None and self._authenticate_snapshots(
-                self._find_snapshots_that_decided_timeline(timeline)
-            ):
+            if download is None or not self._is_key_current(base, download):
+                continue
+            if self._authenticate_snapshots(self._find_snapshots_that_decided_timeline(timeline)):
                 self._report_skipped_snapshots(base)
                 return timeline, base, download
 
@@ -104,6 +112,32 @@ class SnapshotSelector:
             errors = list(self._downloader.errors[snapshot.name].values())
             self._discarded.append(replace(snapshot, parsed=parsed, errors=errors))
         return download
+
+    def _is_key_current(self, base: TimelinePoint, download: DownloadedSnapshot) -> bool:
+        """Check that no earlier snapshot has a newer key than `base`, unless `base` was named.
+
+        Raises:
+            RecoveryError: There is one, and the request does not accept an older state.
+        """
+        newer_ids = list_newer_key_ids(self._keys, outline(download.path).key_ids)
+        if not newer_ids or self._query.timeline == base.snapshot:
+            return True
+        points = filter_requested_points(self._catalog.snapshot_points, self._query)
+        for point in filter(self._query.includes, points):
+            snapshot = self._catalog.snapshots[str(point.snapshot)]
+            if point != base and newer_ids & {*read_snapshot_key_ids(snapshot, self._downloader)}:
+                text = (
+                    f"{download.label} has a retired key, although {snapshot.name} already has a "
+                    f"newer one: {FORGERY_RISK}"
+                )
+                if not self._allow_older:
+                    name = shell_quote(str(base.snapshot))
+                    hint = f"skip it with --allow-older, or trust it with --timeline {name}"
+                    raise RecoveryError(text, hint=hint)
+                self._reporter.report_possible_loss(f"{text}; it was skipped")
+                self._catalog.discard(str(base.snapshot))
+                return False
+        return True
 
     def list_unreadable_snapshots(self, generation: int = 0) -> list[StoredSnapshot]:
         """Return the snapshots up to the target of which no copy could be used, newest first.

@@ -24,7 +24,7 @@ from ..config.shared import (
     seal_shared_config,
     serialize_blocks,
 )
-from ..crypto.keys import BackupKey, load_key_file
+from ..crypto.keys import BackupKey, combine_keys, expand_keys, load_key_file
 from ..errors import HeroctlError, UsageError
 from ..raft.datadir.checks import CLUSTER_KEY
 from ..raft.datadir.identity import read_identity, read_json, write_json
@@ -156,9 +156,9 @@ def rebind_row(stored: StoredRow, cluster_id: str, keys: Sequence[BackupKey]) ->
 
     A row that does not open is returned unchanged, and the node then reports it in its status.
     """
-    for key in keys:
+    for key in expand_keys(keys):
         try:
-            shared = open_shared_config(stored.row, [key], stored.cluster)
+            shared = open_shared_config(stored.row, [combine_keys(key, ())], stored.cluster)
         except HeroctlError:
             continue
         return seal_shared_config(shared, key, (cluster_id, stored.cluster[1]))

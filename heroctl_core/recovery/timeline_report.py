@@ -14,7 +14,7 @@ from ..backup.object_metadata import KEY_IDS
 from ..backup.timelines import StateQuery, TimelineConflict, select_timeline
 from ..base.cancellation import iter_cancellable
 from ..base.clock import format_optional_time, rfc3339
-from ..crypto.keys import BackupKey
+from ..crypto.keys import BackupKey, list_key_ids
 from ..errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
 from ..responses.backups import RangeJson, TimelineJson, TimelineReportJson
 from .selection import build_timeline_conflict_error
@@ -138,7 +138,7 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
         )
         for key in sorted(ranges, key=lambda key: (key[:12], int(key.split("-")[1][1:]), key))
     )
-    held = {key.key_id for key in keys}
+    held = set(list_key_ids(keys))
     groups = {group for listed in ranges.values() for span in listed for group in span.keys}
     unreadable = [
         stored.errors[0] for stored in catalog.snapshots.values() if stored.header is None

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from ..crypto.keys import BackupKey, KeyUnwrapError, derive_subkey
+from ..crypto.keys import BackupKey, KeyUnwrapError, derive_subkey, expand_keys
 from ..crypto.recipients import Recipient
 from ..crypto.sealed import format_key_ids
 from ..errors import Damaged, NoKey, UnsupportedVersion, WrongKey
@@ -121,7 +121,9 @@ def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], location:
             f"{location} is encrypted for key {required_ids}, and no key was given",
             hint="pass the key file of the cluster that created it: --key-file FILE",
         )
-    matches = [(slot, key) for slot in slots for key in keys if slot.key_id == key.key_id]
+    matches = [
+        (slot, key) for slot in slots for key in expand_keys(keys) if slot.key_id == key.key_id
+    ]
     if not matches:
         raise WrongKey(
             f"{location} needs key {required_ids}, the given key files have {format_key_ids(keys)}",

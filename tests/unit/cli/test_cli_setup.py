@@ -359,7 +359,9 @@ def test_recover_lists_every_remaining_step(cli: Cli, machine: Machine, lost: Or
 def test_recover_with_another_key_exits_with_8(
     cli: Cli, machine: Machine, lost: Origin, key_file: Path
 ) -> None:
-    assert cli(*lost.build_recover_command(machine, "--key-file", key_file)).code == 8
+    command = lost.build_recover_command(machine)
+    command[command.index("--key-file") + 1] = key_file
+    assert cli(*command).code == 8
     assert read_files(machine.directory) == {}
 
 
