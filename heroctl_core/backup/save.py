@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ..base.callbacks import is_process_exit, log_callback_error
 from ..base.codec import pack, unpack
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backups import REPLACES
@@ -135,9 +136,9 @@ class SnapshotSaver:
         for extension in self._extensions:
             try:
                 extension.before_save()
-            except HeroctlError:
-                raise
-            except Exception as error:
+            except BaseException as error:
+                if isinstance(error, HeroctlError) or is_process_exit(error):
+                    raise
                 message = f"the before_save hook of extension {extension.name} failed: {error!r}"
                 raise NotApplied(
                     message, hint="nothing was saved: check the service's log for the cause"
@@ -169,8 +170,8 @@ class SnapshotSaver:
         for extension in self._extensions:
             try:
                 extension.after_save(view.revision)
-            except Exception:  # A failing hook must not discard the verified archive.
-                log.exception("the after_save hook of extension %s failed", extension.name)
+            except BaseException as error:  # noqa: BLE001 - it must not discard the archive
+                log_callback_error(log, f"the after_save hook of extension {extension.name}", error)
         return Snapshot(
             saved.size_bytes,
             saved.sha256,

@@ -17,12 +17,13 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Protocol, Self
-from weakref import WeakSet
+from typing import Final, Self
 
 from .. import limits
 from ..errors import Busy, FileFault, UsageError
 from . import portable
+from .forks import detect_fork
+from .forks import register_fork_cleanup as register_fork_cleanup
 from .formatting import shell_quote
 from .mounts import NETWORK_FILE_SYSTEMS, detect_file_system, is_accessible_to_others
 
@@ -281,30 +282,7 @@ def read_private_file(path: Path | str, *, max_bytes: int, any_mode: bool = Fals
     return data
 
 
-class DescriptorOwner(Protocol):
-    """An object that owns file descriptors which a forked child must not keep."""
-
-    def reset_after_fork(self) -> None: ...
-
-
-_DESCRIPTOR_OWNERS: Final[WeakSet[DescriptorOwner]] = WeakSet()
-
-
-def register_fork_cleanup(owner: DescriptorOwner) -> None:
-    """Arrange for `owner.reset_after_fork()` to be called in every forked child.
-
-    A child must not keep a lock, port or connection open after its parent has exited. The registry
-    holds only a weak reference to `owner`.
-    """
-    _DESCRIPTOR_OWNERS.add(owner)
-
-
-def _reset_all_after_fork() -> None:
-    for owner in list(_DESCRIPTOR_OWNERS):
-        owner.reset_after_fork()
-
-
-portable.after_fork_in_child(_reset_all_after_fork)
+_locked_directories: Final[set[Path]] = set()  # Those that this process has locked.
 
 
 class DirLock:
@@ -312,21 +290,23 @@ class DirLock:
 
     def __init__(self, path: Path, fd: int) -> None:
         self.path = path
-        self._fd = fd
+        self._fd, self._directory = fd, path.resolve()
         register_fork_cleanup(self)
+        _locked_directories.add(self._directory)
 
     def release(self) -> None:
         """Release the lock. A second call does nothing."""
+        detect_fork()
         if self._fd >= 0:
             # The file is kept: after an unlink, two processes could lock different files with that
             # name.
             os.ftruncate(self._fd, 0)
-            os.close(self._fd)
-            self._fd = -1
+            self.reset_after_fork()
 
     def reset_after_fork(self) -> None:
         """Close the descriptor in a forked child, so that the lock ends when the parent exits."""
         if self._fd >= 0:
+            _locked_directories.discard(self._directory)
             os.close(self._fd)
             self._fd = -1
 
@@ -345,6 +325,7 @@ def lock_dir(path: Path | str) -> DirLock:
     portable.require_posix("opening a data directory")
     directory = Path(path)
     require_local_disk(directory)
+    detect_fork()
     lock_file = directory / LOCK_NAME
     with wrap_os_errors(lock_file):
         fd = os.open(lock_file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
@@ -384,6 +365,12 @@ def _get_program_name() -> str:
 
 
 def _build_in_use_error(directory: Path, owner: list[str]) -> Busy:
+    if directory.resolve() in _locked_directories:
+        return Busy(
+            f"{directory} is in use by this process (pid {os.getpid()}), which opened it earlier",
+            hint="close that control plane first, as in cp.close(); in a notebook, use connect(), "
+            "which can be called again",
+        )
     process = f"{owner[1]} (pid {owner[0]})" if len(owner) == 2 else "another process"
     return Busy(
         f"{directory} is in use by {process}",

@@ -6,13 +6,15 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
+from .callbacks import GuardedFuture
+
 T = TypeVar("T")
 U = TypeVar("U")
 
 
 def map_future(source: Future[T], convert: Callable[[T], U]) -> Future[U]:
     """Return a future for `convert(result)`, which fails if `source` or `convert` does."""
-    target: Future[U] = Future()
+    target: Future[U] = GuardedFuture()
     target.set_running_or_notify_cancel()
 
     def complete_target_future(_: Future[T]) -> None:

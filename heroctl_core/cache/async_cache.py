@@ -49,6 +49,7 @@ async def open_cache(
         schedule: Callable[..., object] = asyncio.get_running_loop().call_soon_threadsafe
         on_change = partial(schedule, on_change)
     copy = AsyncLocalCopy(noun, source, on_change)
+    copy._follower.resumes_unread = False  # The callback's event loop does not survive a fork.
     try:
         for seconds in copy._follower.load_initial_rows():
             await asyncio.sleep(seconds)

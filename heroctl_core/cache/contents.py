@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
+from ..base.callbacks import log_callback_error
 from ..base.portable import seconds_since_boot
 from ..errors import HeroctlError
 from .frozen import freeze, register_yaml_representers
@@ -127,8 +128,8 @@ class CacheContents(Generic[T]):
         for name, value in changes:
             try:
                 self._on_change(name, value)
-            except Exception:  # A faulty callback must not make the cache stale.
-                log.exception("the on_change callback failed for %s", name)
+            except BaseException as error:  # noqa: BLE001 - it must not make the cache stale
+                log_callback_error(log, f"the on_change callback for {name}", error)
 
 
 def _parse_cursor_revision(cursor: str) -> int:

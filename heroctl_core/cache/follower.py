@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import _thread
 import logging
 import random
 import threading
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, Protocol, TypeVar
 
-from ..base.files import register_fork_cleanup
+from ..base.forks import detect_fork, register_fork_cleanup
 from ..base.portable import seconds_since_boot
 from ..errors import CommandRejected, HeroctlError, NodeFault, NotApplied, UsageError
 from .contents import CacheContents, OnChange
@@ -62,7 +63,9 @@ class CacheUpdater(Generic[T]):
         self._contents: CacheContents[T] = CacheContents(on_change)
         self._fatal_error: HeroctlError | None = None  # Why the cache can no longer be read.
         self._stream_error: HeroctlError | None = None  # Why the stream last broke.
-        self.reset_after_fork()
+        self.resumes_unread = on_change is not None  # Whether a fork resumes it without a read.
+        self._this_thread = threading.local()  # Only the stream's thread has `is_streaming`.
+        self._reset_threads()
         register_fork_cleanup(self)
 
     def load_initial_rows(self) -> Iterator[float]:
@@ -101,28 +104,45 @@ class CacheUpdater(Generic[T]):
 
     def get_contents(self) -> CacheContents[T]:
         """Return the contents of the cache, or raise the error that prevents reading them."""
-        if not self._is_started:  # After a fork, the rows may be hours behind the parent's.
-            with self._start_lock:
-                if not self._is_started:
-                    self._start_stream_thread()
-                    for seconds in self._poll_until(
-                        lambda: self._contents.is_current, _FORK_CATCH_UP_S
-                    ):
-                        self.pause(seconds)
-                    self._is_started = True
+        detect_fork()
+        # After a fork, the rows may be hours behind the parent's.
+        if not self._is_started and not self._is_stream_thread():
+            self._resume_stream()
         if (error := self._fatal_error or self._contents.refused) is not None:
             raise error.with_traceback(None)  # The traceback would otherwise grow with every read.
         return self._contents
 
     def end(self, error: HeroctlError) -> None:
         """Stop the stream, and make all later reads raise `error`. Idempotent."""
+        detect_fork()
         self._fatal_error = self._fatal_error or error
         self._ended.set()
         self._updated.set()
         self._source.close()
 
     def reset_after_fork(self) -> None:
-        """Reset the thread state after a fork. The next read resumes the stream."""
+        """Resume the stream now if a callback waits for changes, and otherwise at the next read."""
+        self._reset_threads()
+        # A callback that starts a process must not run again in that process, and start another.
+        if self.resumes_unread and self._fatal_error is None and not self._is_stream_thread():
+            # Thread.start would wait. Under gevent, that lets other greenlets run in a child that
+            # was forked only to execute a program.
+            _thread.start_new_thread(self._resume_stream, ())
+
+    def _is_stream_thread(self) -> bool:
+        return hasattr(self._this_thread, "is_streaming")
+
+    def _resume_stream(self) -> None:
+        with self._start_lock:
+            if not self._is_started:
+                self._start_stream_thread()
+                for pause_s in self._poll_until(
+                    lambda: self._contents.is_current, _FORK_CATCH_UP_S
+                ):
+                    self.pause(pause_s)
+                self._is_started = True
+
+    def _reset_threads(self) -> None:
         self._contents.begin_stream()
         self._is_started = False
         self._start_lock = threading.Lock()
@@ -144,8 +164,10 @@ class CacheUpdater(Generic[T]):
             ).start()
 
     def _stream_changes_with_retries(self) -> None:
-        pause_s = _RETRY_DELAYS_S[0]
-        while self._fatal_error is None:
+        self._this_thread.is_streaming = True
+        pause_s, fork_count = _RETRY_DELAYS_S[0], detect_fork()
+        # Under gevent this thread survives a fork, and then leaves the work to its successor.
+        while self._fatal_error is None and detect_fork() == fork_count:
             cursor = self._contents.cursor
             self._contents.begin_stream()
             try:

@@ -12,6 +12,7 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
+from ..base.forks import detect_fork, register_fork_cleanup
 from ..base.quoting import quote
 from ..base.service import attach_service
 from ..errors import UsageError
@@ -52,8 +53,6 @@ class _ForkReset:
     """Makes a forked child forget its parent's identity, locks, elections and tasks."""
 
     def __init__(self, attributes: dict[str, Any]) -> None:
-        from ..base.files import register_fork_cleanup
-
         self._attributes = attributes
         register_fork_cleanup(self)
 
@@ -107,6 +106,7 @@ class CoordinationMixin:
         return {}
 
     def _get_lock_session(self) -> LockSession:
+        detect_fork()
         return self._lock_session
 
     def _acquire(self, request: LockRequest) -> Lock:
@@ -229,9 +229,8 @@ class CoordinationMixin:
         from ..locks.work import adapt_blocking_work
 
         work = adapt_blocking_work(f"election {quote(name)}", work)
-        election = Election(
-            self._lock_session, name, work, ttl_s=ttl_s, note=note, get_lock=self._get_held_lock
-        )
+        session, get_lock = self._get_lock_session(), self._get_held_lock
+        election = Election(session, name, work, ttl_s=ttl_s, note=note, get_lock=get_lock)
         self._elections.append(election)
         return election
 
@@ -295,7 +294,7 @@ class CoordinationMixin:
         check_time_limits(max_s, grace_s)
 
         def register_task_function(work: W) -> W:
-            if self._lock_session.is_closed:
+            if self._get_lock_session().is_closed:
                 raise UsageError(f"task {name} cannot be registered: this control plane is closed")
             call, service = adapt_blocking_work(f"task {name}", work), self._get_task_service()
             runner = TaskRunner(name, call, plan, max_s, service, self._holder_name, grace_s)
@@ -361,6 +360,7 @@ class CoordinationMixin:
 
         Call this before the connection to the cluster is closed.
         """
+        detect_fork()
         self._is_closing = True
         for controller in vars(self).get("_controllers", ()):
             controller.close()

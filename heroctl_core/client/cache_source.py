@@ -14,7 +14,6 @@ from typing import Any, Final, Generic, TypeVar
 
 from ..cache.contents import CacheContents
 from ..errors import NodeFault, NotApplied, Unreachable, UsageError
-from .blocking.backend import get_connection_owner
 from .blocking.calls import ClientTransport, EventStream
 from .documents import Document
 from .wire import ResponseLost, ServerSentEvent, build_call
@@ -33,15 +32,14 @@ class HttpCacheSource(Generic[T]):
         self._calls = calls
         self._prefix = prefix
         self._parse = parse
-        # The stream and the process that owns it.
-        self._active_stream: tuple[object, EventStream] | None = None
+        self._active_stream: EventStream | None = None
         self._has_new_changes = True
         self._is_closed = False
 
     def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents`. The node decides whether to resume or send all rows."""
         stream = self._open_watch_stream(contents.cursor)
-        self._active_stream, self._has_new_changes = (get_connection_owner(), stream), True
+        self._active_stream, self._has_new_changes = stream, True
         try:
             while not self._is_closed:
                 for event in stream.read_events(_IDLE_TIMEOUT_S):
@@ -74,10 +72,8 @@ class HttpCacheSource(Generic[T]):
     def close(self) -> None:
         """Stop streaming, and abort the connection if this process owns it."""
         self._is_closed = True
-        if self._active_stream is not None:
-            owner, stream = self._active_stream
-            if owner == get_connection_owner():  # Otherwise the parent process is still using it.
-                stream.abort()
+        if (stream := self._active_stream) is not None:
+            stream.abort()
 
     def _apply_watch_event(self, contents: CacheContents[T], event: ServerSentEvent) -> None:
         body: Any = event.body

@@ -171,6 +171,8 @@ def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -
     hint = _build_missing_socket_hint(Path(target.socket_path)) if target.is_local else None
     if not target.is_local and target.address != target.url.authority:
         hint = f"without a port this is {target.address}; a node itself listens on {API_PORT}"
+    if target.has_tls and (os.environ.get("HTTPS_PROXY") or os.environ.get("https_proxy")):
+        hint = "; ".join(filter(None, (hint, "HTTPS_PROXY is not used: clients connect directly")))
     return Unreachable(f"no node answers at {target.text}: {describe_error(error)}", hint=hint)
 
 

@@ -6,6 +6,8 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Self
 
+from ..base.forks import detect_fork
+from ..base.hosts import is_reloader_parent
 from .context import ControllerBackend
 from .loop import ControllerSpec, ReconcileLoop, check_key
 
@@ -27,11 +29,11 @@ class Controller:
         elect: Callable[[str, Callable[[Lock], object]], Election] | None,
     ) -> None:
         self._backend, self._spec = backend, spec
-        self._mutex = threading.Lock()
+        self._mutex, self._fork_count = threading.Lock(), detect_fork()
         self._is_closed = False
         self._loop: ReconcileLoop | None = None
         self._election = None if elect is None else elect(LOCK_PREFIX + spec.name, self._lead)
-        if elect is None:
+        if elect is None and not is_reloader_parent():
             self._start_loop(None)
 
     def enqueue(self, key: str) -> None:
@@ -54,6 +56,8 @@ class Controller:
 
         This waits up to 15 seconds for the calls of `reconcile` that are in progress.
         """
+        if detect_fork() != self._fork_count:  # The loop runs in the parent.
+            return
         with self._mutex:
             self._is_closed, loop = True, self._loop
         if loop is not None and loop.is_worker_thread() and self._election is not None:

@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from ..base.forks import detect_fork
+from ..base.hosts import is_reloader_parent
 from ..errors import HeroctlError, NotFound, UsageError
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name
@@ -42,7 +44,7 @@ class Election:
         if session.is_closed:
             raise UsageError("this control plane is closed")
         self._session, self._name, self._work = session, name, work
-        self._closed = threading.Event()
+        self._closed, self._fork_count = threading.Event(), detect_fork()
         self._lock: Lock | None = None
         self._takeover_s = math.inf  # After closing: when another process may take over.
         self._thread = threading.Thread(
@@ -85,13 +87,15 @@ class Election:
         Running work loses its lock, and `lock.lost` is set. This blocks until the work has ended,
         but no longer than until another process may take over.
         """
+        if detect_fork() != self._fork_count:  # The candidacy is the parent's.
+            return
         self._withdraw_candidacy()
         if self._thread is not threading.current_thread():
             left_s = max(0.0, self._takeover_s - time.monotonic())
             self._thread.join(min(left_s, threading.TIMEOUT_MAX))
 
     def _run_candidacy(self) -> None:
-        while not self._closed.is_set():
+        while self._is_open():
             try:
                 lock = self._session.acquire_request(self._request, keep_waiting=self._is_open)
                 try:
@@ -110,7 +114,7 @@ class Election:
             self._closed.wait(_PAUSE_S)
 
     def _is_open(self) -> bool:
-        return not self._closed.is_set()
+        return not (self._closed.is_set() or is_reloader_parent())
 
 
 def close_all(elections: Sequence[Election]) -> None:

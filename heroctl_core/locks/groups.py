@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from .. import limits
+from ..base.forks import detect_fork
 from ..base.quoting import quote
 from ..base.service import Service
 from ..errors import CommandRejected, HeroctlError
@@ -51,7 +52,7 @@ class Membership:
     def __init__(self, session: LockSession, request: LockRequest) -> None:
         self.id = request.name.rpartition("/")[2]
         self._session, self._has_left = session, threading.Event()
-        self._lock = session.acquire_request(request)
+        self._lock, self._fork_count = session.acquire_request(request), detect_fork()
         self._thread = threading.Thread(
             target=self._rejoin_group_until_left,
             args=(replace(request, wait_s=None),),
@@ -66,6 +67,8 @@ class Membership:
 
     def leave(self) -> None:
         """Leave the group, and block until the cluster has been informed. Idempotent."""
+        if detect_fork() != self._fork_count:  # The membership is the parent's.
+            return
         self._has_left.set()
         self._lock.lose("this process left the group")
         self._session.wake()

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
 from ..base.deprecation import DeprecatedAlias
+from ..base.forks import detect_fork
 from ..base.portable import seconds_since_boot
 from ..errors import LockLost, UsageError
 
@@ -90,6 +91,7 @@ class Lock:
     @property
     def is_held(self) -> bool:
         """Whether this process still holds the lock, judged by the local clock. Never blocks."""
+        detect_fork()
         if self._loss_reason or self._is_released:
             return False
         if seconds_since_boot() >= self.until_s:
@@ -112,8 +114,8 @@ class Lock:
 
         Without a quorum this blocks for a few seconds, and the lock becomes free after its TTL.
         """
+        _ = self.is_held  # Record an expiry or a fork that has not been noticed yet.
         if not self._is_released:
-            _ = self.is_held  # Record an expiry that nobody has noticed yet.
             self._is_released = True
             self._on_release(self)
 
@@ -133,6 +135,7 @@ class Lock:
 
     def enter_block(self, owner: object) -> None:
         """Begin a `with` block for a thread or task, or raise if the lock would not protect it."""
+        detect_fork()
         with self._entry_mutex:
             if self._is_released or (self._depth and owner is not self.owner):
                 state = (

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from ..base.callbacks import log_callback_error
 from ..errors import HeroctlError
 from ..raft.interface import Mode
 from ..state.extensions import Extension
@@ -114,5 +115,5 @@ def _is_first_start_after_restore(runtime: Runtime) -> bool:
 def _call_hook(extension: Extension, hook: Callable[[], None]) -> None:
     try:
         hook()
-    except Exception:  # A faulty extension must not stop the node or other extensions.
-        log.exception("a hook of extension %s failed", extension.name)
+    except BaseException as error:  # noqa: BLE001 - it must not stop the node or other extensions
+        log_callback_error(log, f"a hook of extension {extension.name}", error)

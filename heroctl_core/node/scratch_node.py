@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from ..base.hosts import find_interpreter
 from ..catalogue.backup_records import Check
 from ..client.wire import parse_problem
 from ..errors import NodeFault
@@ -37,7 +37,7 @@ class ScratchProcess:
         self._process = subprocess.Popen(
             # -P keeps the working directory off sys.path. The process reads the backup key, and
             # other users may be able to write to that directory.
-            [sys.executable, "-P", "-m", "heroctl_core.scratch_process"],
+            [find_interpreter(), "-P", "-m", "heroctl_core.scratch_process"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

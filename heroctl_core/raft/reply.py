@@ -17,6 +17,7 @@ from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
 
+from ..base.callbacks import GuardedFuture
 from ..state.outcome import Outcome
 
 # Held briefly, because two threads may complete the same write at once. It is reentrant because a
@@ -149,7 +150,7 @@ class _SignalSafeCondition(threading.Condition):
     __exit__ = property(attrgetter("_lock.__exit__"))
 
 
-class EngineFuture(Future[T]):
+class EngineFuture(GuardedFuture[T]):
     """A future that the engine can complete even if the waiting thread is interrupted."""
 
     def __init__(self) -> None:
@@ -220,7 +221,7 @@ class OutcomeFuture(EngineFuture[Outcome]):
             super().set_result(result)
         elif self._callback is not None:
             self._done_callbacks = (self._callback,)
-            self._invoke_callbacks()  # type: ignore[attr-defined]
+            self._invoke_callbacks()
 
     def result(self, timeout: float | None = None) -> Outcome:
         """Wait for the write, then return its outcome or raise its error."""

@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo
 
+from ..base.hosts import is_reloader_parent
 from ..base.quoting import escape_surrogates
 from ..errors import (
     HeroctlError,
@@ -111,7 +112,7 @@ class TaskRunner:
         holder = TaskHolder(self._runner, lock.fence)
         while lock.is_held:
             with self._busy:
-                if self._is_stopping():
+                if self._is_stopping() or is_reloader_parent():
                     return
                 if (run := self._try_claim_due_run(holder)) is not None:
                     self._execute_run(run, lock)

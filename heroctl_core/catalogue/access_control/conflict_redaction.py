@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from ... import released_messages
+from ...base.callbacks import GuardedFuture
 from ...base.json_text import HIDDEN
 from ...state import acl_commands as acl
 from ...state.commands import DeleteJob, PutIngress, Transaction
@@ -40,7 +41,7 @@ def redact_outcome(outcome: Outcome, actor: Actor) -> Outcome:
 
 def redact_future(future: Future[Outcome], actor: Actor) -> Future[Outcome]:
     """Return a future that completes like `future`, with the outcome redacted for `actor`."""
-    redacted: Future[Outcome] = Future()
+    redacted: Future[Outcome] = GuardedFuture()
     redacted.set_running_or_notify_cancel()  # A proposed command cannot be cancelled.
 
     def forward_redacted_outcome(done: Future[Outcome]) -> None:

@@ -17,6 +17,7 @@ from operator import itemgetter
 from typing import Final, TypeVar
 
 from ... import limits
+from ...base.callbacks import log_callback_error
 from ...base.codec import pack
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
@@ -350,8 +351,8 @@ class Watches(Service):
                 if watch.notify is not None and not watch.is_closed:
                     watch.notify()
             # The callback is user code; for example, its event loop may be closed.
-            except Exception:
-                log.exception("a watcher of %s could not be notified", watch.place)
+            except BaseException as error:  # noqa: BLE001
+                log_callback_error(log, f"notifying a watcher of {watch.place}", error)
 
     def _start_dispatcher(self) -> None:
         if self._thread is None:

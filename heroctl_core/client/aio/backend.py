@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from ...base.forks import detect_fork
 from .. import local_socket
 from ..dialing import NodeAddress
-from ..forks import get_fork_count
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -23,7 +23,7 @@ sleep = asyncio.sleep
 
 def get_connection_owner() -> object:
     """Return an identity of the current process and event loop, which own their connections."""
-    return get_fork_count(), asyncio.get_running_loop()
+    return detect_fork(), asyncio.get_running_loop()
 
 
 class SocketStream:
@@ -157,6 +157,11 @@ class Workers:
         task = asyncio.Task(work(), loop=loop, name="heroctl-client")
         self._tasks.add(task)
         task.add_done_callback(finish)
+
+
+def create_future() -> asyncio.Future[Any]:
+    """Return a future for the caller."""
+    return asyncio.get_running_loop().create_future()
 
 
 def start_future(future: asyncio.Future[Any]) -> bool:

@@ -29,10 +29,13 @@ if TYPE_CHECKING:
     from ...locks.session import LockSession
     from ...tasks.runner import ActiveRun
     from ...values.rows import HeldLock
+    from ..async_run import AsyncActiveRun
     from ..blocking.coordination import ClientCoordination as Threads
     from .groups import AsyncGroups
 
-W = TypeVar("W", bound="Callable[[ActiveRun], Awaitable[object]] | Callable[[], Awaitable[object]]")
+W = TypeVar(
+    "W", bound="Callable[[AsyncActiveRun], Awaitable[object]] | Callable[[], Awaitable[object]]"
+)
 
 _LOCK_CHECK_INTERVAL_S: Final = 0.25  # How often running work checks whether its lock was lost.
 
@@ -92,7 +95,7 @@ class ClientCoordination:
         return threads
 
     def _get_lock_session(self) -> LockSession:
-        return self._blocking._lock_session
+        return self._blocking._get_lock_session()
 
     def _acquire(self, request: LockRequest) -> PendingEntry[AsyncLock]:
         return PendingEntry(partial(acquire_lock, self._get_lock_session(), request))
@@ -231,6 +234,7 @@ class ClientCoordination:
             UsageError: The function is not a coroutine function, or no event loop is running.
         """
         from ...locks.work import adapt_arguments
+        from ..async_run import AsyncActiveRun
 
         loop = _get_running_loop(f"task {name}")
         register_blocking = self._blocking.task(name, cron, **how)
@@ -240,7 +244,7 @@ class ClientCoordination:
             call = adapt_arguments(f"task {name}", work)
 
             def run_task(active: ActiveRun) -> None:
-                _run_while_lock_held(loop, active.lock, lambda: call(active))
+                _run_while_lock_held(loop, active.lock, lambda: call(AsyncActiveRun(active)))
 
             register_blocking(run_task)
             self._blocking._task_runners[name].stop(when=loop.is_closed)

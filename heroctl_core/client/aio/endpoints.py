@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from time import monotonic
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from ...base.files import wrap_os_errors
 from ...errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
@@ -28,8 +28,11 @@ from ..wire import (
     parse_error_response,
     parse_response,
 )
-from .backend import sleep
+from .backend import get_connection_owner, sleep
 from .calls import ClientTransport, HttpConnection
+
+if TYPE_CHECKING:
+    from .pipeline import WritePipeline
 
 CONTINUE_TIMEOUT_S: Final = 5.0  # After this, the body is sent without a 100 Continue.
 
@@ -40,6 +43,7 @@ class EndpointMixin:
     _calls: ClientTransport
     _timeout_s: float
     _streaming: set[HttpConnection]  # The connections of active transfers and event streams.
+    _pipelines: dict[object, WritePipeline]  # By the process or event loop that sends the writes.
 
     @property
     def address(self) -> str:
@@ -90,7 +94,15 @@ class EndpointMixin:
         call = build_call(
             method, path, query=query, body=body, expect=expect, request_id=request_id
         )
+        if method != "GET" and self._pipelines:
+            return await self._calls.request(call, await self._wait_for_submitted_writes())
         return await self._calls.request(call, self._timeout_s)
+
+    async def _wait_for_submitted_writes(self) -> float:
+        """Keep a write behind those that its thread has submitted. Return its remaining time."""
+        if (pipeline := self._pipelines.get(get_connection_owner())) is None or pipeline.is_idle:
+            return self._timeout_s
+        return await pipeline.wait_for_own_writes(self._timeout_s)
 
     async def get(self, path: str, query: Mapping[str, object] | None = None) -> Answer:
         """Send a GET request. This is short for `request("GET", path, query=query)`.
@@ -193,6 +205,7 @@ class EndpointMixin:
         """
         defaults = {"Content-Type": "application/octet-stream", "Expect": "100-continue"}
         call = build_call("POST", path, query=query, headers={**defaults, **(headers or {})})
+        await self._wait_for_submitted_writes()
         connection, early_response = await self._begin_transfer(call, size_bytes)
         try:
             while early_response is None and (chunk := _read_upload_chunk(source)):

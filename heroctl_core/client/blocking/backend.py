@@ -15,9 +15,9 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
+from ...base.forks import detect_fork
 from .. import local_socket
 from ..dialing import NodeAddress
-from ..forks import get_fork_count
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -31,7 +31,7 @@ sleep = time.sleep
 
 def get_connection_owner() -> object:
     """Return an identity of the current process, which owns its connections."""
-    return get_fork_count()
+    return detect_fork()
 
 
 class SocketStream:
@@ -230,6 +230,13 @@ class Workers:
                 if gate in self._idle:
                     self._idle.remove(gate)
                 work = self._assigned.pop(gate, None)
+
+
+def create_future() -> Future[Any]:
+    """Return a future for the caller, whose callbacks cannot end a worker."""
+    from ...base.callbacks import GuardedFuture  # It loads concurrent.futures and logging.
+
+    return GuardedFuture()
 
 
 def start_future(future: Future[Any]) -> bool:

@@ -6,11 +6,14 @@ retry.py decides whether and where a request is retried.
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from time import monotonic
+from time import monotonic, monotonic_ns
 from typing import Final, TypeVar
 
+from ...base.forks import detect_fork
 from ...base.formatting import describe_error
 from ...errors import HeroctlError, RightsChanged, Unreachable
 from ..batches import AttemptResult, BatchMember
@@ -43,10 +46,14 @@ _CONNECT_ONLY: Final = ClientRequest(
 
 MAX_CONNECTIONS: Final = 16  # Per node. Event streams have their own connections.
 IDLE_TIMEOUT_S: Final = 30.0  # For event streams. A node sends an event at least every two seconds.
+_EXCHANGE_ID: Final = re.compile(r"hc-\d+-[0-9a-f]+")
 
 
 class HttpConnection:
-    """One HTTP connection to a node, which carries one request at a time."""
+    """One HTTP connection to a node, which carries one request at a time.
+
+    A forked child cannot read from it or close it, because the parent still uses it.
+    """
 
     def __init__(
         self, stream: SocketStream, node: NodeAddress, credentials: ClientCredentials
@@ -55,7 +62,18 @@ class HttpConnection:
         self._stream = stream
         self._parser = ResponseParser()
         self.is_new = True  # No request has used it yet.
-        self.close, self.abort = stream.close, stream.abort
+        self._fork_count = detect_fork()
+        self._exchange_id = ""  # The X-Request-Id of the last request, which a node sends back.
+
+    def close(self) -> None:
+        """Close the connection, which must no longer be in use."""
+        if detect_fork() == self._fork_count:
+            self._stream.close()
+
+    def abort(self) -> None:
+        """Make a read that is waiting on the connection fail."""
+        if detect_fork() == self._fork_count:
+            self._stream.abort()
 
     def request(
         self, call: ClientRequest, timeout_s: float, until_s: float
@@ -79,7 +97,9 @@ class HttpConnection:
         self._parser.reset()
         length = len(body) if size is None else size
         length_header = f"Content-Length: {length}\r\n" if call.request_id else ""
-        lines = f"{self._credentials.build_headers(self.node)}{call.headers}{length_header}"
+        self._exchange_id = f"hc-{os.getpid()}-{monotonic_ns():x}"
+        lines = f"{self._credentials.build_headers(self.node)}X-Request-Id: {self._exchange_id}\r\n"
+        lines += f"{call.headers}{length_header}"
         text = f"{call.method} {self.node.url.base_path}{call.target} HTTP/1.1\r\n{lines}\r\n"
         self.send_bytes(text.encode() + body, timeout_s)
 
@@ -112,6 +132,10 @@ class HttpConnection:
         """Read the status and the headers of the response."""
         while self._parser.head is None:
             self._receive_into_parser(until_s - monotonic())
+        # A proxy may drop the id or replace it with its own, which proves nothing.
+        echo = self._parser.head.headers.get("x-request-id", "")
+        if echo != self._exchange_id and _EXCHANGE_ID.fullmatch(echo):
+            raise ResponseLost("the response belongs to another request")
         return self._parser.head
 
     def read_body(self, until_s: float) -> bytes:
@@ -127,6 +151,8 @@ class HttpConnection:
         return data
 
     def _receive_into_parser(self, timeout_s: float) -> None:
+        if detect_fork() != self._fork_count:
+            raise ResponseLost("the connection belongs to the parent process")
         try:
             self._parser.feed(self._stream.receive(timeout_s))
         except (OSError, MalformedResponse) as error:

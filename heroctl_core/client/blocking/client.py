@@ -139,8 +139,7 @@ class Client(EndpointMixin, ClientCoordination):
         self._background_calls = BlockingTransport(targets, credentials)
         self._timeout_s = FAIL_FAST_TIMEOUT_S if fail_fast else REQUEST_TIMEOUT_S
         self._streaming = set()
-        # The submitted writes, by the process or event loop that sends them.
-        self._pipelines: dict[object, WritePipeline] = {}
+        self._pipelines = {}
         # Each open watch, and the process that owns its connection.
         self._watches: WeakKeyDictionary[Watch, object] = WeakKeyDictionary()
 
@@ -212,7 +211,8 @@ class Client(EndpointMixin, ClientCoordination):
 
         The write is retried like any other, and its timeout starts now. Writes to the same row that
         have the same timeout are sent in order, each after the previous one has completed. Other
-        writes may be applied in any order. `close` waits for the submitted writes.
+        submitted writes may be applied in any order. A later write of the same thread, such as
+        `put`, first waits for the submitted ones, and so does `close`.
 
         Args:
             command: The result of `put_command` or `delete_command`.

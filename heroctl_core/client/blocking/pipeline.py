@@ -12,13 +12,13 @@ from time import monotonic
 from typing import Final
 
 from ... import limits
-from ...errors import CommandRejected, HeroctlError, OutcomeUnknown, Overloaded
+from ...errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
 from ...state.outcome import Applied, Outcome, Rejected
 from ..batches import Batch
 from ..documents import Part, build_part_call
 from ..retry import RetryState
 from ..wire import Answer, ClientRequest
-from .backend import Gate, Workers, sleep, start_future
+from .backend import Gate, Workers, create_future, sleep, start_future
 from .calls import MAX_CONNECTIONS, ClientTransport
 
 # These depend on the stored rows, so `ControlPlane.submit` reports them as outcomes.
@@ -42,7 +42,7 @@ class _SubmittedWrite:
     def __init__(self, call: ClientRequest, tries: RetryState, timeout_s: float) -> None:
         self.call, self.tries = call, tries
         self._margin_s = min(timeout_s * _MARGIN_SHARE, _MARGIN_MAX_S)
-        self.future: Future[Outcome] = Future()
+        self.future: Future[Outcome] = create_future()
 
     def is_still_wanted(self) -> bool:
         """Return whether to make another attempt. Fail the write if its time has run out."""
@@ -81,7 +81,16 @@ class _Lane:
         self.timeout_s = timeout_s
         self.queued: deque[_SubmittedWrite] = deque()
         self.sending: list[_SubmittedWrite] = []
-        self.drain_gates: list[Gate] = []
+        self.submitted_count = self.finished_count = 0
+        self.count_by_thread: dict[int, int] = {}  # `submitted_count` after a thread's last write.
+        self.gates: dict[Gate, int] = {}  # Each opens when that many writes have finished.
+
+    def finish(self, count: int) -> None:
+        """Record that the next `count` writes have finished, and wake the callers behind them."""
+        self.finished_count += count
+        for gate in [gate for gate, due in self.gates.items() if due <= self.finished_count]:
+            del self.gates[gate]
+            gate.open()
 
 
 class WritePipeline:
@@ -119,16 +128,39 @@ class WritePipeline:
             if len(lane.queued) >= limits.PROPOSAL_QUEUE:
                 raise Overloaded(f"too many pending writes (the limit is {limits.PROPOSAL_QUEUE})")
             lane.queued.append(write)
+            lane.submitted_count += 1
+            # A future's callback runs on a worker, which cannot wait for its own lane.
+            if threading.current_thread().name != "heroctl-client":
+                lane.count_by_thread[threading.get_ident()] = lane.submitted_count
         return write.future
 
     def drain(self) -> None:
         """Wait until the queued writes have completed, which takes at most their timeout."""
+        for lane, drained in self._add_gates(lambda lane: lane.submitted_count):
+            drained.wait(lane.timeout_s + _WORKER_GRACE_S)
+
+    def wait_for_own_writes(self, timeout_s: float) -> float:
+        """Wait for the writes that this thread has submitted, and return the time that is left.
+
+        Raises:
+            NotApplied: They did not complete within `timeout_s`.
+        """
+        thread, until_s = threading.get_ident(), monotonic() + timeout_s
+        for _, finished in self._add_gates(lambda lane: lane.count_by_thread.get(thread, 0)):
+            finished.wait(max(0.0, until_s - monotonic()))
+        if (left_s := until_s - monotonic()) <= min(timeout_s * _MARGIN_SHARE, _MARGIN_MAX_S):
+            message = "the request timed out behind writes that were submitted before it"
+            raise NotApplied(message, hint="wait for their futures first")
+        return left_s
+
+    def _add_gates(self, get_count: Callable[[_Lane], int]) -> list[tuple[_Lane, Gate]]:
+        """Return a gate for each lane, which opens when its first `get_count` writes are done."""
         with self._lock:
             waits = [(lane, Gate()) for lane in self._lanes.values()]
-            for lane, drained in waits:
-                lane.drain_gates.append(drained)
-        for lane, drained in waits:
-            drained.wait(lane.timeout_s + _WORKER_GRACE_S)
+            for lane, gate in waits:
+                lane.gates[gate] = get_count(lane)
+                lane.finish(0)
+        return waits
 
     def _run_lane(self, lane: _Lane) -> None:
         while self._take_batch(lane):
@@ -137,6 +169,7 @@ class WritePipeline:
     def _take_batch(self, lane: _Lane) -> bool:
         """Move the next writes to `lane.sending`. If there are none, remove the lane."""
         with self._lock:
+            lane.finish(len(lane.sending))
             queue = lane.queued
             if not queue:
                 self._remove_lane(lane)
@@ -155,8 +188,7 @@ class WritePipeline:
         with self._lock:
             if self._lanes.get(lane.timeout_s) is lane:
                 del self._lanes[lane.timeout_s]
-        for drained in lane.drain_gates:
-            drained.open()
+            lane.finish(lane.submitted_count - lane.finished_count)
 
     def _abort_lane(self, lane: _Lane) -> None:
         self._remove_lane(lane)

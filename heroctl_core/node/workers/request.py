@@ -11,6 +11,7 @@ from importlib import import_module
 from pathlib import Path
 
 from ...base.files import wrap_os_errors
+from ...base.hosts import find_interpreter
 from ...errors import UsageError
 from ...state.extensions import Extension
 from ...version import __version__
@@ -56,7 +57,7 @@ def build_request(arguments: Mapping[str, object], references: Sequence[str]) ->
     identity = [__version__, values, versions, [_describe_file(file) for file in files if file]]
     return NodeRequest(
         fingerprint=hashlib.sha256(json.dumps(identity, sort_keys=True).encode()).hexdigest(),
-        python=sys.executable,
+        python=find_interpreter(),
         import_path=[str(Path(entry).absolute()) for entry in sys.path],
         working_directory=str(Path.cwd()),
         arguments=values,

@@ -14,7 +14,7 @@ import threading
 import time
 from typing import Final
 
-from ...base.files import register_fork_cleanup
+from ...base.forks import register_fork_cleanup
 from ...client.wire import parse_problem
 from ...errors import HeroctlError, NodeFault
 from .run_directory import RETRY_DELAY_S, NodeRequest, RunDirectory

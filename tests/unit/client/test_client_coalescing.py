@@ -422,6 +422,26 @@ def test_submitted_writes_to_one_row_keep_their_order_when_retried(driver: Drive
     assert [job.spec["n"] for job in driver.node.jobs.history("a")] == [2, 1, 0]
 
 
+def test_write_waits_for_the_writes_that_its_thread_has_submitted(driver: Driver) -> None:
+    def submit_then_put(cp: Any) -> Any:
+        for number in range(20):
+            cp.submit(cp.jobs.put_command("web", {"number": number}))
+        return cp.jobs.put("done", {})
+
+    driver.relay.release.set()
+    assert driver.start(submit_then_put).result(DEADLINE_S).revision == driver.node.revision
+    assert driver.node.jobs.get("web").spec == {"number": 19}
+
+
+def test_write_that_times_out_behind_submitted_writes_is_not_sent(driver: Driver) -> None:
+    def submit_then_put(cp: Any) -> Any:
+        cp.submit(cp.jobs.put_command("held-0", {}))
+        return cp.within(0.02).jobs.put("web", {})
+
+    assert isinstance(get_result(driver.start(submit_then_put)), NotApplied)
+    assert driver.node.jobs.get("web", default=None) is None
+
+
 def test_submit_reports_outcomes_like_a_node(driver: Driver) -> None:
     *applied, conflict, missing, denied = driver.submit(
         lambda cp: [

@@ -15,7 +15,7 @@ import pytest
 from heroctl_cli.cluster.connection import connect_to_first_reachable
 from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
 from heroctl_core.client.blocking import calls, endpoints
-from heroctl_core.client.dialing import NodeAddress
+from heroctl_core.client.dialing import ClientTls, NodeAddress, convert_connect_error
 from heroctl_core.errors import Overloaded, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES
 from heroctl_core.server.routes import ROUTES
@@ -164,6 +164,23 @@ def test_results_are_accepted_from_a_gateway_that_drops_headers(server: MakeServ
         for route, result in zip(routes, results, strict=True):
             assert client.request(route.method, re.sub("{.*?}", "a", route.path)).body == result
         assert client.request("GET", "/metrics").body == "heroctl_revision 1\n"
+
+
+def test_response_to_another_request_is_discarded(server: MakeServer) -> None:
+    def reply(revision: int, request_id: str) -> bytes:
+        body = json.dumps({"revision": revision}).encode()
+        return response(200, body, "application/json", f"X-Request-Id: {request_id}\r\n")
+
+    with Client(server(reply(1, "hc-1-a"), reply(2, "id-of-a-proxy")).address) as client:
+        assert client.get("/v1/revisions").body == {"revision": 2}
+
+
+def test_unreachable_node_says_that_https_proxy_is_not_used(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://proxy.invalid")
+    error = convert_connect_error(TimeoutError(), NodeAddress("https://a.invalid:1"), ClientTls())
+    assert error.hint == "HTTPS_PROXY is not used: clients connect directly"
 
 
 def test_upload_result_is_accepted_from_a_gateway_that_drops_headers(server: MakeServer) -> None:

@@ -19,6 +19,7 @@ import pytest
 
 from heroctl_core import (
     ActiveRun,
+    AsyncActiveRun,
     AsyncClient,
     Client,
     ControlPlane,
@@ -193,6 +194,21 @@ def test_task_is_given_up_when_its_event_loop_has_ended(cp: Client, served: Serv
         assert cp.tasks.run_and_wait("orphan").state is TaskRunState.DONE
     finally:
         asyncio.run(unclosed.close())
+
+
+def test_coroutine_awaits_the_loss_of_its_lock(served: ServedNode) -> None:
+    async def main() -> None:
+        results: asyncio.Queue[bool] = asyncio.Queue()
+        async with AsyncClient(f"unix:{served.socket}") as cp:
+
+            @cp.task("waits", at=datetime(2020, 1, 1, tzinfo=UTC))
+            async def waits(run: AsyncActiveRun) -> None:
+                await cp.transaction([cp.settings.put_command("a", 1)], under=run.lock)
+                results.put_nowait(await run.lock.lost.wait(0))
+
+            assert await asyncio.wait_for(results.get(), WAIT_S) is False
+
+    asyncio.run(main())
 
 
 FORKING_PROGRAM = """

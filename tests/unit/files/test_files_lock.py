@@ -68,7 +68,7 @@ def test_directory_on_a_local_disk_can_be_locked(tmp_path: Path) -> None:
 
 
 def test_busy_error_names_the_holding_process(tmp_path: Path) -> None:
-    with lock_dir(tmp_path), pytest.raises(Busy, match=rf"in use by \S+ \(pid {os.getpid()}\)"):
+    with lock_dir(tmp_path), pytest.raises(Busy, match=rf"this process \(pid {os.getpid()}\)"):
         lock_dir(tmp_path)
     lock_dir(tmp_path).release()
 

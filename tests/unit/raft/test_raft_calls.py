@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from heroctl_core.base import files
+from heroctl_core.base import forks
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.calls import EngineCallQueue
 
@@ -49,7 +49,7 @@ def test_fork_cleanup_runs_only_in_the_child() -> None:
             reset_pids.append(os.getpid())
 
     engine = Engine()
-    files.register_fork_cleanup(engine)
+    forks.register_fork_cleanup(engine)
     child = os.fork()
     if child == 0:
         os._exit(7 if reset_pids == [os.getpid()] else 1)

@@ -1,0 +1,153 @@
+"""What a child inherits from a client or a node, also if it was forked from C, as by uWSGI."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import subprocess
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import Client, ControlPlane, UsageError
+from heroctl_core.base.files import describe_lock_holder, lock_dir
+from tests.harness.memory_node import ServedNode, serve
+from tests.harness.polling import wait
+
+pytestmark = pytest.mark.process
+
+# A child of libc's fork() hangs if another thread had asked for the GIL. The programs therefore
+# run in a process of their own, with a switch interval that never elapses.
+PROGRAM = """
+import ctypes, os, signal, sys
+from heroctl_core import Client
+from tests.harness.polling import wait
+sys.setswitchinterval(1000)
+cp = Client(sys.argv[1])
+{before}
+if (pid := {fork}()) == 0:
+    signal.alarm(60)
+    {child}
+    os._exit(0)
+assert os.waitpid(pid, 0)[1] == 0
+{after}
+"""
+# What is done before the fork, in the child, and afterwards in the parent.
+SCENARIOS = {
+    "connection": (
+        "cp.settings.put('a', 1); (pool,) = cp._calls._pools.values(); (own,) = pool.idle",
+        "cp.settings.get('a'); assert own not in cp._calls._get_pool(own.node).idle",
+        "cp.settings.get('a'); assert pool.idle == [own]",
+    ),
+    "cache": (
+        "cache = cp.settings.follow()",
+        "cp.settings.put('a', 1); assert 'a' in cache; cache.close()",
+        "cache.wait(cp.settings.put('b', 1).revision, 30)",
+    ),
+    "callback": (
+        "seen = []; cache = cp.settings.follow(on_change=lambda name, _: seen.append(name))",
+        "cp.settings.put('a', 1); wait(lambda: seen)",
+        "wait(lambda: seen)",
+    ),
+    "watch": (
+        "watch = cp.watch('settings/'); stream = watch._stream",
+        "cp.settings.put('a', 1); next(iter(watch)); assert watch._stream is not stream",
+        "assert next(iter(watch)).name == 'a' and watch._stream is stream",
+    ),
+    "held lock": (
+        "lock = cp.lock('a', ttl_s=120)",
+        "assert not lock.is_held",
+        "lock.check()",
+    ),
+    "released lock": (
+        "lock = cp.lock('a', ttl_s=120)",
+        "lock.release()",
+        "cp.locks.get('a')",
+    ),
+    "new lock": (
+        "cp.lock('a').release()",
+        "cp.lock('a').release(); cp.lock('b'); assert str(os.getpid()) in cp.locks.get('b').holder",
+        "",
+    ),
+    "closing": (
+        """member = cp.groups.join('g', ttl_s=120); lock = cp.lock('e', ttl_s=120)
+election = cp.elect('e', print); loop = cp.control('c', print, keys=list)""",
+        "election.close(); member.leave(); loop.close(); cp.close()",
+        "assert len(cp.groups.members('g')) == 1",
+    ),
+}
+
+
+@pytest.fixture
+def served(tmp_path: Path) -> Iterator[ServedNode]:
+    with serve(tmp_path) as node:
+        yield node
+
+
+def run_program(served: ServedNode, fork: str, before: str, child: str, after: str) -> None:
+    program = PROGRAM.format(fork=fork, before=before, child=child, after=after)
+    command = [sys.executable, "-c", program, f"unix:{served.socket}"]
+    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_child_of_a_c_fork_leaves_the_parent_alone(served: ServedNode, scenario: str) -> None:
+    run_program(served, "ctypes.PyDLL(None).fork", *SCENARIOS[scenario])
+
+
+def test_callback_runs_in_a_child_that_never_calls_the_library(served: ServedNode) -> None:
+    before = SCENARIOS["callback"][0] + "; from subprocess import run"
+    writer = "import heroctl_core, sys; heroctl_core.Client(sys.argv[1]).settings.put('a', 1)"
+    child = f"run([sys.executable, '-c', {writer!r}, sys.argv[1]]); wait(lambda: seen)"
+    run_program(served, "os.fork", before, child, "")
+
+
+def run_in_child(fork: Callable[[], int], action: Callable[[], object]) -> int:
+    if (pid := fork()) == 0:
+        signal.alarm(60)
+        try:
+            action()
+        except BaseException:  # noqa: BLE001
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
+    return os.waitpid(pid, 0)[1]
+
+
+def test_callback_that_forks_is_not_resumed_in_its_child(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started: list[object] = []
+    statuses: list[int] = []
+    monkeypatch.setattr("_thread.start_new_thread", lambda *call: started.append(call))
+
+    def start_process(*_: object) -> None:
+        statuses.append(run_in_child(os.fork, lambda: started and sys.exit()))
+
+    with Client(f"unix:{served.socket}") as cp, cp.settings.follow(on_change=start_process):
+        cp.settings.put("a", 1)
+        assert wait(lambda: statuses) == [0]
+
+
+def test_child_of_a_c_fork_cannot_release_a_directory(tmp_path: Path) -> None:
+    with lock_dir(tmp_path) as lock:
+        assert run_in_child(ctypes.PyDLL(None).fork, lock.release) == 0
+        assert describe_lock_holder(tmp_path)
+
+
+def test_child_of_a_c_fork_cannot_read_a_frozen_node(tmp_path: Path) -> None:
+    def read() -> None:
+        with pytest.raises(UsageError, match="not to its fork"):
+            cp.settings.list(consistency="stale")
+
+    interval_s = sys.getswitchinterval()
+    sys.setswitchinterval(1000)
+    try:
+        with ControlPlane.open(data_dir=tmp_path) as cp:
+            assert run_in_child(ctypes.PyDLL(None).fork, read) == 0
+    finally:
+        sys.setswitchinterval(interval_s)
