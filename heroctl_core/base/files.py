@@ -22,8 +22,7 @@ from typing import Final, Self
 from .. import limits
 from ..errors import Busy, FileFault, UsageError
 from . import portable
-from .forks import detect_fork
-from .forks import register_fork_cleanup as register_fork_cleanup
+from .forks import detect_fork, register_fork_cleanup
 from .formatting import shell_quote
 from .mounts import NETWORK_FILE_SYSTEMS, detect_file_system, is_accessible_to_others
 

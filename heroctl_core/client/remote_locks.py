@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .. import released_messages
-from ..base.files import register_fork_cleanup
+from ..base.forks import register_fork_cleanup
 from ..base.thread_pool import DaemonThreadPool
 from ..errors import CommandRejected, NotApplied, UsageError
 from ..raft.interface import Renewal, Waiter

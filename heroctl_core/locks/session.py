@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from ..base.files import register_fork_cleanup
+from ..base.forks import register_fork_cleanup
 from ..base.portable import seconds_since_boot
 from ..errors import (
     CommandRejected,

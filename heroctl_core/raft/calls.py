@@ -14,18 +14,14 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from threading import get_ident
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from ..base import portable
+from ..base.forks import detect_fork
 from ..errors import HeroctlError, UsageError
 from .reply import EngineFuture
 
 T = TypeVar("T")
-
-_current_pid: Final = [os.getpid()]  # Cached, because a system call would slow down every read.
-
-
-portable.after_fork_in_child(lambda: _current_pid.__setitem__(0, os.getpid()))
 
 
 class EngineCallQueue:
@@ -38,7 +34,7 @@ class EngineCallQueue:
         self._wake = wake
         self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._closed_error: Callable[[], HeroctlError] | None = None
-        self._pid = _current_pid[0]
+        self._pid = os.getpid()
         self.engine_thread_id: int | None = None  # Set while the engine thread runs.
 
     def submit(self, function: Callable[[], T]) -> Future[T]:
@@ -76,10 +72,10 @@ class EngineCallQueue:
 
     def check_not_forked(self) -> None:
         """Raise UsageError if this process is a fork of the one that runs the engine."""
-        if _current_pid[0] != self._pid:
+        if os.getpid() != self._pid:
+            detect_fork()  # This closes the inherited sockets.
             raise UsageError(
-                f"this control plane belongs to process {self._pid}, not to its fork "
-                f"{_current_pid[0]}",
+                f"this control plane belongs to process {self._pid}, not to its fork {os.getpid()}",
                 hint="open it after forking, or connect to the owning process through its socket",
             )
 

@@ -17,9 +17,9 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import Final, TypeVar, cast
 
-from ..base import files
 from ..base.addresses import describe_loopback_alias
 from ..base.clock import Clock
+from ..base.forks import register_fork_cleanup
 from ..base.pinned_code import pin_code
 from ..errors import (
     ConfigError,
@@ -112,7 +112,7 @@ class Runtime:
             self.close_generation()
             self._transport.close()
             raise
-        files.register_fork_cleanup(self)
+        register_fork_cleanup(self)
 
     def _check_key_is_not_exposed(self, node: RaftNode) -> None:
         if reason := find_exposed_key_reason(node.configuration.removed, self._settings.key_id):
