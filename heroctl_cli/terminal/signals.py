@@ -1,8 +1,11 @@
-"""Deliver signals through a queue, so that a command can wait for them."""
+"""Deliver signals through a queue, so that a command can wait for them, and reap orphans."""
 
 from __future__ import annotations
 
+import os
 import signal
+from collections.abc import Collection
+from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 
@@ -24,3 +27,16 @@ def wait_for_signal(signal_queue: SimpleQueue[int], timeout_s: float) -> int | N
         return signal_queue.get(timeout=timeout_s)
     except Empty:
         return None
+
+
+def reap_orphans(own_children: Collection[int]) -> None:
+    """Reap the exited processes that this one has adopted as process 1 of a container.
+
+    The exit status of `own_children` is left for their `Popen` objects.
+    """
+    with suppress(ChildProcessError):
+        while os.getpid() == 1:
+            exited = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            if exited is None or exited.si_pid in own_children:
+                return
+            os.waitpid(exited.si_pid, 0)

@@ -14,7 +14,7 @@ from heroctl_core.errors import LockLost
 from heroctl_core.toolkit import portable
 from heroctl_core.toolkit.clock import seconds_since_boot
 
-from . import launch, output
+from . import launch, output, signals
 
 _KILL_MARGIN_S: Final = 0.5  # SIGKILL is sent this long before the lease can expire.
 _POLL_INTERVAL_S: Final = 1.0
@@ -67,6 +67,7 @@ def supervise_command(
             is_terminating = True
         next_check_s = remaining_s - (_KILL_MARGIN_S if is_terminating else terminate_margin_s)
         wait(min(_POLL_INTERVAL_S, max(0.01, next_check_s)))
+        signals.reap_orphans([child.pid])
     if guard is not None:
         guard.kill()
         guard.communicate()

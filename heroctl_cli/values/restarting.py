@@ -61,6 +61,7 @@ class RestartingCommand:
         kill_at_s, is_stopping, latest = None, False, environment
         while (code := child.poll()) is None:
             number = signals.wait_for_signal(self._events, _POLL_INTERVAL_S)
+            signals.reap_orphans([child.pid])
             if number and number != signal.SIGCHLD:
                 received = signal.Signals(number)
                 is_stopping |= received.name in _STOP_SIGNALS
