@@ -9,12 +9,12 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import jinja2
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
-from heroctl_core.errors import CommandRejected, ConfigError, HeroctlError
+from heroctl_core.errors import CommandRejected, ConfigError, HeroctlError, NotApplied, Unreachable
 from heroctl_core.toolkit.text import HIDDEN
 from heroctl_core.toolkit.variables import check_prefix
 
@@ -24,9 +24,22 @@ _TEMPLATE_FILE_NAME: Final = "<template>"  # Jinja2 gives this name to a templat
 _NO_DEFAULT: Final = object()
 _QUOTED_LENGTHS: Final = (40, None)  # A node's error quotes the start of a name, or all of it.
 
+Read = Callable[[Collection[Selector]], Sequence[StoredValue]]
 
-class _NotReadYet(Exception):
-    """The template needs a value that the last read did not select."""
+
+class _Placeholder(str):
+    """The stand-in for a value that has not been read yet.
+
+    It tolerates most operations, so that a rendering goes on and shows which names come next.
+    """
+
+    __slots__ = ()
+
+    def _absorb(self, *_: object, **__: object) -> Any:
+        return self
+
+    __getattr__ = __getitem__ = __call__ = __lt__ = __le__ = __gt__ = __ge__ = _absorb
+    __add__ = __radd__ = __sub__ = __rsub__ = __truediv__ = __floordiv__ = _absorb
 
 
 class ValueTemplate:
@@ -55,57 +68,77 @@ class ValueTemplate:
         except (SyntaxError, ValueError) as error:  # Python refused the code that Jinja2 generated.
             raise ConfigError(f"{file}: cannot be compiled: {error.args[0]}") from None
 
-    def render(self, read: Callable[[Collection[Selector]], Sequence[StoredValue]]) -> bytes:
-        """Render with the values of a single `read`, repeating it until it has selected enough."""
-        selected = set(self.selectors)
+    def render(self, read: Read) -> bytes:
+        """Render with the values of a single `read`, repeating it until it has selected enough.
+
+        The names up to the first unread one are needed. Those after it are only guesses, because
+        they may depend on its value, but reading them too makes two rounds enough for most
+        templates.
+        """
+        needed: set[Selector] = set()
+        guesses = list(self.selectors)
         values: Sequence[StoredValue] = []
         while True:
-            self.selectors = set()
+            selected = needed.union(guesses)
             try:
                 values = read(selected) if selected else []
             except HeroctlError as error:
+                if guesses and not isinstance(error, NotApplied | Unreachable):
+                    del guesses[len(guesses) // 2 :]  # A guess may be forbidden or invalid.
+                    continue
                 self._hide_secrets(error, values)
                 raise
-            try:
-                return self._render_once(selected, values)
-            except _NotReadYet:
-                selected |= self.selectors
+            used: list[Selector] = []
+            content = self._render_once(selected, values, used)
+            if content is not None:
+                self.selectors = set(used)
+                return content
+            first_unread = next(i for i, selector in enumerate(used) if selector not in selected)
+            needed.update(used[: first_unread + 1])
+            guesses = [selector for selector in used if selector not in needed]
 
-    def _render_once(self, selected: set[Selector], values: Sequence[StoredValue]) -> bytes:
-        def select(selector: Selector) -> dict[str, object]:
-            self.selectors.add(selector)
-            if selector not in selected:
-                raise _NotReadYet
-            matching = (value for value in values if selector.matches(value.kind, value.name))
-            return {v.name.removeprefix(selector.name): _get_template_value(v) for v in matching}
+    def _render_once(
+        self, selected: set[Selector], values: Sequence[StoredValue], used: list[Selector]
+    ) -> bytes | None:
+        """Append each selector to `used`, and return the content unless one was not selected."""
+        by_selector = {Selector(value.kind, value.name): value for value in values}
+        has_secrets = any(value.kind == "secret" for value in values)
 
         def note_name(name: str) -> str:
             # A name that was computed after reading a secret may contain any form of that secret.
-            if name not in self._text and any(value.kind == "secret" for value in values):
+            if has_secrets and name not in self._text:
                 quoted = (repr(name[:length])[1:-1] for length in _QUOTED_LENGTHS)
                 self._sensitive_texts.update((name, *quoted))
             return name
 
         def get_one(kind: str, name: str, default: object = _NO_DEFAULT) -> object:
-            value = select(Selector(kind, note_name(str(name)))).get("", default)
-            if value is _NO_DEFAULT:
+            used.append(selector := Selector(kind, note_name(str(name))))
+            if selector not in selected:
+                return _Placeholder()
+            if selector in by_selector:
+                return _get_template_value(by_selector[selector])
+            if default is _NO_DEFAULT:
                 raise CommandRejected("not_found", f"{kind} {name} does not exist")
-            return value
+            return default
 
         def get_all(kind: str, prefix: str) -> dict[str, object]:
-            return select(Selector(kind, check_prefix(note_name(str(prefix))), is_prefix=True))
+            prefix = check_prefix(note_name(str(prefix)))
+            used.append(selector := Selector(kind, prefix, is_prefix=True))
+            matching = (value for value in values if selector.matches(value.kind, value.name))
+            return {v.name.removeprefix(prefix): _get_template_value(v) for v in matching}
 
         try:
-            return self._template.render(
+            content = self._template.render(
                 secret=partial(get_one, "secret"),
                 setting=partial(get_one, "setting"),
                 secrets=partial(get_all, "secret"),
                 settings=partial(get_all, "setting"),
             ).encode()
-        except _NotReadYet:
-            raise
         except Exception as error:  # noqa: BLE001 – an expression can raise any Python exception
-            raise self._explain_error(error, values) from None
+            if selected.issuperset(used):
+                raise self._explain_error(error, values) from None
+            return None  # A value that has not been read may be the cause.
+        return content if selected.issuperset(used) else None
 
     def _explain_error(self, error: Exception, values: Sequence[StoredValue]) -> HeroctlError:
         """Locate an error in the template, and hide its text if that could quote a secret."""
@@ -133,7 +166,7 @@ class ValueTemplate:
 
 def _check_printable(value: object) -> object:
     """Refuse to print a function, which is what `value.items` is even if `value` has that key."""
-    if callable(value) and not isinstance(value, jinja2.Undefined):
+    if callable(value) and not isinstance(value, jinja2.Undefined | _Placeholder):
         raise ConfigError("this prints a function: call it, or write ['KEY'] to read a key")
     return value
 
