@@ -15,6 +15,7 @@ from heroctl_core.toolkit import portable
 
 from ..cluster import connection
 from ..values.environment import add_mapping_options, assign_variables, parse_sources
+from ..values.outages import FirstReader, add_outage_options
 from ..values.selection import StoredValue, read_values
 
 # These hold or lead to this process's credentials, which the command must not inherit.
@@ -43,8 +44,9 @@ _LINUX_VARIABLE_BYTES: Final = 128 * KIB  # Each NAME=VALUE must be shorter than
 @add_mapping_options
 @click.option("--restart-on-change", is_flag=True, help="Restart COMMAND when a variable changes.")
 @connection.add_connection_options
+@add_outage_options
 def command(
-    addr: str | None,
+    reader: FirstReader,
     arguments: tuple[str, ...],
     secrets: tuple[str, ...],
     settings: tuple[str, ...],
@@ -64,23 +66,25 @@ def command(
     if not arguments[0]:
         raise UsageError("COMMAND is empty")
     selectors = [source.selector for source in sources]
-    open_client = connection.build_client_factory(addr)
     inherited = {k: v for k, v in os.environb.items() if k and k not in _CREDENTIAL_VARIABLES}
 
-    def read_environment() -> dict[bytes, bytes]:
-        with open_client() as client:
-            assigned = assign_variables(sources, read_values(client, selectors))
+    def build_environment(values: Sequence[StoredValue]) -> dict[bytes, bytes]:
+        assigned = assign_variables(sources, values)
         _check_sizes(assigned)
         return inherited | {name.encode(): value.data for name, value in assigned.items()}
 
-    environment = read_environment()
+    def read_environment() -> dict[bytes, bytes]:
+        with reader.open_client() as client:
+            return build_environment(read_values(client, selectors))
+
+    environment = build_environment(reader.read(selectors))
     if not restart_on_change:
         _replace_process(arguments, environment)
     # Imported here so that a plain `exec` starts faster.
     from ..values.changes import ChangeMonitor
     from ..values.restarting import RestartingCommand
 
-    monitor = ChangeMonitor(open_client)
+    monitor = ChangeMonitor(reader.open_client)
     monitor.select(selectors)
     return RestartingCommand(arguments, environment).run(monitor, read_environment)
 

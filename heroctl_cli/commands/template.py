@@ -19,6 +19,7 @@ from heroctl_core.toolkit.files import wrap_os_errors, write_atomic
 from ..cluster import connection
 from ..terminal import output
 from ..values.changes import ChangeMonitor
+from ..values.outages import FirstReader, add_outage_options
 from ..values.selection import Selector, StoredValue, read_values
 from ..values.templates import ValueTemplate
 
@@ -67,19 +68,20 @@ class _Target:
 @click.option("--watch", is_flag=True, help="Keep running, and render again when a value changes.")
 @click.option("--then", metavar="COMMAND", help="A shell command to run after the file changes.")
 @connection.add_connection_options
-def command(addr: str | None, file: str, path: Path, then: str | None, *, watch: bool) -> None:
+@add_outage_options
+def command(reader: FirstReader, file: str, path: Path, then: str | None, *, watch: bool) -> None:
     template = ValueTemplate(read_text_file(file), file)
     if path.exists() and path.samefile(file):
         raise UsageError("--to would overwrite the template")
     target = _Target(path, then)
-    monitor = ChangeMonitor(connection.build_client_factory(addr))
+    monitor = ChangeMonitor(reader.open_client)
 
     def read(selectors: Collection[Selector]) -> list[StoredValue]:
-        with connection.connect(addr) as client:
+        with reader.open_client() as client:
             return read_values(client, selectors)
 
     def refresh(*, is_first: bool = False) -> None:
-        is_written = target.update(template.render(read))
+        is_written = target.update(template.render(reader.read if is_first else read))
         if is_written or is_first:
             text = f"{path}: {'written' if is_written else 'unchanged'}"
             output.print_stream_item(

@@ -11,6 +11,7 @@ import click
 
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
+from heroctl_core.toolkit.variables import watch_changed_names
 
 from ..terminal import output
 from .selection import Selector
@@ -23,7 +24,8 @@ _SETTLE_S: Final = 0.2  # A burst of writes within this time causes one refresh.
 class ChangeMonitor:
     """Call a function whenever selected values may have changed.
 
-    Each watch also causes a call when it opens and when it breaks, so no change is missed.
+    Each watch also causes a call when it connects and when it breaks, so that no change of a value
+    or of a permission is missed.
     """
 
     def __init__(self, open_client: Callable[[], Client]) -> None:
@@ -63,13 +65,14 @@ class ChangeMonitor:
                 retry_s = min(2 * retry_s, _MAX_RETRY_DELAY_S) if retry_s else _RETRY_DELAY_S
 
     def _watch_kind(self, kind: str) -> None:
+        def note_change(name: str | None) -> None:
+            if name is None or any(selector.matches(kind, name) for selector in self._selectors):
+                self._changed.set()
+
         while True:
             try:
-                with self._open_client() as client, client.watch(f"{kind}s/") as watch:
-                    self._changed.set()
-                    for change in watch:
-                        if any(s.matches(kind, change.name) for s in self._selectors):
-                            self._changed.set()
+                with self._open_client() as client:
+                    watch_changed_names(client, kind, note_change)
             except HeroctlError:  # The refresh reports the error if it persists.
                 self._changed.set()
                 time.sleep(_RETRY_DELAY_S)

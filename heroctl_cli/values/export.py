@@ -13,7 +13,8 @@ from heroctl_core.errors import CommandRejected
 from ..cluster import connection
 from ..terminal import output
 from .environment import add_mapping_options, assign_variables, parse_sources
-from .selection import StoredValue, read_values
+from .outages import FirstReader, add_outage_options
+from .selection import StoredValue
 
 _SHELL_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 # In single quotes, python-dotenv unescapes backslashes and quotes, but a shell does not.
@@ -30,8 +31,9 @@ _DOUBLE_QUOTE_ESCAPES: Final = str.maketrans({"\\": "\\\\", '"': '\\"', "\r": "\
     show_default=True, help="Output format.",
 )  # fmt: skip
 @connection.add_cluster_options
+@add_outage_options
 def export_values(
-    addr: str | None,
+    reader: FirstReader,
     prefix: str,
     secret: tuple[str, ...],
     setting: tuple[str, ...],
@@ -43,8 +45,7 @@ def export_values(
         *parse_sources("setting", [prefix], setting),
         *parse_sources("secret", [prefix] if with_secrets else [], secret),
     ]
-    with connection.connect(addr) as client:
-        values = read_values(client, (source.selector for source in sources))
+    values = reader.read([source.selector for source in sources])
     if not values and not with_secrets:
         hint = "check the prefix and the token's permissions; for secrets, add --with-secrets"
         raise CommandRejected("not_found", f"no setting has the prefix {prefix}", hint=hint)

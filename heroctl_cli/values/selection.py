@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from heroctl_core import Client
-from heroctl_core.toolkit.variables import SPELLING_KEY, encode_value, fetch_value_documents
+from heroctl_core.toolkit import variables
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +48,27 @@ class StoredValue:
 
 def read_values(client: Client, selectors: Iterable[Selector]) -> list[StoredValue]:
     """Read the selected values with one request, omitting those that do not exist."""
-    body: dict[str, list[str]] = {}
+    documents = variables.fetch_value_documents(client, _build_selection(selectors))
+    return [_parse_document(document) for document in documents]
+
+
+def read_stale_values(
+    client: Client, selectors: Iterable[Selector]
+) -> tuple[list[StoredValue], float]:
+    """Read the selected values without a quorum, and return them with their age in seconds."""
+    documents, age_s = variables.fetch_stale_value_documents(client, _build_selection(selectors))
+    return [_parse_document(document) for document in documents], age_s
+
+
+def _build_selection(selectors: Iterable[Selector]) -> dict[str, list[str]]:
+    selection: dict[str, list[str]] = {}
     for selector in selectors:
         key = f"{selector.kind}_prefixes" if selector.is_prefix else f"{selector.kind}s"
-        body.setdefault(key, []).append(selector.name)
-    values = []
-    for document in fetch_value_documents(client, body):
-        kind, name = document["kind"], document["name"]
-        spelling = document.get("metadata", {}).get(SPELLING_KEY, "")
-        data = encode_value(document)
-        values.append(StoredValue(kind, name, data, document.get("value"), spelling))
-    return values
+        selection.setdefault(key, []).append(selector.name)
+    return selection
+
+
+def _parse_document(document: Mapping[str, Any]) -> StoredValue:
+    spelling = document.get("metadata", {}).get(variables.SPELLING_KEY, "")
+    data = variables.encode_value(document)
+    return StoredValue(document["kind"], document["name"], data, document.get("value"), spelling)

@@ -15,6 +15,7 @@ from ..raft.interface import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
 from .access_control.authorization import Actor, check_actor_type
+from .resources.selectors import can_match_under, matches_all_under
 from .values import check_type as check_type
 
 if TYPE_CHECKING:
@@ -185,8 +186,20 @@ def may_see_table(actor: Actor, collection: str) -> bool:
     return name == collection or actor.may_see("extension", name)
 
 
-def check_list_permission(actor: Actor, resource: str) -> None:
-    """Raise CommandRejected unless the actor may see at least some names of a resource type."""
-    if may_list_any(actor, resource):
+def check_list_permission(actor: Actor, resource: str, prefix: str = "") -> None:
+    """Raise CommandRejected unless the actor may see at least some names of a resource type.
+
+    For secrets and settings, some of these names must start with `prefix`. A program would
+    otherwise take a forbidden prefix for an empty one, and run without its configuration.
+    """
+    if not may_list_any(actor, resource):
+        raise actor.build_denial(f"list {resource}")
+    if not prefix or actor.operator or resource not in ("secret", "setting"):
         return
-    raise actor.build_denial(f"list {resource}")
+    for action in ("read", "list"):
+        rules = [r for p in actor.policies for r in p.rules if r.covers_action(action, resource)]
+        is_allowed = any(r.effect != "deny" and can_match_under(r.name, prefix) for r in rules)
+        is_denied = any(r.effect == "deny" and matches_all_under(r.name, prefix) for r in rules)
+        if is_allowed and not is_denied:
+            return
+    raise actor.build_denial(f"read any {resource} under {quote(prefix)}")

@@ -1,11 +1,11 @@
-"""Read a selection of secrets and settings from one revision."""
+"""Read a selection of secrets and settings from one revision, and watch for changes."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ..errors import HeroctlError, NotApplied, NotFound
+from ..errors import HeroctlError, NotApplied, NotFound, UsageError
 
 if TYPE_CHECKING:
     from .blocking.client import Client
@@ -20,13 +20,44 @@ def fetch_value_documents(
         NotApplied: The node is too old for this request, or there is no quorum.
         HeroctlError: The node cannot show a stored value exactly.
     """
+    documents: Sequence[Mapping[str, Any]] = _request_values(client, selection, None)["items"]
+    return documents
+
+
+def fetch_stale_value_documents(
+    client: Client, selection: Mapping[str, Sequence[str]]
+) -> tuple[Sequence[Mapping[str, Any]], float]:
+    """Return the documents in one node's state, and by how many seconds they can be behind."""
     try:
-        response = client.request("POST", "/v1/values", body=selection)
+        body = _request_values(client, selection, {"consistency": "stale"})
+    except UsageError as error:  # A node of 0.6.0 does not know the query parameter.
+        message = "the node is too old to return stale values"
+        raise NotApplied(message, hint="upgrade the nodes") from error
+    return body["items"], body["age_s"]
+
+
+def watch_changed_names(client: Client, kind: str, notify: Callable[[str | None], None]) -> None:
+    """Call `notify` with the name of each changed secret or setting, until the watch fails.
+
+    It gets None whenever the watch connects, because the caller's permissions may have changed, so
+    that any value may differ.
+    """
+    with client.watch(f"{kind}s/") as watch:
+        watch._on_connect = lambda: notify(None)
+        notify(None)
+        for change in watch:
+            notify(change.name)
+
+
+def _request_values(
+    client: Client, selection: Mapping[str, Sequence[str]], query: Mapping[str, str] | None
+) -> Any:
+    try:
+        response = client.request("POST", "/v1/values", query=query, body=selection)
     except NotFound as error:
         message = "the node is too old to read values from one revision"
         raise NotApplied(message, hint="upgrade the nodes") from error
-    documents: Sequence[Mapping[str, Any]] = response.body["items"]
-    for document in documents:
+    for document in response.body["items"]:
         if problem := document["meta"].get("problem"):
             raise HeroctlError(f"{document['kind']} {document['name']}: {problem}")
-    return documents
+    return response.body

@@ -132,6 +132,7 @@ class ChangeJson(TypedDict):
 class ValuesJson(TypedDict):
     revision: int
     items: list[SecretJson | SettingJson]
+    age_s: NotRequired[float]  # In a stale read, how far behind the values can be.
 
 
 @component

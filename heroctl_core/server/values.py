@@ -8,13 +8,14 @@ from .. import limits
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.reads import check_list_permission
 from ..catalogue.values import check_name
-from ..errors import CommandRejected
+from ..errors import CommandRejected, NoLeader
 from ..kinds import KINDS
 from ..responses.resources import ValuesJson
 from ..state.machine import View
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
+from .query import Consistency
 from .resource_routes import PAGE_BYTES, get_service
 from .route import Retry
 from .wire import ApiReply
@@ -24,6 +25,7 @@ from .wire import ApiReply
 def read_values(
     node: ApiNode,
     actor: Actor,
+    consistency: Consistency,
     *,
     secrets: list[str] | None = None,
     settings: list[str] | None = None,
@@ -32,13 +34,16 @@ def read_values(
 ) -> ApiReply:
     """Return secrets with their values and settings, by name or prefix, all from one revision.
 
-    Names that do not exist are omitted, as are rows under a prefix that the caller may not see.
+    Names that do not exist are omitted, as are rows under a prefix that the caller may not see. A
+    prefix under which it may see no name is refused.
     """
     selections = (
         ("secret", secrets or [], secret_prefixes or []),
         ("setting", settings or [], setting_prefixes or []),
     )
-    view = node.view()
+    view = node.view(consistency=consistency)
+    if consistency == "stale" and not view.revision:
+        raise NoLeader("this node has not received the cluster's state", hint="use another node")
     encoded: list[bytes] = []
     size_bytes = 0
     for kind, names, prefixes in selections:
@@ -51,7 +56,13 @@ def read_values(
             if size_bytes > PAGE_BYTES:
                 message = f"the selected values have more than {PAGE_BYTES} bytes"
                 raise CommandRejected("too_large", message, hint="select a longer prefix")
-    return ApiReply(b'{"revision":%d,"items":[%b]}' % (view.revision, b",".join(encoded)))
+    fields = b'"revision":%d,"items":[%b]' % (view.revision, b",".join(encoded))
+    if consistency == "stale":
+        # A node that has had no leader since it started knows only when its state last changed.
+        reader = node._state_reader
+        age_s = min(reader.get_age_s(), max(0, reader.clock_ms() - view.time_ms) / 1000)
+        fields += b',"age_s":%.3f' % age_s
+    return ApiReply(b"{%b}" % fields)
 
 
 def _select_rows(
@@ -71,5 +82,5 @@ def _select_rows(
         if (row := view.get(table, name)) is not None:
             yield name, row
     for prefix in set(prefixes):
-        check_list_permission(actor, kind)
+        check_list_permission(actor, kind, prefix)
         yield from (item for item in view.items(table, prefix) if actor.may_see(kind, item[0]))

@@ -8,7 +8,7 @@ from ..base.variables import (
     encode_value,
     is_protected_variable,
 )
-from ..client.values import fetch_value_documents
+from ..client.values import fetch_stale_value_documents, fetch_value_documents, watch_changed_names
 
 __all__ = [
     "SPELLING_KEY",
@@ -16,6 +16,8 @@ __all__ = [
     "check_prefix",
     "derive_variable_name",
     "encode_value",
+    "fetch_stale_value_documents",
     "fetch_value_documents",
     "is_protected_variable",
+    "watch_changed_names",
 ]

@@ -149,8 +149,8 @@ class ReadOnlyResource(Service, Generic[V]):
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
-        check_list_permission(actor, self.right)
         validate_page_arguments(prefix, after, limit)
+        check_list_permission(actor, self.right, prefix)
         check_type("before", before, str | None)
         terms = self._parse_selector(labels)
 

@@ -24,6 +24,7 @@ _SYNTAX_HINT: Final = (
 )
 _LITERAL_PREFIX: Final = re.compile(r"\A[^*?[]*")
 _LITERAL_SUFFIX: Final = re.compile(r"[^*?\]]*\Z")
+_GLOB_ELEMENT: Final = re.compile(r"\[!?+\]?+[^]]*\]|.", re.DOTALL)
 
 Match = Callable[[str], object]
 
@@ -121,6 +122,22 @@ def _check_label_characters(selector_term: str, text: str) -> None:
         problem = "has quotes in it: remove them"
     if problem is not None:
         raise UsageError(f"selector {quote(selector_term)} {problem}")
+
+
+def can_match_under(glob: str, prefix: str) -> bool:
+    """Return whether some name that starts with `prefix` matches `glob`."""
+    elements = _GLOB_ELEMENT.findall(glob)
+    for element, character in zip(elements, prefix, strict=False):
+        if element == "*":
+            return True
+        if not compile_glob(element)(character):
+            return False
+    return len(elements) >= len(prefix)
+
+
+def matches_all_under(glob: str, prefix: str) -> bool:
+    """Return whether every name that starts with `prefix` matches `glob`."""
+    return glob.endswith("*") and compile_glob(glob)(prefix) is not None
 
 
 class GlobSet:

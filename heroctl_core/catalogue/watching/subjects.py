@@ -70,7 +70,7 @@ class WatchableCollections:
         collection, slash, rest = prefix.partition("/")
         for resource in self._resources:
             if slash and resource.collection == collection:
-                check_list_permission(actor, resource.right)
+                check_list_permission(actor, resource.right, rest)
                 if rest and not resource.keyed_by_name:
                     raise invalid_input(
                         f'watch {prefix[:40]!r}: only the whole of "{collection}/" can be watched'

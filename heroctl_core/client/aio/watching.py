@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from time import monotonic
 from typing import Final, Self
 
@@ -36,6 +36,7 @@ class Watch:
         self._prefix = prefix
         self._stream: EventStream | None = None
         self._events: deque[ServerSentEvent] = deque()
+        self._on_connect: Callable[[], None] = lambda: None
         self.cursor = since
         self.is_closed = False
 
@@ -85,6 +86,7 @@ class Watch:
                     query = {"prefix": self._prefix or None, "since": self.cursor}
                     call = build_call("GET", "/v1/watch", query=query)
                     self._stream = await self._calls.open_event_stream(call, self._timeout_s)
+                    self._on_connect()
                 self._events.extend(await self._stream.read_events())
             except (ResponseLost, NodeFault, RightsChanged) as error:
                 stream, self._stream = self._stream, None

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Final, Self
 
@@ -37,6 +37,7 @@ class Watch:
         self._prefix = prefix
         self._stream: EventStream | None = None
         self._events: deque[ServerSentEvent] = deque()
+        self._on_connect: Callable[[], None] = lambda: None
         self.cursor = since
         self.is_closed = False
 
@@ -86,6 +87,7 @@ class Watch:
                     query = {"prefix": self._prefix or None, "since": self.cursor}
                     call = build_call("GET", "/v1/watch", query=query)
                     self._stream = self._calls.open_event_stream(call, self._timeout_s)
+                    self._on_connect()
                 self._events.extend(self._stream.read_events())
             except (ResponseLost, NodeFault, RightsChanged) as error:
                 stream, self._stream = self._stream, None

@@ -1,0 +1,92 @@
+"""Make the first read of a program's values during an outage: wait, or accept stale values."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Collection
+from functools import wraps
+from typing import Any, Final, TypeVar
+
+import click
+
+from heroctl_core import Client
+from heroctl_core.errors import HeroctlError, NoLeader, ReadOnly, Unreachable
+from heroctl_core.toolkit.text import format_age
+
+from ..cluster import connection
+from ..terminal import output
+from .selection import Selector, StoredValue, read_stale_values, read_values
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_DEFAULT_WAIT_S: Final = 30.0
+_RETRY_DELAY_S: Final = 0.5
+
+
+class FirstReader:
+    """The reader of the values with which a program starts.
+
+    Later reads are never stale, because they could replace the program's values with older ones.
+    """
+
+    def __init__(self, addr: str | None, wait_s: float | None, *, allow_stale: bool) -> None:
+        self.open_client: Callable[[], Client] = connection.build_client_factory(addr)
+        self._allow_stale, self._is_stale = allow_stale, False
+        # A wrong address fails at once, unless the user has asked to wait.
+        self._waits_for_node = wait_s is not None
+        self._wait_s = (0 if allow_stale else _DEFAULT_WAIT_S) if wait_s is None else wait_s
+
+    def read(self, selectors: Collection[Selector]) -> list[StoredValue]:
+        """Return the selected values, all from one revision."""
+        if self._is_stale:  # A template reads several times, and the user has been warned.
+            with self.open_client() as client:
+                return read_stale_values(client, selectors)[0]
+        try:
+            return self._wait_for_quorum(selectors)
+        except (NoLeader, ReadOnly) as error:
+            if not self._allow_stale:
+                error.hint = "wait longer with --wait, or use this node's values with --allow-stale"
+                raise
+            with self.open_client() as client:
+                values, age_s = read_stale_values(client, selectors)
+            output.warn(f"using stale values, up to {format_age(math.ceil(age_s))} old: {error.message}")
+            self._is_stale = True
+            return values
+
+    def _wait_for_quorum(self, selectors: Collection[Selector]) -> list[StoredValue]:
+        deadline_s, has_reported = time.monotonic() + self._wait_s, False
+        while True:
+            try:
+                with self.open_client() as client:
+                    return read_values(client, selectors)
+            except HeroctlError as error:
+                is_starting = self._waits_for_node and isinstance(error, Unreachable)
+                may_end = is_starting or isinstance(error, NoLeader | ReadOnly)
+                if not may_end or time.monotonic() >= deadline_s:
+                    raise
+                if not has_reported:
+                    output.print_notice(f"waiting up to {self._wait_s:g} s: {error.message}")
+                has_reported = True
+            time.sleep(_RETRY_DELAY_S)
+
+
+def add_outage_options(function: F) -> F:
+    """Add --wait and --allow-stale, and pass them together with --addr as `reader`."""
+
+    @click.option(
+        "--wait", type=click.FloatRange(0, 86_400), metavar="SECONDS",
+        help="How long to wait for a node and a quorum. By default, a node must respond at once, "
+        f"and a quorum within {_DEFAULT_WAIT_S:g} s.",
+    )  # fmt: skip
+    @click.option(
+        "--allow-stale", is_flag=True,
+        help="Without a quorum, start with one node's values, which may be out of date.",
+    )  # fmt: skip
+    @wraps(function)
+    def call_with_reader(
+        *, addr: str | None, wait: float | None, allow_stale: bool, **given: Any
+    ) -> Any:
+        return function(reader=FirstReader(addr, wait, allow_stale=allow_stale), **given)
+
+    return call_with_reader  # type: ignore[return-value]

@@ -1,0 +1,148 @@
+"""`exec`, `template` and `setting export` with forbidden prefixes, outages and many names."""
+
+from __future__ import annotations
+
+import queue
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.values import outages
+from heroctl_cli.values.selection import Selector, StoredValue
+from heroctl_cli.values.templates import ValueTemplate
+from heroctl_core.errors import CommandRejected, Denied, HeroctlError
+from heroctl_core.toolkit.variables import fetch_value_documents, watch_changed_names
+from tests.harness.memory_node import ServedNode
+
+
+def allow(name: str, effect: str = "allow", resource: str = "setting") -> dict[str, Any]:
+    return {"resource": resource, "name": name, "actions": ["read"], "effect": effect}
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_covered"),
+    [
+        ([allow("other/*")], False),
+        ([allow("shop")], False),
+        ([allow("sh[!o]p/*")], False),
+        ([allow("*"), allow("s*", "deny")], False),
+        ([allow("other/*"), allow("shop/*", resource="secret")], False),
+        ([allow("shop/hosts/a")], True),
+        ([allow("s?[a-p]p/*")], True),
+        ([allow("*/a")], True),
+        ([allow("*"), allow("shop/hosts/b*", "deny")], True),
+    ],
+)
+def test_prefix_that_no_rule_covers_is_refused_by_every_reader(
+    served: ServedNode, rules: list[dict[str, Any]], is_covered: bool
+) -> None:
+    served.node.settings.put("shop/hosts/a", 1)
+    client, prefix = served.client(served.token(*rules)), "shop/hosts/"
+
+    def follow() -> list[str]:
+        with client.settings.follow(prefix) as cache:
+            return list(cache)
+
+    for read in (
+        lambda: fetch_value_documents(client, {"setting_prefixes": [prefix]}),
+        lambda: client.settings.list(prefix=prefix),
+        follow,
+    ):
+        if is_covered:
+            assert len(read()) == 1
+        else:
+            with pytest.raises(Denied, match="any setting under 'shop/hosts/'"):
+                read()
+
+
+def test_watcher_hears_of_a_changed_policy(served: ServedNode) -> None:
+    """Changes that a broken policy hid are not delivered after its repair."""
+    client, heard = served.client(served.token(allow("shp/*"))), queue.Queue()
+
+    def watch() -> None:
+        with suppress(HeroctlError):
+            watch_changed_names(client, "setting", heard.put)
+
+    (thread := threading.Thread(target=watch)).start()
+    assert heard.get(timeout=30) is None
+    served.node.acl.put_policy("test", [allow("shop/*")])
+    assert heard.get(timeout=30) is None
+    served.node.settings.put("shop/a", 1)
+    assert heard.get(timeout=30) == "shop/a"
+    client.close()
+    thread.join()
+
+
+def test_stale_values_need_the_option_and_state_their_age(
+    cli: Any, served: ServedNode, write: Any, tmp_path: Path
+) -> None:
+    served.node.settings.put("shop/a", "b")
+    served.node.settings.put("b", "value")
+    assert cli("setting", "export", "shop/", "--allow-stale").err == ""
+    served.node.replicator.go_read_only()
+    template = (
+        "template",
+        write("t.j2", "{{ setting(setting('shop/a')) }}"),
+        "--to",
+        tmp_path / "out",
+    )
+    refused = cli(*template, "--wait", 0)
+    assert refused.code == 4 and "--allow-stale" in refused.err
+    done = cli(*template, "--allow-stale")
+    assert done.code == 0 and (tmp_path / "out").read_text() == "value"
+    assert done.err.count("using stale values, up to ") == 1
+
+
+def test_node_without_a_state_has_no_stale_values(cli: Any, served: ServedNode) -> None:
+    served.node.replicator.go_read_only()
+    done = cli("setting", "export", "shop/", "--allow-stale")
+    assert done.code == 4 and "has not received the cluster's state" in done.err
+
+
+def test_first_read_waits_for_a_quorum(
+    cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served.node.settings.put("shop/a", "b")
+    served.node.replicator.go_read_only()
+    monkeypatch.setattr(outages.time, "sleep", lambda _: served.node.replicator.go_normal())
+    done = cli("setting", "export", "shop/")
+    assert (done.code, done.out) == (0, "A='b'\n") and "waiting up to 30 s" in done.err
+
+
+def render(text: str, settings: dict[str, object]) -> tuple[str, int]:
+    """Return the rendered text and the number of reads. Other names are forbidden."""
+    reads = []
+
+    def read(selectors: set[Selector]) -> list[StoredValue]:
+        reads.append(selectors)
+        if forbidden := [s.name for s in selectors if s.name not in settings]:
+            raise CommandRejected("denied", f"may not read {forbidden[0]}")
+        return [StoredValue("setting", s.name, b"", settings[s.name]) for s in selectors]
+
+    return ValueTemplate(text, "t.j2").render(read).decode(), len(reads)
+
+
+@pytest.mark.parametrize(
+    ("use", "result"),
+    [
+        ("", "{'port': 1}"),
+        (".port + 1", "2"),
+        (" | tojson", '{"port": 1}'),
+        (".get('port') > 0", "True"),
+    ],
+)
+def test_number_of_reads_does_not_grow_with_the_names(use: str, result: str) -> None:
+    names = [f"n{number}" for number in range(50)]
+    text = "{% for name in setting('names') %}{{ setting(name)" + use + " }}{% endfor %}"
+    settings = {"names": names} | {name: {"port": 1} for name in names}
+    assert render(text, settings) == (result * 50, 2)
+
+
+def test_forbidden_name_fails_only_if_the_template_needs_it() -> None:
+    text = "{% if not setting('flag') %}{{ setting('forbidden') }}{% endif %}{{ setting('a') }}"
+    assert render(text, {"flag": True, "a": 1})[0] == "1"
+    with pytest.raises(Denied, match="may not read forbidden"):
+        render(text, {"flag": False, "a": 1})
