@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import random
 import signal
 import socketserver
@@ -144,6 +145,20 @@ def _freeze_long_lived_objects() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _restore_log_settings() -> Iterator[None]:
+    """Undo a test's log format and levels. pytest keeps its own handlers for all tests."""
+    formatters = {handler: handler.formatter for handler in logging.root.handlers}
+    loggers = map(logging.getLogger, ("", "heroctl", "heroctl.api"))
+    levels = {logger: logger.level for logger in loggers}
+    yield
+    for handler, formatter in formatters.items():
+        handler.setFormatter(formatter)
+    for logger, level in levels.items():
+        if logger.level != level:
+            logger.setLevel(level)
 
 
 @pytest.fixture(scope="session", autouse=True)
