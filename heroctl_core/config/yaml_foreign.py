@@ -6,91 +6,128 @@ returned as the text that was written, so a password such as 0123 or `no` never 
 
 from __future__ import annotations
 
-from typing import Any, Final
+import re
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
 
 import yaml
 
 from .. import limits
 from ..base import json_text
-from ..base.text import TextParseError, compute_position_after, describe_character
-from .yaml_hints import explain_syntax_error
+from ..base.text import TextParseError
+from .yaml_text import iter_events
 
 _TAG: Final = "tag:yaml.org,2002:"
 _PLAIN_TAGS: Final = frozenset(
     _TAG + name for name in ("str", "int", "float", "bool", "timestamp", "value", "map", "seq")
-)
+) | {None, "!"}
+_NULLS: Final = frozenset({"", "~", "null", "Null", "NULL"})
+_LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _MAX_EXPANSION: Final = 100  # Aliases may make the value this many times as large as the text.
+_TOO_LARGE: Final = "nested too deeply, or its aliases expand too far"
 
 
 def parse_foreign_documents(text: str) -> list[Any]:
     """Parse YAML or JSON into its non-empty documents.
+
+    An alias yields the same object as its anchor, so the caller must not change the values.
 
     Raises:
         TextParseError: The text is malformed. The message quotes no value.
     """
     if json_text.looks_like_json(text):
         return [json_text.load(text)]
-    try:
-        roots = list(yaml.compose_all(text, Loader=yaml.SafeLoader))
-    except yaml.MarkedYAMLError as error:
-        at = _get_position(error.problem_mark or error.context_mark)
-        begin = _get_position(error.context_mark) if error.context_mark else None
-        message = f"{error.context or ''}: {error.problem or ''}"
-        raise explain_syntax_error(text, message, at, begin) from None
-    except yaml.reader.ReaderError as error:
-        character = describe_character(text[error.position])
-        position = compute_position_after(text[: error.position])
-        raise TextParseError(f"{character}: remove it", *position) from None
-    except RecursionError:
-        raise TextParseError(f"nested deeper than {limits.NESTING} levels") from None
-    builder = _ValueBuilder(min(_MAX_EXPANSION * len(text), limits.TEXT_BYTES))
-    return [value for root in roots if (value := builder.build(root, 0)) is not None]
+    events = iter_events(text)
+    builder = _ValueBuilder(events, min(_MAX_EXPANSION * len(text), limits.TEXT_BYTES))
+    starts = (event for event in events if isinstance(event, yaml.DocumentStartEvent))
+    return [value for _ in starts if (value := builder.build(next(events), 0)) is not None]
 
 
-def _get_position(mark: Any) -> tuple[int, int]:
-    return mark.line + 1, mark.column + 1
+def _get_position(event: Any) -> tuple[int, int]:
+    return event.start_mark.line + 1, event.start_mark.column + 1
+
+
+class _Anchored(NamedTuple):
+    """A value with an anchor, and what each alias adds to the size and depth of the result."""
+
+    value: Any
+    size: int
+    height: int
 
 
 class _ValueBuilder:
-    """Convert YAML nodes to plain values, within a budget that aliases cannot exceed."""
+    """Convert YAML events to plain values, within a budget that aliases cannot exceed."""
 
-    def __init__(self, budget: int) -> None:
-        self._budget = budget
+    def __init__(self, events: Iterator[Any], budget: int) -> None:
+        self._events, self._budget = events, budget
+        self._deepest = 0
+        self._anchors: dict[str, _Anchored] = {}
 
-    def build(self, node: Any, depth: int) -> Any:
-        """Return the value of `node`, or raise TextParseError."""
-        position = _get_position(node.start_mark)
-        is_scalar = isinstance(node, yaml.ScalarNode)
-        self._budget -= 1 + len(node.value)
+    def build(self, event: Any, depth: int) -> Any:
+        """Return the value that starts at `event`, or raise TextParseError."""
+        if isinstance(event, yaml.AliasEvent):
+            if (anchored := self._anchors.get(event.anchor or "")) is None:
+                problem = "this alias has no anchor: quote a value that begins with *"
+                raise TextParseError(problem, *_get_position(event))
+            self._charge(event, anchored.size, depth + anchored.height)
+            return anchored.value
+        if event.anchor is None:
+            return self._build_new(event, depth)
+        # An alias inside its own anchor would nest endlessly.
+        self._anchors[event.anchor] = _Anchored(None, 0, limits.NESTING + 1)
+        budget, deepest, self._deepest = self._budget, self._deepest, depth
+        value = self._build_new(event, depth)
+        self._anchors[event.anchor] = _Anchored(value, budget - self._budget, self._deepest - depth)
+        self._deepest = max(self._deepest, deepest)
+        return value
+
+    def _charge(self, event: Any, size: int, depth: int) -> None:
+        self._budget -= size
+        self._deepest = max(self._deepest, depth)
         if depth > limits.NESTING or self._budget < 0:
-            raise TextParseError("nested too deeply, or its aliases expand too far", *position)
-        if node.tag == _TAG + "null":
-            return None
-        if node.tag not in _PLAIN_TAGS:
-            raise TextParseError("tags are not supported: remove the tag, or quote this", *position)
-        if is_scalar:
-            if any("\ud800" <= character <= "\udfff" for character in node.value):
-                raise TextParseError("an escape is a lone surrogate", *position)
-            return node.value
-        if isinstance(node, yaml.SequenceNode):
-            return [self.build(item, depth + 1) for item in node.value]
-        return self._build_mapping(node, depth + 1)
+            raise TextParseError(_TOO_LARGE, *_get_position(event))
 
-    def _build_mapping(self, node: Any, depth: int) -> dict[str, Any]:
+    def _build_new(self, event: Any, depth: int) -> Any:
+        is_scalar = isinstance(event, yaml.ScalarEvent)
+        self._charge(event, 1 + len(event.value) if is_scalar else 1, depth)
+        if is_scalar and (event.tag == _TAG + "null" or _get_plain_text(event) in _NULLS):
+            return None
+        if event.tag not in _PLAIN_TAGS:
+            problem = "tags are not supported: remove the tag, or quote this"
+            raise TextParseError(problem, *_get_position(event))
+        if is_scalar:
+            if _LONE_SURROGATE.search(event.value):
+                raise TextParseError("an escape is a lone surrogate", *_get_position(event))
+            return event.value
+        if isinstance(event, yaml.MappingStartEvent):
+            return self._build_mapping(depth + 1)
+        items = []
+        while not isinstance(item := next(self._events), yaml.SequenceEndEvent):
+            items.append(self.build(item, depth + 1))
+        return items
+
+    def _build_mapping(self, depth: int) -> dict[str, Any]:
         merged: dict[str, Any] = {}
         own: dict[str, Any] = {}
-        for key_node, value_node in node.value:
-            position, value = _get_position(key_node.start_mark), self.build(value_node, depth)
-            if key_node.tag == _TAG + "merge":
+        while not isinstance(event := next(self._events), yaml.MappingEndEvent):
+            key, value = self.build(event, depth), self.build(next(self._events), depth)
+            if _get_plain_text(event) == "<<":
                 for source in value if isinstance(value, list) else [value]:
                     if not isinstance(source, dict):
-                        raise TextParseError("<< can merge only mappings", *position)
+                        raise TextParseError("<< can merge only mappings", *_get_position(event))
                     merged = source | merged
-            elif not isinstance(key := self.build(key_node, depth), str):
-                message = "a key must be text; if this is a template, render it first"
-                raise TextParseError(message, *position)
+            elif not isinstance(key, str):
+                problem = "a key must be text; if this is a template, render it first"
+                raise TextParseError(problem, *_get_position(event))
             elif key in own:
-                raise TextParseError("duplicate key; separate documents with ---", *position)
+                problem = "duplicate key; separate documents with ---"
+                raise TextParseError(problem, *_get_position(event))
             else:
                 own[key] = value
         return merged | own
+
+
+def _get_plain_text(event: Any) -> str | None:
+    """Return the text of a scalar without quotes or a tag, or None for any other event."""
+    is_plain = isinstance(event, yaml.ScalarEvent) and event.tag is None and not event.style
+    return event.value if is_plain else None
