@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections import Counter
@@ -22,6 +23,7 @@ from ..cluster import connection
 from ..documents.reading import LoadedDocuments, ResourceDocument
 from ..documents.single import preserve_secret_metadata
 from ..importing.compose import convert_compose
+from ..importing.compose_variables import ComposeVariables, UnresolvedVariable
 from ..importing.consul import convert_consul
 from ..importing.conversion import Conversion, MalformedInput
 from ..importing.env_file import convert_env_file
@@ -72,12 +74,20 @@ def command(
     text = read_text_stream(sys.stdin.buffer, name=name) if file == "-" else read_text_file(file)
     try:
         _convert(name, text, conversion, plural, machine)
-        _report_and_check(conversion)
+        _check_usable(conversion)
+        _deliver(addr, name, conversion.documents, path, apply=apply)
     except TextParseError as error:
         raise ConfigError(f"{name}:{error.line}:{error.column}: {error.problem}") from None
-    except MalformedInput as error:
+    except (MalformedInput, UnresolvedVariable) as error:
         raise ConfigError(f"{name}: {error}") from None
-    documents = conversion.documents
+    finally:
+        _report(conversion)
+
+
+def _deliver(
+    addr: str | None, name: str, documents: list[dict[str, Any]], path: Path | None, *, apply: bool
+) -> None:
+    """Apply the documents, write them to `path`, or print them for review."""
     count = format_count(len(documents), "document")
     if apply:
         loaded = [ResourceDocument(name, body["kind"], body["name"], body) for body in documents]
@@ -127,15 +137,25 @@ def _convert(
     elif file_format is FileFormat.CONSUL:
         convert_consul(parse_foreign_documents(text), conversion)
     else:
-        convert_compose(parse_foreign_documents(text), conversion, machine)
+        env_file = Path(name).with_name(".env")  # For stdin, this is in the current directory.
+        variables = ComposeVariables(
+            os.environ, read_text_file(env_file) if env_file.is_file() else ""
+        )
+        convert_compose(parse_foreign_documents(text), conversion, machine, variables)
 
 
-def _report_and_check(conversion: Conversion) -> None:
-    """Print what is not carried over, and raise MalformedInput if the rest is unusable."""
+def _report(conversion: Conversion) -> None:
+    """Print what is not carried over, and what may behave differently."""
+    if conversion.summary:
+        output.print_notice(output.escape_to_single_line(conversion.summary))
     for entry in conversion.omitted:
         output.warn(output.escape_to_single_line(f"not imported: {entry}"))
     for warning in conversion.warnings:
         output.warn(output.escape_to_single_line(warning))
+
+
+def _check_usable(conversion: Conversion) -> None:
+    """Raise MalformedInput if there are no documents, or two with the same name."""
     if not conversion.documents:
         raise MalformedInput("nothing in it can be imported")
     counts = Counter(f"{body['kind']} {body['name']}" for body in conversion.documents)

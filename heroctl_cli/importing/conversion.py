@@ -24,12 +24,14 @@ class Conversion:
         documents: The documents, in the order of the file.
         omitted: What was not carried over, each entry with its name and the reason.
         warnings: What was carried over but may behave differently.
+        summary: What was carried over, if the documents do not show that.
     """
 
     prefix: str
     documents: list[dict[str, Any]] = field(default_factory=list, repr=False)
     omitted: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    summary: str = ""
 
     def add_secret(self, name: str, data: bytes, **metadata: str) -> str:
         """Add a secret under the prefix, and return its full name."""
@@ -55,10 +57,10 @@ class Conversion:
         self.omitted.append(f"{subject}: {reason}")
 
     def omit_other_keys(
-        self, subject: str, mapping: Mapping[str, Any], used: Collection[str], path: str = ""
+        self, subject: str, mapping: Mapping[str, Any], used: Collection[str]
     ) -> None:
         """List the keys of `mapping` that the converter does not use."""
-        if others := [path + key for key in mapping if key not in used]:
+        if others := [key for key in mapping if key not in used]:
             self.omit(f"fields of {subject}", ", ".join(others))
 
 

@@ -1,6 +1,7 @@
 """Convert a .env file to secrets or settings.
 
-This is the adapter for python-dotenv, which defines how quotes, escapes and comments are read.
+This is the adapter for python-dotenv, which defines how quotes, escapes and comments are read,
+except that single quotes keep every backslash.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from ..values.environment import format_mapping_option
 from .conversion import Conversion, MalformedInput
 
 _REFERENCE: Final = re.compile(r"\$[{(A-Za-z_]")
-_QUOTED_VALUE: Final = re.compile(r"[^=]*=\s*(['\"])")
+_QUOTED_VALUE: Final = re.compile(r"[^=]*=[^\S\n]*(['\"])((?:\\.|(?!\1)[^\\])*)", re.DOTALL)
 # In double quotes, python-dotenv decodes these escapes, but a shell and Node's dotenv do not.
-_DECODED_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[abftv]")
+_DECODED_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[abftv']")
+# In double quotes, a shell removes this backslash, but python-dotenv does not.
+_KEPT_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[$`\n]")
 
 
 def is_env_file(text: str) -> bool:
@@ -42,7 +45,8 @@ def convert_env_file(text: str, conversion: Conversion, *, kind: str) -> None:
             conversion.omit(earlier, f"line {line} sets it again")
         last[binding.key] = line, binding
     for variable, (_, binding) in last.items():
-        data = (binding.value or "").encode()
+        quote, raw_text = _get_raw_value(binding)
+        data = (raw_text if quote == "'" else binding.value or "").encode()
         if kind == "setting":
             conversion.add_setting(variable, data)
         elif variables.derive_variable_name(variable) == variable:
@@ -51,6 +55,22 @@ def convert_env_file(text: str, conversion: Conversion, *, kind: str) -> None:
             conversion.add_secret(variable, data, **{variables.SPELLING_KEY: variable})
         conversion.warnings += _find_name_differences(kind, variable, conversion.prefix + variable)
         conversion.warnings += (f"{variable} {text}" for text in _find_value_surprises(binding))
+
+
+def iter_raw_assignments(text: str) -> Iterator[tuple[str, str, str]]:
+    """Yield each variable with its quote and its text, in which double quotes decode no escapes."""
+    for line, binding in _parse_bindings(text):
+        if binding.error:
+            raise MalformedInput(f"line {line} of .env {_find_problem(binding)}")
+        if binding.key is not None and binding.value is not None:
+            yield binding.key, *_get_raw_value(binding)
+
+
+def _get_raw_value(binding: Binding) -> tuple[str, str]:
+    """Return a value's quote and text. Single quotes keep backslashes, as they do in Compose."""
+    if not (quoted := _QUOTED_VALUE.match(binding.original.string)):
+        return "", binding.value or ""
+    return quoted[1], quoted[2].replace("\\'", "'") if quoted[1] == "'" else quoted[2]
 
 
 def _parse_bindings(text: str) -> Iterator[tuple[int, Binding]]:
@@ -90,13 +110,18 @@ def _find_name_differences(kind: str, variable: str, name: str) -> Iterator[str]
 def _find_value_surprises(binding: Binding) -> Iterator[str]:
     """Yield the ways in which another .env reader, or the author, may understand a value."""
     value, source = binding.value or "", binding.original.string
-    quoted = _QUOTED_VALUE.match(source)
-    quote = quoted[1] if quoted else ""
+    quote, raw_text = _get_raw_value(binding)
     # python-dotenv expands ${NAME} even in single quotes.
     if "${" in value or (quote != "'" and _REFERENCE.search(value)):
         yield "contains a reference with $, which is stored as written and never expanded"
-    if quote == '"' and _DECODED_ESCAPE.search(source):
+    if quote == '"' and _DECODED_ESCAPE.search(raw_text):
         yield "has a backslash escape that is decoded: to keep the backslash, use single quotes"
+    if quote == '"' and _KEPT_ESCAPE.search(raw_text):
+        yield "has a backslash that is stored as written, although a shell would remove it"
+    if quote == "'" and raw_text != value:
+        yield "has two backslashes that are both stored, although python-dotenv would keep one"
+    if quote == "'" and "'" in raw_text:
+        yield "has a backslash before a quote, which is stored without it"
     if quote:
         return
     if value.startswith("`"):
@@ -107,3 +132,5 @@ def _find_value_surprises(binding: Binding) -> Iterator[str]:
         yield "contains an unquoted #, which is stored as part of the value"
     elif stray := find_stray_character(value):
         yield f"contains {describe_character(stray)}, which is stored as part of the value"
+    elif stray := find_stray_character(source.partition("=")[2].partition("#")[0].strip(" \t\n")):
+        yield f"begins or ends with {describe_character(stray)}, which is not stored"

@@ -6,6 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
+from heroctl_core.toolkit.variables import derive_variable_name
+
 from .conversion import (
     Conversion,
     MalformedInput,
@@ -70,6 +72,13 @@ def _convert_object(kind: str, item: dict[str, Any], conversion: Conversion) -> 
     add = conversion.add_secret if kind == "Secret" else conversion.add_setting
     for key, data in values.items():
         add(f"{name}/{key}", data)
+    if renamed := [key for key in values if derive_variable_name(key) != key]:
+        advice = (
+            f"map them with --{'secret' if kind == 'Secret' else 'setting'} to keep their names"
+        )
+        conversion.warnings.append(
+            f"{subject}: exec sets {', '.join(renamed)} in upper case; {advice}"
+        )
     if not values:
         conversion.omit(subject, "it has no values")
     others = item | {f"metadata.{key}": value for key, value in metadata.items()}

@@ -10,12 +10,12 @@ from typing import Any
 PROGRAM = Path(__file__).resolve().parents[2] / ".run" / "docker-compose" / "bin" / "docker-compose"
 
 
-def resolve_project(directory: Path) -> dict[str, Any]:
+def resolve_project(directory: Path, **variables: str) -> dict[str, Any]:
     """Return the project in `directory` with anchors, variables and paths resolved."""
     env = {"HOME": str(directory), "DOCKER_HOST": f"unix://{directory}/no-engine.sock"}
     command = [PROGRAM, "config", "--format", "json"]
     done = subprocess.run(
-        command, cwd=directory, env=env, capture_output=True, text=True, check=False
+        command, cwd=directory, env=env | variables, capture_output=True, text=True, check=False
     )
     assert (done.returncode, done.stderr) == (0, "")
     project: dict[str, Any] = json.loads(done.stdout)

@@ -73,17 +73,17 @@ services:
   web:
     <<: *common
     command: serve --motd "costs $$5"
-    environment: [MODE=on, "DB=postgres://shop:{SECRET}@db/shop", INHERITED, "HOST=${{HOST}}"]
+    environment: [MODE=on, "DB=postgres://shop:{SECRET}@db/shop", INHERITED, "HOST=${{NO_HOST}}"]
     ports: ["22:22", 9000, "127.0.0.1:81:81", "53:53/udp", {{target: 80, published: 8080}}]
     deploy: {{replicas: 2, resources: {{limits: {{memory: 0.5G, cpus: 1}}}}}}
   db:
     image: postgres:17
     entrypoint: null
     environment: {{POSTGRES_PASSWORD: {SECRET}}}
-    volumes: [data:/var/lib/data/, ./init:/init]
+    volumes: [data:/var/lib/data/, /etc/localtime:/etc/localtime:ro]
   built: {{build: .}}
   wrapped: {{image: a, entrypoint: b}}
-  tagged: {{image: "a:${{TAG}}"}}
+  tagged: {{image: "a:${{NO_TAG}}"}}
   reset: {{image: a, profiles: [tools]}}
 """
 SECRET_HEAD = "apiVersion: v1\nkind: Secret\nmetadata: {name: a}\n"
@@ -155,12 +155,31 @@ def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNo
     assert "warning: QUIET" not in done.err and "warning: PEM" not in done.err
 
 
+@pytest.mark.parametrize(
+    ("text", "value", "warning"),
+    [
+        (r"'\\files\shop'", r"\\files\shop", "two backslashes"),
+        (r"'it\'s'", "it's", "before a quote"),
+        (r'"pa\$5word"', r"pa\$5word", "a shell would remove it"),
+        (r'"it\'s"', "it's", "escape that is decoded"),
+        ("word\u00a0", "word", "which is not stored"),
+    ],
+)
+def test_env_value_that_readers_disagree_on_is_named(
+    cli: Any, text: str, value: str, warning: str
+) -> None:
+    done = cli("import", "-", "--as", "settings", "-o", "json", stdin=f"NAME={text}\n")
+    assert json.loads(done.out)[0]["value"] == value
+    assert "NAME " in done.err and warning in done.err
+
+
 def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> None:
     done = cli("import", "-", "--apply", stdin=KUBERNETES)
     assert read_secrets(served) == {"db/user": b"shop", "db/pin": b"0123", "db/der": b"\xff\0"}
     assert read_settings(served) == {"web/country": "NO", "web/app.ini": "a=1\n"}
     for omitted in ("type, metadata.namespace, metadata.annotations", "web/logo", "Deployment web"):
         assert omitted in done.err
+    assert "Secret db: exec sets user, pin, der in upper case" in done.err
     assert SECRET not in done.err
 
 
@@ -175,13 +194,13 @@ def test_consul_export_becomes_text_settings(cli: Any, served: ServedNode) -> No
         assert f"not imported: {omitted}" in done.err
 
 
-@pytest.mark.parametrize("definition", ["", "{}", "{external: true}"])
-def test_compose_lists_only_volume_definitions_with_options(cli: Any, definition: str) -> None:
+@pytest.mark.parametrize("definition", ["", "{}", "{external: true}", "{driver: nfs}"])
+def test_compose_volume_with_existing_data_is_not_replaced(cli: Any, definition: str) -> None:
     text = f"services:\n  db: {{image: a, volumes: ['data:/d']}}\nvolumes:\n  data: {definition}\n"
     done = cli("import", "-", "--machine", "m", stdin=text)
-    assert done.code == 0
-    assert ("not imported: fields of volume data: external" in done.err) == ("true" in definition)
-    assert done.err.count("not imported") == ("true" in definition)
+    has_data = ":" in definition
+    assert (done.code != 0) == has_data
+    assert ("not imported: service db: a job cannot use the existing data" in done.err) == has_data
 
 
 def test_consul_export_from_powershell_keeps_its_values(cli: Any, served: ServedNode) -> None:
@@ -207,7 +226,7 @@ def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
         "run_by": "heroctl",
         "image": "docker.io/shop/web:2",
         "command": ["serve", "--motd", "costs $5"],
-        "env": {"MODE": "on"},
+        "env": {"MODE": "on", "HOST": ""},
         "secrets": {"DB": "shop/web/DB"},
         "ports": {"port_22": 22, "port_9000": 9000, "port_8080": 80},
         "host_ports": {"port_22": 22, "port_8080": 8080},
@@ -218,9 +237,9 @@ def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
         ("shop/web/DB", {"jobs": "shop-web"})
     ]
     for omitted in (
-        *("x-common", "restart", "INHERITED", "environment HOST", "127.0.0.1:81:81", "53:53/udp"),
+        *("INHERITED is not set", "NO_HOST is not set", "127.0.0.1:81:81", "53:53/udp"),
         *("limits.cpus", "add --machine", "service built", "service wrapped", "service tagged"),
-        "the whole service reset",
+        "not imported: service reset",
     ):
         assert omitted in done.err
     assert SECRET not in done.err
@@ -261,7 +280,7 @@ def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
     spec = json.loads(done.out)[-1]["spec"]
     assert spec["machines"] == ["node-1"]
     assert spec["volumes"] == [{"name": "data", "path": "/var/lib/data"}]
-    assert "volume ./init:/init" in done.err and SECRET not in done.out
+    assert "/etc/localtime:ro is not mounted" in done.err and SECRET not in done.out
 
 
 @pytest.mark.parametrize(

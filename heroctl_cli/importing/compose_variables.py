@@ -1,0 +1,95 @@
+"""Replace variables such as `${TAG:-latest}` in a Compose file, by the rules of Compose."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from .env_file import iter_raw_assignments
+
+SECRET_VARIABLE: Final = re.compile(r"(?i)PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|SALT|DSN|AUTH(?!OR)")
+_REFERENCE: Final = re.compile(r"\$(?:\$|([A-Za-z_]\w*)|\{)", re.ASCII)
+_EXPRESSION: Final = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
+_ESCAPES: Final = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
+_MAX_NESTING: Final = 32
+
+
+class UnresolvedVariable(ValueError):
+    """Compose would refuse the text. The message never quotes a value."""
+
+
+class ComposeVariables:
+    """The variables of a Compose project.
+
+    Attributes:
+        used: The names of the variables whose values were inserted.
+    """
+
+    def __init__(self, environment: Mapping[str, str], env_file_text: str = "") -> None:
+        """Combine the environment with the project's .env file, which it overrides."""
+        # A file from someone else must not be able to copy this command's token into a job.
+        self._values = {k: v for k, v in environment.items() if not k.startswith("HEROCTL_")}
+        self.used: set[str] = set()
+        for name, quote, text in iter_raw_assignments(env_file_text):
+            if quote == '"':
+                text = re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), text)
+            if name not in environment:
+                is_literal = quote == "'"
+                self._values[name] = text if is_literal else self.interpolate(text, set())
+
+    def get(self, name: str) -> str | None:
+        """Return the value of a variable, or None if it is not set."""
+        if name in self._values:
+            self.used.add(name)
+        return self._values.get(name)
+
+    def find_secret_in(self, text: str) -> str | None:
+        """Return the name of a used variable that seems to be a secret and is part of `text`."""
+        names = (name for name in sorted(self.used - {"PWD"}) if SECRET_VARIABLE.search(name))
+        return next((name for name in names if (v := self._values[name]) and v in text), None)
+
+    def interpolate(self, text: str, unset: set[str], depth: int = 0) -> str:
+        """Return `text` with its variables replaced, and add the missing ones to `unset`."""
+        parts, position = [], 0
+        while match := _REFERENCE.search(text, position):
+            parts.append(text[position : match.start()])
+            position = match.end()
+            if match[0] == "$$":
+                parts.append("$")
+            elif match[1]:
+                parts.append(self._evaluate(match[1], unset, depth))
+            else:
+                end = _find_closing_brace(text, position)
+                parts.append(self._evaluate(text[position:end], unset, depth))
+                position = end + 1
+        return "".join(parts) + text[position:]
+
+    def _evaluate(self, expression: str, unset: set[str], depth: int) -> str:
+        if not (match := _EXPRESSION.fullmatch(expression)) or depth > _MAX_NESTING:
+            raise UnresolvedVariable("it has an invalid ${...}; write $$ for a dollar sign")
+        name, colon, operator, argument = match.groups()
+        value = self.get(name)
+        is_set = bool(value) if colon else value is not None
+        if operator == "+":
+            return self.interpolate(argument, unset, depth + 1) if is_set else ""
+        if is_set:
+            return value or ""
+        if operator == "?":
+            raise UnresolvedVariable(f"the required variable {name} is not set")
+        if operator == "-":
+            return self.interpolate(argument, unset, depth + 1)
+        unset.add(name)
+        return ""
+
+
+def _find_closing_brace(text: str, start: int) -> int:
+    """Return the brace that ends the expression at `start`, or the last one if none balances."""
+    level = 1
+    for index in range(start, len(text)):
+        level += {"{": 1, "}": -1}.get(text[index], 0)
+        if level == 0:
+            return index
+    if (last := text.rfind("}", start)) < 0:
+        raise UnresolvedVariable("it has a ${ that is never closed; write $$ for a dollar sign")
+    return last

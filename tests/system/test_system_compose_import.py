@@ -1,0 +1,27 @@
+"""`heroctl import` reads the variables of a Compose file as Compose itself does."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from compose import resolve_project
+
+from heroctl_cli.main import run
+from tests.harness import compose_project
+
+pytestmark = pytest.mark.system
+
+
+def test_file_and_its_resolved_form_become_the_same_job(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    original, resolved = compose_project.write(tmp_path), tmp_path / "resolved.json"
+    resolved.write_text(json.dumps(resolve_project(tmp_path, **compose_project.ENVIRONMENT)))
+    for name, value in compose_project.ENVIRONMENT.items():
+        monkeypatch.setenv(name, value)
+    for file in (resolved, original):
+        assert run(["import", str(file), "-o", "json"]) == 0
+        [job] = json.loads(capsys.readouterr().out)
+        assert {key: job["spec"][key] for key in compose_project.SPEC} == compose_project.SPEC

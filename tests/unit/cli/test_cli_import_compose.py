@@ -1,0 +1,86 @@
+"""Which Compose services become jobs, how their variables are resolved, and the summary."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.importing.compose_service import RUNS_ONCE
+from tests.harness import compose_project
+
+SECRET = "s3cr3tXq9"
+
+
+@pytest.mark.parametrize(
+    ("service", "reason"),
+    [
+        ("volumes: ['./data:/data']", "not ./data:/data"),
+        ("volumes: [/data]", "not /data"),
+        ("volumes: ['data:/data:ro']", "only writable named volumes"),
+        ("volumes: [{type: bind, source: data, target: /data}]", "only writable named volumes"),
+        ("volumes: [{type: volume, source: data, target: /d, read_only: true}]", "only writable"),
+        ("restart: no", "it runs once"),
+        ("restart: on-failure:3", "it runs once"),
+        ("deploy: {restart_policy: {condition: none}}", "it runs once"),
+        ("deploy: {mode: replicated-job}", "it runs once"),
+        ("user: '1000', secrets: [a]", "jobs do not support user, secrets"),
+        ("env_file: a.env", "docker compose config"),
+        ("environment: {discovery.type: single-node}", "cannot set the variable discovery.type"),
+        ("environment: {DB_PASSWORD: $NO_VALUE}", "NO_VALUE is not set"),
+        ("environment: {A: '${NO_VALUE:?set it}'}", "required variable NO_VALUE"),
+        ("environment: {A: '${HEROCTL_TOKEN:?}'}", "required variable HEROCTL_TOKEN"),
+        ("environment: {A: '${'}", "never closed"),
+        ("command: run $DB_PASSWORD", "would store DB_PASSWORD unencrypted"),
+        ("ports: ['53:53/udp']", "not 53:53/udp"),
+    ],
+)
+def test_service_that_cannot_run_as_written_is_left_out(
+    cli: Any, monkeypatch: pytest.MonkeyPatch, service: str, reason: str
+) -> None:
+    monkeypatch.setenv("DB_PASSWORD", SECRET)
+    monkeypatch.setenv("HEROCTL_TOKEN", SECRET)
+    text = f"services: {{odd: {{image: a, {service}}}, web: {{image: b}}}}"
+    done = cli("import", "-", "--machine", "m", "-o", "json", stdin=text)
+    assert [document["name"] for document in json.loads(done.out)] == ["web"]
+    assert "not imported: service odd: " in done.err and reason in done.err
+    assert SECRET not in done.err
+
+
+def test_summary_comes_last_and_states_each_fact_once(cli: Any) -> None:
+    text = """
+services:
+  a: &plain {image: a, restart: always, container_name: x, networks: [n]}
+  b: *plain
+  c: &shared {image: a, volumes: ["files:/files"]}
+  d: *shared
+  migrate: {image: a}
+  web: {image: a, depends_on: {migrate: {condition: service_completed_successfully}}}
+"""
+    assert cli("import", "-", "--machine", "m", stdin=text).err.splitlines()[1:] == [
+        "imported 2 of 6 services: a, b",
+        "warning: not imported: services c, d: jobs cannot share the volume files",
+        f"warning: not imported: service migrate: {RUNS_ONCE}",
+        "warning: not imported: service web: it must wait for migrate to complete",
+        "warning: keys without effect on a job: container_name, networks",
+        "warning: jobs cannot reach each other by their service names",
+    ]
+
+
+def test_variables_are_resolved_as_compose_does(
+    cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The system tests check the same expectations against Compose itself."""
+    for name, value in compose_project.ENVIRONMENT.items():
+        monkeypatch.setenv(name, value)
+    [job] = json.loads(cli("import", compose_project.write(tmp_path), "-o", "json").out)
+    assert {key: job["spec"][key] for key in compose_project.SPEC} == compose_project.SPEC
+
+
+def test_value_of_a_secret_variable_stays_secret(cli: Any, write: Any) -> None:
+    write(".env", f"DB_PASSWORD={SECRET}\nLOGIN=shop/$DB_PASSWORD\n")
+    done = cli("import", write("compose.yaml", "services: {a: {image: a, environment: [LOGIN]}}"))
+    assert "name: a/LOGIN" in done.out and SECRET not in done.out + done.err
+    assert "taken from the environment or .env: DB_PASSWORD, LOGIN" in done.err
