@@ -3,56 +3,23 @@
 from __future__ import annotations
 
 import signal
-import stat
-import subprocess
 import sys
 from collections.abc import Collection
-from dataclasses import dataclass
 from pathlib import Path
 
 import click
 
-from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.errors import UsageError
+from heroctl_core.toolkit.config_files import ConfigFile
 from heroctl_core.toolkit.documents import read_text_file
-from heroctl_core.toolkit.files import wrap_os_errors, write_atomic
 
 from ..cluster import connection
 from ..terminal import output
 from ..values.changes import ChangeMonitor
 from ..values.outages import FirstReader, add_outage_options
 from ..values.selection import Selector, StoredValue, read_values
+from ..values.target import COMMAND_TIMEOUT_S, build_target
 from ..values.templates import ValueTemplate
-
-
-@dataclass(slots=True)
-class _Target:
-    """The rendered file, and the command that must succeed after each change to it."""
-
-    path: Path
-    follow_up: str | None
-    is_follow_up_due: bool = False
-
-    def update(self, content: bytes) -> bool:
-        """Write the file unless it is current, and return whether it was written."""
-        with wrap_os_errors(self.path):
-            is_current = (
-                self.path.is_file()
-                and stat.S_IMODE(self.path.stat().st_mode) == 0o600
-                and self.path.read_bytes() == content
-            )
-        if not is_current:
-            write_atomic(self.path, content)
-            self.is_follow_up_due = True
-        return not is_current
-
-    def run_follow_up(self) -> None:
-        """Run the --then command if the file has changed since it last succeeded."""
-        if self.follow_up and self.is_follow_up_due:
-            # The shell sees only the operator's own text, never a value.
-            code = subprocess.call(["/bin/sh", "-c", self.follow_up], stdout=sys.stderr)
-            if code:
-                raise HeroctlError(f"{self.path} was written, but --then exited with code {code}")
-        self.is_follow_up_due = False
 
 
 @click.command(
@@ -62,36 +29,74 @@ class _Target:
 )
 @click.argument("file", type=click.Path())
 @click.option(
-    "--to", "path", required=True, type=click.Path(path_type=Path), metavar="FILE",
-    help="The file to write, atomically and with mode 600.",
+    "--to", "path", required=True, type=click.Path(allow_dash=True), metavar="FILE",
+    help="The file to replace atomically if it differs, or - for stdout.",
+)  # fmt: skip
+@click.option(
+    "--mode",
+    metavar="OCTAL",
+    help="The file's mode. Default: 600, unless the file has another that excludes other users.",
+)
+@click.option("--owner", metavar="USER[:GROUP]", help="The file's owner. Default: its present one.")
+@click.option(
+    "--check", metavar="COMMAND",
+    help="A shell command that must accept the new file. Its path replaces {}, or is appended.",
+)  # fmt: skip
+@click.option(
+    "--then", metavar="COMMAND",
+    help="A shell command to run after the file changes. If it fails or takes more than "
+    f"{COMMAND_TIMEOUT_S:g} s, it is repeated, also by the next run.",
 )  # fmt: skip
 @click.option("--watch", is_flag=True, help="Keep running, and render again when a value changes.")
-@click.option("--then", metavar="COMMAND", help="A shell command to run after the file changes.")
 @connection.add_connection_options
 @add_outage_options
-def command(reader: FirstReader, file: str, path: Path, then: str | None, *, watch: bool) -> None:
+def command(
+    reader: FirstReader,
+    file: str,
+    path: str,
+    mode: str | None,
+    owner: str | None,
+    check: str | None,
+    then: str | None,
+    *,
+    watch: bool,
+) -> None:
     template = ValueTemplate(read_text_file(file), file)
-    if path.exists() and path.samefile(file):
+    if path in ("-", "/dev/stdout"):
+        if mode or owner or check or then or watch:
+            raise UsageError("--mode, --owner, --check, --then and --watch need a file for --to")
+        output.print_exact_text(template.render(reader.read).decode())
+        return
+    target = build_target(Path(path), mode, owner, check, then)
+    if target.path.exists() and target.path.samefile(file):
         raise UsageError("--to would overwrite the template")
-    target = _Target(path, then)
+    _write_and_reload(target, template.render(reader.read), is_first=True)
+    if watch:
+        _keep_current(target, template, reader)
+
+
+def _write_and_reload(target: ConfigFile, content: bytes, *, is_first: bool = False) -> None:
+    is_written = target.write(content)
+    if is_written or is_first:
+        text = f"{target.path}: {'written' if is_written else 'unchanged'}"
+        result = {"file": str(target.path), "written": is_written}
+        output.print_stream_item(result, text=lambda _: text)
+    target.reload_if_due()
+
+
+def _keep_current(target: ConfigFile, template: ValueTemplate, reader: FirstReader) -> None:
+    """Render again after each change, until a signal ends the process."""
     monitor = ChangeMonitor(reader.open_client)
 
     def read(selectors: Collection[Selector]) -> list[StoredValue]:
         with reader.open_client() as client:
             return read_values(client, selectors)
 
-    def refresh(*, is_first: bool = False) -> None:
-        is_written = target.update(template.render(reader.read if is_first else read))
-        if is_written or is_first:
-            text = f"{path}: {'written' if is_written else 'unchanged'}"
-            output.print_stream_item(
-                {"file": str(path), "written": is_written}, text=lambda _: text
-            )
-        if watch:
-            monitor.select(template.selectors)
-        target.run_follow_up()
+    def refresh() -> None:
+        content = template.render(read)
+        monitor.select(template.selectors)
+        _write_and_reload(target, content)
 
-    refresh(is_first=True)
-    if watch:
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-        monitor.run(refresh, f"cannot update {path}")
+    monitor.select(template.selectors)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    monitor.run(refresh, f"cannot update {target.path}")

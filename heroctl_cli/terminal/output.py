@@ -196,6 +196,14 @@ def print_line(text: str = "", *, err: bool = False, nl: bool = True) -> None:
     click.echo(escape_control_characters(text), err=err, nl=nl)
 
 
+def print_exact_text(text: str) -> None:
+    """Print text for a file or a program unchanged, as UTF-8. A terminal gets it escaped."""
+    if sys.stdout.isatty():
+        print_line(text, nl=False)
+    else:
+        click.echo(text.encode(), nl=False)
+
+
 def escape_control_characters(text: str) -> str:
     """Replace terminal control characters, except newline and tab, with JSON escapes."""
     # This is fast even for megabytes of JSON.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from typing import Final
 
 import click
@@ -55,10 +54,7 @@ def export_values(
         output.print_result({name: _decode_text(value) for name, value in assigned.items()})
         return
     text = "".join(_format_assignment(name, value) for name, value in assigned.items())
-    if sys.stdout.isatty():
-        output.print_line(text, nl=False)
-    else:
-        click.echo(text.encode(), nl=False)
+    output.print_exact_text(text)
 
 
 def _decode_text(value: StoredValue) -> str:

@@ -30,7 +30,8 @@ class ConfigFile:
         path: The file. If it is a link, the link stays and its target is written.
         mode: The permissions, or None to keep those of an existing file.
         owner: The user id and the group id. For -1, that of an existing file is kept if possible.
-        default_mode: The permissions of a new file, if `mode` is None.
+        default_mode: If `mode` is None, the permissions of a new file, and of one whose old
+            permissions would give other users more.
         check: A function that receives the path of the new file, and raises to keep the old one.
         reload: A function that makes the program read the file, and raises if that fails.
     """
@@ -53,6 +54,8 @@ class ConfigFile:
             is_owned = all(new in (-1, now) for new, now in zip(self.owner, old_owner, strict=True))
             if old and is_owned and mode == old_mode and target.read_bytes() == content:
                 return False
+            if self.mode is None and mode & stat.S_IRWXO & ~self.default_mode:
+                mode = self.default_mode
             with AtomicFile(target, mode=mode) as file:
                 if not portable.IS_WINDOWS:
                     for kept in ((old_owner[0], -1), (-1, old_owner[1])):

@@ -373,3 +373,9 @@ def test_import_warns_if_it_cannot_keep_metadata(
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     done = cli("import", "-", "--apply", "--addr", served.address, stdin="A=1\nB=2")
     assert done.code == 0 and done.err.count("may not list secrets") == 1
+
+
+def test_runaway_aliases_are_refused_without_expanding_them(cli: Any) -> None:
+    levels = [f"l{n + 1}: &l{n + 1} [{f'*l{n}, ' * 10}]" for n in range(20)]
+    done = cli("import", "-", stdin="\n".join(["services: &l0 {}", *levels]))
+    assert done.code == 2 and "aliases expand too far" in done.err

@@ -1,0 +1,95 @@
+"""How `heroctl template` writes, checks and reloads its file."""
+
+from __future__ import annotations
+
+import grp
+import os
+import stat
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.memory_node import ServedNode
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    return tmp_path / "it's app.conf"
+
+
+@pytest.fixture
+def render(cli: Any, served: ServedNode, write: Any, target: Path) -> Callable[..., Any]:
+    """Return a function that stores a value and renders it with the given options."""
+    template = write("t.j2", "{{ setting('a') }}")
+
+    def call(value: str, *options: object) -> Any:
+        served.node.settings.put("a", value)
+        return cli("template", template, "--to", target, *options)
+
+    return call
+
+
+def read_mode(path: Path) -> int:
+    return stat.S_IMODE(path.stat().st_mode)
+
+
+@pytest.mark.parametrize(("old", "new"), [(0o640, 0o640), (0o644, 0o600)])
+def test_mode_is_kept_unless_new_values_would_be_public(
+    render: Any, target: Path, old: int, new: int
+) -> None:
+    render("one")
+    target.chmod(old)
+    assert "unchanged" in render("one").out and read_mode(target) == old
+    assert "written" in render("two").out and read_mode(target) == new
+
+
+def test_mode_and_owner_can_be_chosen(render: Any, target: Path) -> None:
+    group = grp.getgrgid(1 if os.geteuid() == 0 else os.getegid())
+    render("one")
+    assert render("one", "--mode", "644", "--owner", f":{group.gr_name}").code == 0
+    assert (read_mode(target), target.stat().st_gid) == (0o644, group.gr_gid)
+    render("two")
+    assert target.stat().st_gid == group.gr_gid
+
+
+@pytest.mark.parametrize(
+    "options", [("--mode", "999"), ("--owner", "no-such-user"), ("--to", "-", "--watch")]
+)
+def test_bad_option_writes_nothing(render: Any, target: Path, options: tuple[str, ...]) -> None:
+    assert render("one", *options).code == 2 and not target.exists()
+
+
+@pytest.mark.parametrize("name", ["-", "/dev/stdout"])
+def test_result_can_go_to_stdout(render: Any, name: str) -> None:
+    assert render("a\x1bü\n", "--to", name).out == "a\x1bü\n"
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("check", ["grep -q good", "grep -q good {} && true"])
+def test_rejected_file_is_neither_installed_nor_loaded(
+    render: Any, target: Path, tmp_path: Path, check: str
+) -> None:
+    options = ("--check", check, "--then", f"echo >> {tmp_path}/reloads")
+    assert render("good", *options).code == 0
+    files = set(tmp_path.iterdir())
+    done = render("bad", *options)
+    assert done.code == 1 and "was not replaced, because --check exited with code 1" in done.err
+    assert (target.read_text(), (tmp_path / "reloads").read_text()) == ("good", "\n")
+    assert set(tmp_path.iterdir()) == files
+
+
+@pytest.mark.process
+def test_failed_reload_is_repeated_until_it_succeeds(render: Any, tmp_path: Path) -> None:
+    then = ("--then", f"echo >> {tmp_path}/tries; test -e {tmp_path}/up")
+    assert [render("one", *then).code for _ in range(2)] == [1, 1]
+    (tmp_path / "up").touch()
+    assert [render("one", *then).code for _ in range(2)] == [0, 0]
+    assert (tmp_path / "tries").read_text() == "\n" * 3
+
+
+@pytest.mark.process
+def test_hanging_reload_is_stopped(render: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("heroctl_cli.values.target.COMMAND_TIMEOUT_S", 0.1)
+    assert "--then did not finish within 0.1 s" in render("one", "--then", "tail -f /dev/null").err
