@@ -50,7 +50,9 @@ class FirstReader:
                 raise
             with self.open_client() as client:
                 values, age_s = read_stale_values(client, selectors)
-            output.warn(f"using stale values, up to {format_age(math.ceil(age_s))} old: {error.message}")
+            output.warn(
+                f"using stale values, up to {format_age(math.ceil(age_s))} old: {error.message}"
+            )
             self._is_stale = True
             return values
 
