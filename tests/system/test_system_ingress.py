@@ -1,18 +1,11 @@
-"""`heroctl ingress write` in front of Debian's nginx and Caddy."""
+"""`heroctl ingress write` in front of Debian's nginx and Caddy, and conda-forge's Caddy."""
 
 from __future__ import annotations
 
-import http.client
-import os
-import shlex
-import shutil
 import socket
-import ssl
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -21,17 +14,19 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.crypto.pki import create_ca, issue_certificate
+from heroctl_core.toolkit.jobs import PROXIES_PREFIX, ProxyRecord
 from tests.harness.ingress_rows import put_report, put_route
 from tests.harness.polling import wait
+from tests.harness.proxies import LOOPBACK, PROGRAMS, WRITER_RULES, RealProxy
 
-NGINX = shutil.which("nginx") or "/usr/sbin/nginx"
-LOOPBACK = "127.0.0.1"
 # Each is a valid route path. Most would end a string, a directive or a block if left unescaped.
 ODD_PATHS = [
     *("/a;return%20500;", "/b%22%20%7B%20%7D%20%23", "/c%5C", "/d%5Cn", "/$uri", "/e*", "/f(.+"),
     *("/%7B$HOME%7D", "/%7Benv.HOME%7D", "/g'%60", "/%C3%A4", "/h%2Fi", "/" + "%22" * 340),
 ]
+UPGRADE = ("websocket", "upgrade")
+UPGRADE_HEADERS = b"Upgrade: websocket\r\nConnection: Upgrade\r\n\r\n"
+SWITCH = b"HTTP/1.1 101 Switching Protocols\r\n" + UPGRADE_HEADERS
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(180)]
 
@@ -42,6 +37,12 @@ def run_backend(name: str) -> Iterator[int]:
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
+            if self.path == "/bug":
+                return
+            if (self.headers["Upgrade"], self.headers.get("Connection", "").lower()) == UPGRADE:
+                self.wfile.write(SWITCH)
+                self.wfile.write(self.rfile.readline().upper())
+                return
             self.send_response(200)
             self.end_headers()
             self.wfile.write(name.encode())
@@ -55,83 +56,31 @@ def run_backend(name: str) -> Iterator[int]:
         server.shutdown()
 
 
-@contextmanager
-def run_process(command: list[str], env: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    with subprocess.Popen(command, env=env) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
-
-
-def configure_nginx(directory: Path) -> tuple[list[str], list[str], list[str]]:
-    """Return the commands that check, run and reload an nginx that includes the routes."""
-    create_ca(directory, "test")
-    issue_certificate(directory, "proxy")
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    paths = "".join(f"{kind}_temp_path {directory}/{kind};\n" for kind in kinds)
-    (directory / "main").write_text(
-        f"daemon off; pid {directory}/pid; error_log stderr; events {{}}\n"
-        f"http {{ access_log off; {paths} include {directory}/routes;\n"
-        f"ssl_certificate {directory}/proxy.crt; ssl_certificate_key {directory}/proxy.key; }}\n"
-    )
-    nginx = [NGINX, "-e", "stderr", "-c", f"{directory}/main"]
-    return [*nginx, "-t"], nginx, [*nginx, "-s", "reload"]
-
-
-def configure_caddy(directory: Path) -> tuple[list[str], list[str], list[str]]:
-    """Return the same commands for Caddy, which issues its own certificates and contacts nobody."""
-    [admin_port] = find_free_ports(1)
-    (directory / "main").write_text(
-        f"{{\nadmin {LOOPBACK}:{admin_port}\nlocal_certs\nskip_install_trust\n"
-        f"auto_https disable_redirects\n}}\nimport {directory}/routes\n"
-    )
-    options = ["--config", f"{directory}/main", "--adapter", "caddyfile"]
-    check, run, reload = (["caddy", verb, *options] for verb in ("validate", "run", "reload"))
-    return check, run, reload
-
-
 @dataclass(frozen=True, slots=True)
-class Proxy:
+class Setup:
     """A proxy, the node whose routes it serves, and the ports of two backends."""
 
     cp: ControlPlane
-    directory: Path
-    http_port: int
-    https_port: int
+    proxy: RealProxy
     backends: dict[str, int]
 
-    def get(self, host: str, path: str = "/", *, tls: bool = False) -> str | int | None:
-        """Return the backend's name, an error status, or None if the connection failed."""
-        connection = http.client.HTTPConnection(
-            LOOPBACK, self.https_port if tls else self.http_port
-        )
-        try:
-            with closing(connection):
-                connection.connect()
-                if tls:
-                    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-                    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-                    connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
-                connection.request("GET", path, headers={"Host": host})
-                response = connection.getresponse()
-                return response.read().decode() if response.status == 200 else response.status
-        except OSError:  # Caddy drops connections while it reloads.
-            return None
+    def read_record(self) -> ProxyRecord:
+        return ProxyRecord.from_json(self.cp.settings.get(PROXIES_PREFIX + "edge").value)
 
-    def expect(self, result: str | int, host: str, path: str = "/", *, tls: bool = False) -> None:
-        wait(lambda: self.get(host, path, tls=tls) == result, 30)
+    def wait_for_record(self) -> ProxyRecord:
+        """Return the record once it covers the latest reports and routes."""
+        revisions = [node.status_revision or 0 for node in self.cp.nodes.list()]
+        revision = max(revisions + [route.revision for route in self.cp.ingress.list()])
+        wait(lambda: self.read_record().revision >= revision, 60)
+        return self.read_record()
 
 
-@pytest.fixture(scope="module", params=["nginx", "caddy"])
-def proxy(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Proxy]:
-    """Start a proxy from a file without routes, and a writer with the least permissions."""
-    directory = tmp_path_factory.mktemp(request.param)
-    http_port, https_port, api_port, raft_port = find_free_ports(4)
-    configure = configure_nginx if request.param == "nginx" else configure_caddy
-    check, run, reload = configure(directory)
+@contextmanager
+def run_setup(
+    program: str, directory: Path, *options: str, has_certificate: bool = True
+) -> Iterator[Setup]:
+    """Start a node, a proxy, and a writer with the least permissions. All serve `steady.test`."""
+    api_port, raft_port = find_free_ports(2)
     generate_key_file(directory / "key")
     (directory / "node.yaml").write_text(
         f"node: {{data_dir: {directory}/data}}\nraft: {{listen: '{LOOPBACK}:{raft_port}'}}\n"
@@ -142,34 +91,46 @@ def proxy(
         cp = stack.enter_context(ControlPlane.open(directory / "node.yaml", bootstrap=True))
         backends = {name: stack.enter_context(run_backend(name)) for name in ("web", "api")}
         put_report(cp, "n1", LOOPBACK, **backends)
-        rules = [{"resource": r, "name": "*", "actions": ["list"]} for r in ("ingress", "node")]
-        rules.append({"resource": "setting", "name": "heroctl/allocations/*", "actions": ["read"]})
-        cp.acl.policies.put("proxy", rules)
-        env = {"PATH": os.environ["PATH"], "HOME": str(directory)}
-        env["HEROCTL_TOKEN"] = cp.acl.tokens.put("proxy", ["proxy"]).text or ""
-        write = [sys.executable, "-m", "heroctl_cli", "ingress", "write", request.param]
-        write += [f"{directory}/routes", f"--addr={LOOPBACK}:{api_port}", f"--bind={LOOPBACK}"]
-        write += [f"--http-port={http_port}", f"--https-port={https_port}"]
-        subprocess.run([*write, "--once"], env=env, check=True)
-        subprocess.run(check, env=env, check=True)
-        stack.enter_context(run_process(run, env))
-        wait(lambda: subprocess.run(reload, env=env, capture_output=True).returncode == 0, 30)
-        writer = stack.enter_context(run_process([*write, "--reload", shlex.join(reload)], env))
-        yield Proxy(cp, directory, http_port, https_port, backends)
-        subprocess.run(check, env=env, check=True)
+        put_report(cp, "steady", LOOPBACK, steady=backends["web"])
+        put_route(cp, "steady", "steady", "steady.test")
+        cp.acl.policies.put("proxy", WRITER_RULES)
+        token = cp.acl.tokens.put("proxy", ["proxy"]).text or ""
+        proxy = RealProxy(program, directory / "proxy", has_certificate=has_certificate)
+        stack.enter_context(proxy)
+        writer = proxy.start_writer(f"{LOOPBACK}:{api_port}", token, *options)
+        proxy.expect("web", "steady.test")
+        yield Setup(cp, proxy, backends)
         writer.terminate()
         assert writer.wait() == 0
+        proxy.check_files()
 
 
-def test_requests_follow_hosts_and_path_segments(proxy: Proxy) -> None:
+@pytest.fixture(scope="module", params=PROGRAMS)
+def shared(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Setup]:
+    directory = tmp_path_factory.mktemp(request.param)
+    with run_setup(request.param, directory, "--name=edge", "--wildcard-tls") as setup:
+        yield setup
+
+
+@pytest.fixture
+def setup(shared: Setup) -> Iterator[Setup]:
+    """Send requests to another site during the test, and require that none fails."""
+    with shared.proxy.send_requests("steady.test"):
+        yield shared
+
+
+def test_requests_follow_hosts_and_path_segments(setup: Setup) -> None:
+    cp, proxy = setup.cp, setup.proxy
     long_host = ".".join(["a" * 60] * 4)
-    put_route(proxy.cp, "shop", "web", "shop.example.test")
-    put_route(proxy.cp, "api", "api", "shop.example.test", "/api")
-    put_route(proxy.cp, "stopped", "stopped", "shop.example.test", "/api/stopped")
-    put_route(proxy.cp, "wildcard", "api", "*.example.test", "/wild")
-    put_route(proxy.cp, "long", "api", long_host)
-    put_route(proxy.cp, "any", "web", "*", "/any")
-    put_route(proxy.cp, "secure", "api", "secure.test", tls=True)
+    put_route(cp, "shop", "web", "shop.example.test")
+    put_route(cp, "api", "api", "shop.example.test", "/api")
+    put_route(cp, "stopped", "stopped", "shop.example.test", "/api/stopped")
+    put_route(cp, "wildcard", "api", "*.example.test", "/wild")
+    put_route(cp, "long", "api", long_host)
+    put_route(cp, "any", "web", "*", "/any")
+    put_route(cp, "secure", "api", "secure.test", tls=True)
     proxy.expect("api", "secure.test", tls=True)
     for result, host, path in [
         ("web", "shop.example.test", "/apiary"),
@@ -188,37 +149,106 @@ def test_requests_follow_hosts_and_path_segments(proxy: Proxy) -> None:
         proxy.expect(result, host, path)
 
 
-def test_odd_route_fields_match_literally_and_break_nothing(proxy: Proxy) -> None:
-    put_route(proxy.cp, 'odd"; }', "web", "odd.test")
+def test_odd_route_fields_match_literally_and_break_nothing(setup: Setup) -> None:
+    cp, proxy = setup.cp, setup.proxy
+    put_route(cp, 'odd"; }', "web", "odd.test")
     for number, path in enumerate([*ODD_PATHS, "/h/i", "/j%0A%7D", "/k%00", "/l%FF"]):
-        put_route(proxy.cp, f"odd-{number}", "api", "odd.test", path)
+        put_route(cp, f"odd-{number}", "api", "odd.test", path)
     for number, host in enumerate(["*", "*.test", "1", "127.0.0.1", "import", "xn--a"]):
-        put_route(proxy.cp, f"odd-host-{number}", "api", host, tls=True)
-    put_report(proxy.cp, "odd", "127.0.0.1; }", api=1)
-    put_route(proxy.cp, "odd-last", "api", "odd.test", "/last")
+        put_route(cp, f"odd-host-{number}", "api", host, tls=True)
+    put_report(cp, "odd", "127.0.0.1; }", api=1)
+    put_route(cp, "odd-last", "api", "odd.test", "/last")
     for path in ["/last", *ODD_PATHS]:
         proxy.expect("api", "odd.test", path)
     for path in ["/a", "/extra", "/f", "/j"]:
         proxy.expect("web", "odd.test", path)
 
 
-def test_refused_connection_is_retried_on_another_replica(proxy: Proxy) -> None:
-    with socket.socket() as closed:  # It is bound but does not listen, so it refuses connections.
-        closed.bind((LOOPBACK, 0))
-        put_report(proxy.cp, "n2", LOOPBACK, pair=closed.getsockname()[1])
-        put_report(proxy.cp, "n3", LOOPBACK, pair=proxy.backends["web"])
-        put_route(proxy.cp, "pair", "pair", "pair.test")
-        proxy.expect("web", "pair.test")
-        assert not {502, 503} & {proxy.get("pair.test") for _ in range(6)}
+def test_refused_connection_is_retried_on_another_replica(setup: Setup) -> None:
+    with run_backend("web") as port:
+        put_report(setup.cp, "n2", LOOPBACK, pair=port)
+        put_report(setup.cp, "n3", LOOPBACK, pair=setup.backends["web"])
+        put_route(setup.cp, "pair", "pair", "pair.test")
+        assert setup.wait_for_record().find_route_error("pair") is None
+    assert {setup.proxy.get("pair.test") for _ in range(6)} == {"web"}
 
 
-def test_route_newer_than_the_backup_still_serves(proxy: Proxy) -> None:
-    cp = proxy.cp
-    cp.snapshot.save(proxy.directory / "snapshot")
-    put_report(cp, "n4", LOOPBACK, new=proxy.backends["api"])
+def test_failing_page_disables_no_replica(setup: Setup) -> None:
+    for name, port in setup.backends.items():
+        put_report(setup.cp, f"buggy-{name}", LOOPBACK, buggy=port)
+    put_route(setup.cp, "buggy", "buggy", "buggy.test")
+    setup.wait_for_record()
+    assert setup.proxy.get("buggy.test", "/bug") == 502
+    assert {setup.proxy.get("buggy.test") for _ in range(4)} <= {"web", "api"}
+
+
+def test_websocket_passes_through(setup: Setup) -> None:
+    setup.wait_for_record()
+    with socket.create_connection((LOOPBACK, setup.proxy.http_port), 30) as link:
+        link.sendall(b"GET / HTTP/1.1\r\nHost: steady.test\r\n" + UPGRADE_HEADERS)
+        with link.makefile("rb") as reader:
+            assert b" 101 " in reader.readline()
+            while reader.readline().strip():
+                pass
+            link.sendall(b"hello\n")
+            assert reader.readline() == b"HELLO\n"
+
+
+def test_replica_that_refuses_connections_gets_no_traffic(setup: Setup) -> None:
+    put_report(setup.cp, "n5", LOOPBACK, moved=setup.backends["web"])
+    put_route(setup.cp, "moved", "moved", "moved.test")
+    setup.wait_for_record()
+    with setup.proxy.send_requests("moved.test"), socket.socket() as closed:
+        closed.bind((LOOPBACK, 0))  # It does not listen, so it refuses connections.
+        put_report(setup.cp, "n5", LOOPBACK, moved=closed.getsockname()[1])
+        record = setup.wait_for_record()
+        assert record.confirms("steady", 1) and not record.confirms("moved", 1)
+        put_report(setup.cp, "n5", LOOPBACK, moved=setup.backends["api"])
+        assert setup.wait_for_record().confirms("moved", 1)
+        assert setup.proxy.get("moved.test") == "api"
+
+
+def test_route_newer_than_the_backup_still_serves(setup: Setup) -> None:
+    cp, proxy = setup.cp, setup.proxy
+    cp.snapshot.save(snapshot := proxy.directory / "snapshot")
+    put_report(cp, "n4", LOOPBACK, new=setup.backends["api"])
     put_route(cp, "new", "new", "new.test")
     proxy.expect("api", "new.test")
-    cp.snapshot.restore(proxy.directory / "snapshot", confirm_cluster=cp.config.cluster.name)
+    cp.snapshot.restore(snapshot, confirm_cluster=cp.config.cluster.name)
     put_route(cp, "after", "web", "after.test")
     proxy.expect("web", "after.test")
     proxy.expect("api", "new.test")
+    put_report(cp, "n1", LOOPBACK, **setup.backends)
+
+
+def test_unnamed_writer_survives_a_route_without_a_certificate(tmp_path: Path) -> None:
+    with (
+        run_setup("nginx", tmp_path, has_certificate=False) as setup,
+        setup.proxy.send_requests("steady.test"),
+    ):
+        put_route(setup.cp, "secure", "web", "secure.test", tls=True)
+        wait(lambda: "route secure: cannot reload" in setup.proxy.writer_log.read_text(), 60)
+        put_report(setup.cp, "steady", LOOPBACK, steady=setup.backends["api"])
+        setup.proxy.expect("api", "steady.test")
+        assert setup.cp.settings.list(PROXIES_PREFIX) == []
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_taken_port_affects_only_the_route_that_needs_it(program: str, tmp_path: Path) -> None:
+    with run_setup(program, tmp_path, "--name=edge") as setup:
+        cp, proxy = setup.cp, setup.proxy
+        with socket.create_server((LOOPBACK, proxy.https_port)):
+            with proxy.send_requests("steady.test"):
+                put_route(cp, "secure", "web", "secure.test", tls=True)
+                wait(lambda: setup.read_record().find_route_error("web"), 60)
+            # Depending on the order in which it binds its ports, Caddy 2.6 now serves two files.
+            if is_split := setup.read_record().error is not None:
+                assert "restart the proxy" in (setup.read_record().error or "")
+                proxy.restart()
+            with proxy.send_requests("steady.test"):
+                put_report(cp, "steady", LOOPBACK, steady=setup.backends["api"])
+                if program != "caddy" or is_split:  # Otherwise a retry may still split it.
+                    assert list(setup.wait_for_record().routes) == ["secure"]
+                    assert {proxy.get("steady.test") for _ in range(20)} == {"api"}
+        if program != "caddy":
+            proxy.expect("web", "secure.test", tls=True)
