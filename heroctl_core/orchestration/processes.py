@@ -32,7 +32,7 @@ _KILL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.02
 # The launcher is sent to the interpreter as text, so it still starts after the package is replaced.
 _LAUNCHER_SOURCE: Final = inspect.getsource(launcher)
-_LAUNCHER_COMMAND: Final = (os.path.realpath(sys.executable), "-IS", "-Xutf8", "-")
+_LAUNCHER_COMMAND: Final = (os.path.realpath(sys.executable), "-Xutf8", "-IS", "-")
 
 
 class ProcessDriver:

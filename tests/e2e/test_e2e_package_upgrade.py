@@ -64,6 +64,7 @@ def test_server_and_agent_keep_working_after_their_package_is_replaced(tmp_path:
         agent = start(
             *(stack, site, "agent", "--machine", "m1", "--driver", "process"),
             *("--data-dir", tmp_path / "agent", "--ports", f"{job_port}-{job_port}"),
+            HEROCTL_JOB_USER=str(os.geteuid()),
             HEROCTL_ADDR=f"http://127.0.0.1:{api_port}",
             HEROCTL_TOKEN=enroll_machine(client, "m1", address="127.0.0.1"),
         )

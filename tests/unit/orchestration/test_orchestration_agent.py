@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -115,6 +116,16 @@ def test_next_agent_adopts_and_never_reports_a_replica_as_unready(
     after = machine.wait_for(lambda report: report.failures == 1 and report.is_ready)
     assert after.endpoints == before.endpoints
     assert machine.journal.read() == ["start web m1 1"] * 2
+
+
+def test_port_that_was_taken_while_the_job_was_down_is_replaced(machine: Machine) -> None:
+    ((_, port),) = machine.run("1").endpoints
+    machine.agent.close()
+    driver = ProcessDriver(machine.data_dir / "processes")
+    driver.stop(driver.list_instances()[0].config, 0)
+    with socket.create_server(("127.0.0.1", port)):
+        machine.agent = machine.start_agent()
+        machine.wait_for(lambda report: report.is_ready and report.endpoints[0].host_port != port)
 
 
 def test_exits_are_counted_without_output_until_a_new_put(machine: Machine) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import signal
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,11 +15,11 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
-from heroctl_core import FileFault
+from heroctl_core import FileFault, Invalid
 from heroctl_core.orchestration.containers import ContainerDriver
 from heroctl_core.orchestration.drivers import LOG_LIMIT_BYTES, DriverError, InstanceConfig
 from heroctl_core.orchestration.health import run_check
-from heroctl_core.orchestration.ports import PortPool
+from heroctl_core.orchestration.ports import PortPool, find_address_warning
 from heroctl_core.orchestration.processes import ProcessDriver
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
@@ -72,6 +74,73 @@ def test_process_starts_once_and_is_killed_if_it_ignores_sigterm(
         successor.start(config)
     successor.stop(config, 0.1)
     assert not driver.list_instances()[0].is_running
+
+
+# It counts each SIGTERM, and finishes its work only once the file `finish` exists.
+WORKER = """trap 'echo term >> events' TERM; echo $$ >> pids
+until [ -e finish ]; do sleep 0.05; done; echo done >> events"""
+DETACHED_WORKERS = 'sh -c "$0" & setsid sh -c "$0" & (setsid sh -c "$0" &); sleep 600'
+
+
+def start_workers(driver: ProcessDriver, directory: Path) -> tuple[InstanceConfig, Path]:
+    """Start a worker in the job's group, one in another session, and an orphaned one."""
+    config = start_script(driver, "", command=["sh", "-c", DETACHED_WORKERS, WORKER])
+    work = directory / config.name / "work"
+    wait(lambda: len(read_words(work / "pids")) == 3)
+    return config, work
+
+
+def read_words(path: Path) -> list[str]:
+    return path.read_text().split() if path.exists() else []
+
+
+def list_surviving(work: Path) -> list[str]:
+    return [pid for pid in read_words(work / "pids") if Path("/proc", pid).exists()]
+
+
+@pytest.mark.process
+def test_every_descendant_gets_one_sigterm_and_its_grace_period(
+    driver: ProcessDriver, tmp_path: Path
+) -> None:
+    config, work = start_workers(driver, tmp_path)
+    with ThreadPoolExecutor() as pool:
+        stopped = pool.submit(driver.stop, config, 60)
+        wait(lambda: len(read_words(work / "events")) == 3)
+        assert not stopped.done()
+        (work / "finish").touch()
+        stopped.result()
+    assert read_words(work / "events") == 3 * ["term"] + 3 * ["done"]
+
+
+@pytest.mark.process
+def test_every_descendant_is_killed_after_the_grace_period(
+    driver: ProcessDriver, tmp_path: Path
+) -> None:
+    config, work = start_workers(driver, tmp_path)
+    driver.stop(config, 0)
+    assert list_surviving(work) == []
+
+
+@pytest.mark.process
+def test_daemon_ends_with_its_command(driver: ProcessDriver, tmp_path: Path) -> None:
+    script = "setsid sh -c 'echo $$ > pids; exec sleep 600' & until [ -s pids ]; do :; done"
+    directory = tmp_path / start_script(driver, script).name
+    wait(lambda: not driver.list_instances()[0].is_running)
+    assert list_surviving(directory / "work") == []
+    assert "background processes were killed" in (directory / "output.log").read_text()
+
+
+@pytest.mark.process
+def test_command_starts_as_from_a_shell(driver: ProcessDriver, tmp_path: Path) -> None:
+    (script := tmp_path / "start").write_text('cat; echo "$WORD"; kill -PIPE $$; echo ignored')
+    script.chmod(0o755)
+    config = start_script(
+        driver, "", command=["start"], env={"PATH": f"{tmp_path}:/bin", "WORD": "é'"}
+    )
+    wait(lambda: driver.list_instances()[0].exit_code == 128 + signal.SIGPIPE)
+    assert (tmp_path / config.name / "output.log").read_text() == "é'\n"
+    with pytest.raises(DriverError, match="misspelled: No such file"):
+        start_script(driver, "", command=["misspelled"])
 
 
 @pytest.mark.process
@@ -154,6 +223,38 @@ def test_check_judges_the_response(
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=respond).start()
         assert run_check(*server.getsockname(), path) == problem
+
+
+def test_check_sends_the_host_of_the_spec() -> None:
+    health = {"port": "http", "path": "/", "host": "shop.test"}
+    check = parse_job_spec("web", {"image": "web", "ports": {"http": 80}, "health": health}).health
+    assert check is not None
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        pool.submit(run_check, *server.getsockname(), check.path, check.host)
+        with server.accept()[0] as connection:
+            assert b"\r\nHost: shop.test\r\n" in connection.recv(4096)
+
+
+@pytest.mark.parametrize("keys", [{"host": "shop.test"}, {"path": "/", "host": "a\r\nCookie: b"}])
+def test_host_of_a_check_must_fit_into_a_request(keys: dict[str, str]) -> None:
+    spec = {"image": "web", "ports": {"http": 80}, "health": {"port": "http", **keys}}
+    with pytest.raises(Invalid, match=r"spec\.health\.host"):
+        parse_job_spec("web", spec)
+
+
+@pytest.mark.parametrize(
+    ("host", "address", "is_mistake"),
+    [
+        ("worker-1", "127.0.1.1", True),
+        ("worker-1", "::1", True),
+        ("worker-1", "10.0.0.1", False),
+        ("worker-1", "worker-1", False),  # A job without ports does not resolve the name.
+        ("localhost", "127.0.0.1", False),
+        ("127.0.0.1", "127.0.0.1", False),
+    ],
+)
+def test_name_on_loopback_is_a_mistake(host: str, address: str, is_mistake: bool) -> None:
+    assert (find_address_warning(host, address) is not None) == is_mistake
 
 
 def test_check_of_an_endless_response_times_out(monkeypatch: pytest.MonkeyPatch) -> None:

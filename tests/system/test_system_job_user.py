@@ -1,0 +1,151 @@
+"""An agent that runs as root gives its process jobs nothing but an unprivileged user's rights."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core import FileFault, UsageError
+from heroctl_core.orchestration.drivers import DriverError, InstanceConfig
+from heroctl_core.orchestration.job_user import choose_job_user, find_user_warnings
+from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.values.allocation import JobVersion
+from heroctl_core.values.job_spec import parse_job_spec
+from tests.harness.polling import wait
+from tests.harness.releases import LATEST, install_release
+
+pytestmark = pytest.mark.system
+
+NOBODY = pwd.getpwnam("nobody")
+VOLUMES = {"machines": ["m1"], "volumes": [{"name": "data", "path": "/data"}]}
+START_WITH_RELEASE = """
+import pathlib, sys
+from heroctl_core.orchestration.drivers import InstanceConfig
+from heroctl_core.orchestration.processes import ProcessDriver
+driver, config = ProcessDriver(pathlib.Path(sys.argv[1])), InstanceConfig.parse(sys.argv[2])
+driver.create(config, {})
+driver.start(config)
+"""
+
+
+@pytest.fixture
+def data_dir() -> Iterator[Path]:
+    """Yield a private data directory whose parent every user can enter, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as parent:
+        Path(parent).chmod(0o755)
+        (directory := Path(parent, "agent")).mkdir(mode=0o700)
+        (directory / "processes").mkdir(mode=0o700)
+        yield directory
+        driver = ProcessDriver(directory / "processes")
+        for instance in driver.list_instances():
+            driver.stop(instance.config, 0)
+
+
+def build_driver(data_dir: Path, user: str | None = None, *, is_new: bool = True) -> ProcessDriver:
+    return ProcessDriver(data_dir / "processes", choose_job_user(data_dir, user, is_new=is_new))
+
+
+def build_config(script: str, **keys: Any) -> InstanceConfig:
+    spec = parse_job_spec("web", {"command": ["sh", "-c", script], **keys})
+    return InstanceConfig("m1", "web", JobVersion(spec, {}), "127.0.0.1", {})
+
+
+def run_to_end(driver: ProcessDriver, data_dir: Path, config: InstanceConfig) -> str:
+    driver.create(config, {})
+    driver.start(config)
+    wait(lambda: not any(item.is_running for item in driver.list_instances()))
+    return (data_dir / "processes" / config.name / "output.log").read_text()
+
+
+def test_job_runs_as_nobody_outside_the_data_directory(data_dir: Path) -> None:
+    script = f"""id -u >> /dev/stdout; id -G; touch "$PWD/file" "$VOLUME_DATA/file"
+    test -x {data_dir} || echo private"""
+    driver, config = build_driver(data_dir), build_config(script, **VOLUMES)
+    output = run_to_end(driver, data_dir, config)
+    assert output.split() == [str(NOBODY.pw_uid), str(NOBODY.pw_gid), "private"]
+    assert (data_dir / "processes" / config.name / "pid").stat().st_uid == 0
+    driver.remove(config)
+    (file,) = data_dir.parent.glob("agent-jobs/*/file")
+    assert file.parent.name.startswith("volume-") and file.parent.stat().st_mode & 0o077 == 0
+    assert find_user_warnings(data_dir, None) == ()
+
+
+def test_environment_applies_only_to_the_unprivileged_command(data_dir: Path) -> None:
+    """The dynamic loader writes a file for each program that starts with these variables."""
+    (traces := data_dir.parent / "traces").mkdir()
+    traces.chmod(0o777)
+    env = {"LD_DEBUG": "libs", "LD_DEBUG_OUTPUT": f"{traces}/trace"}
+    run_to_end(build_driver(data_dir), data_dir, build_config("true", env=env))
+    assert {path.stat().st_uid for path in traces.iterdir()} == {NOBODY.pw_uid}
+
+
+def test_unreachable_program_or_directory_is_named_with_the_user(data_dir: Path) -> None:
+    (program := data_dir / "program").symlink_to("/bin/true")
+    driver, config = build_driver(data_dir), build_config("", command=[str(program)])
+    driver.create(config, {})
+    with pytest.raises(DriverError, match=r"program: Permission denied \(as the user nobody"):
+        driver.start(config)
+    data_dir.parent.chmod(0o700)
+    with pytest.raises(DriverError, match=r"agent-jobs/work-.*Permission denied.*--data-dir"):
+        driver.start(config)
+
+
+def test_process_of_0_6_0_is_adopted_and_its_volume_follows_the_user(
+    data_dir: Path, tmp_path: Path
+) -> None:
+    script = f'cd "$VOLUME_DATA"; ln -s {data_dir} link; mkdir a; id -u > a/users; sleep 600'
+    old = build_config(script, **VOLUMES)
+    command = [sys.executable, "-Pc", START_WITH_RELEASE, data_dir / "processes", old.serialize()]
+    subprocess.run(command, env={"PYTHONPATH": str(install_release(LATEST, tmp_path))}, check=True)
+    users = data_dir / "processes" / "volumes" / old.get_volume_name("data") / "a" / "users"
+    wait(lambda: users.exists() and users.read_text())
+
+    assert choose_job_user(data_dir, None, is_new=False) is None
+    assert "--job-user" in find_user_warnings(data_dir, None)[0]
+    build_driver(data_dir, "nobody", is_new=False)
+    assert find_user_warnings(data_dir, None) == ()
+    driver = build_driver(data_dir, is_new=False)  # The choice is remembered.
+    assert driver.list_instances()[0].is_running
+    driver.stop(old, 60)
+    run_to_end(driver, data_dir, build_config('id -u >> "$VOLUME_DATA/a/users"', **VOLUMES))
+    assert users.read_text().split() == ["0", str(NOBODY.pw_uid)]
+    assert data_dir.stat().st_uid == 0  # The link in the volume was not followed.
+
+
+def test_volume_on_another_file_system_is_refused_before_a_job_stops(
+    data_dir: Path, small_disk: Path
+) -> None:
+    (small_disk / "volumes" / "data").mkdir(parents=True)
+    with pytest.raises(FileFault, match="nobody cannot reach the volume"):
+        ProcessDriver(small_disk, choose_job_user(data_dir, "nobody", is_new=False))
+
+
+@pytest.mark.parametrize("name", ["agent", "agent-jobs"])
+def test_directory_of_another_user_is_refused(data_dir: Path, name: str) -> None:
+    (path := data_dir.with_name(name)).mkdir(exist_ok=True)
+    os.chown(path, NOBODY.pw_uid, -1)
+    with pytest.raises(FileFault, match=f"{name} can be changed by a user other than root"):
+        build_driver(data_dir)
+
+
+def test_unprivileged_agent_keeps_its_user_and_warns_if_a_node_has_it_too(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 54_321)
+    assert choose_job_user(data_dir, None, is_new=True) is None
+    with pytest.raises(UsageError, match="only root"):
+        choose_job_user(data_dir, "nobody", is_new=True)
+    with socket.create_server(str(data_dir / "heroctl.sock"), family=socket.AF_UNIX):
+        assert find_user_warnings(data_dir, None) == ()
+        os.chown(data_dir / "heroctl.sock", 54_321, -1)
+        assert "control the cluster" in find_user_warnings(data_dir, None)[0]
+        assert find_user_warnings(data_dir, "54321") == ()  # as under `heroctl dev`
