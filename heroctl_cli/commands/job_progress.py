@@ -68,6 +68,8 @@ def _print_status(name: str, status: JobStatus) -> None:
         output.print_line(_summarize(name, status))
         if status.machines:
             output.print_table(("MACHINE", "REPLICA"), sorted(status.machines.items()))
+        for warning in status.warnings:
+            output.print_line(output.escape_to_single_line(f"warning: {warning}"))
 
     output.print_result(status.to_json(), text=print_text)
 

@@ -16,10 +16,11 @@ from ..toolkit.pinned_code import pin_code
 from .agent_loops import AgentLoops
 from .containers import ContainerDriver
 from .drivers import Driver
-from .job_user import choose_job_user
+from .job_user import choose_job_user, find_user_warnings
 from .orders import OrderStore
 from .ports import PortPool
 from .processes import ProcessDriver
+from .session import compute_session_id
 
 if TYPE_CHECKING:
     from .. import Change, Client, Context, Controller
@@ -65,7 +66,15 @@ class Agent:
             stack.enter_context(lock_dir(directory))
             orders = OrderStore(machine, directory / "orders")
             by_kind = _build_drivers(drivers, machine, directory, job_user)
-            AgentLoops(client, machine, orders, by_kind, PortPool(ports), time).start(stack)
+
+            def find_warnings() -> tuple[str, ...]:
+                return find_user_warnings(directory, job_user) if "process" in drivers else ()
+
+            session_id, pool = compute_session_id(directory), PortPool(ports)
+            loops = AgentLoops(
+                client, machine, orders, by_kind, pool, time, session_id, find_warnings
+            )
+            loops.start(stack)
             if isinstance(engine := by_kind.get("container"), ContainerDriver):
                 stack.enter_context(_delete_volumes_of_deleted_jobs(client, engine))
             self._stack = stack.pop_all()

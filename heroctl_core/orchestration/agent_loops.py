@@ -8,25 +8,34 @@ order arrives.
 from __future__ import annotations
 
 import logging
+import math
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from ..errors import Invalid
-from ..toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX, Allocation, parse_order
+from ..errors import Denied, Invalid, NotFound
+from ..toolkit.jobs import (
+    ALLOCATIONS_PREFIX,
+    RIVAL_NAME,
+    RIVAL_REFRESH_S,
+    RUNNING_PREFIX,
+    SPEC_KEYS,
+    Allocation,
+    parse_order,
+)
 from .drivers import Driver
 from .orders import Order, OrderStore
 from .ports import PortPool
 from .replica import TimeSource
 from .report import MachineReport
+from .session import HEARTBEAT_S, Session
 from .supervisor import LocalJob, Supervisor
 
 if TYPE_CHECKING:
-    from .. import Client, Context, Setting
+    from .. import Client, Context, Node, Setting
 
-HEARTBEAT_S: Final = 10.0
 _RESYNC_S: Final = 300.0  # A watch brings each change, and a gap in it causes a resync anyway.
 _STARTUP_RETRY_S: Final = 0.25
 
@@ -44,11 +53,17 @@ class AgentLoops:
         drivers: Mapping[str, Driver],
         ports: PortPool,
         clock: TimeSource,
+        session_id: str,
+        warnings: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
         self._client, self._machine, self._orders = client, machine, orders
         self._drivers, self._ports, self._clock = drivers, ports, clock
         self._published: set[str] | None = None  # the jobs that have a setting in RUNNING_PREFIX
         self._is_started = threading.Event()
+        self._session = Session(session_id, clock.monotonic())
+        self._unconfirmed = orders.list_jobs()  # The cluster may have moved these meanwhile.
+        self._deferred = set(self._unconfirmed)  # Their orders are read again after a report.
+        self._rival_reported_s, self._find_warnings = -math.inf, warnings
 
     def start(self, stack: ExitStack) -> None:
         """Start the controllers. Closing `stack` stops them."""
@@ -56,16 +71,25 @@ class AgentLoops:
         self._reporter = client.control("reporter", self._report, keys=lambda: [self._machine])
         stack.enter_context(self._reporter)
         self._supervisor = Supervisor(
-            client, self._orders, self._drivers, self._ports, self._request_report, self._clock
+            client,
+            self._orders,
+            self._drivers,
+            self._ports,
+            self._request_report,
+            self._clock,
+            self._may_resume,
         )
         stack.enter_context(self._supervisor.controller)
-        self._is_started.set()
         watch = {f"settings/{ALLOCATIONS_PREFIX}": lambda item: self._select_jobs([item.value])}
-        stack.enter_context(
-            client.control(
-                "orders", self._take_order, keys=self._list_jobs, watch=watch, resync_s=_RESYNC_S
-            )
+        self._follower = client.control(
+            "orders", self._take_order, keys=self._list_jobs, watch=watch, resync_s=_RESYNC_S
         )
+        stack.enter_context(self._follower)
+        self._is_started.set()
+
+    def _may_resume(self, job: str) -> bool:
+        """Return whether a job that was found stopped, and may not overlap, may start."""
+        return job not in self._unconfirmed or self._session.is_on_its_own(self._clock.monotonic())
 
     def _request_report(self) -> None:
         self._reporter.enqueue(self._machine)
@@ -99,35 +123,78 @@ class AgentLoops:
         return None if allocation is None or allocation.keeps(self._machine) else allocation
 
     def _take_order(self, job: str, _: Context) -> None:
+        is_confirmed = self._session.is_confirmed  # It must precede the read of the order.
         row = self._client.settings.get(ALLOCATIONS_PREFIX + job, default=None)
         allocation, previous = self._read_allocation(job, row), self._orders.get(job)
+        # An order to stop must also work after the node has been deleted.
+        node = self._client.nodes.get(self._machine, default=None)
+        is_running = allocation is not None and allocation.find_version(self._machine) is not None
+        if not (self._session.is_named_by(node) if node else not is_running):
+            self._deferred.add(job)
+            self._request_report()
+            return
         if row is not None and allocation is not None:
-            is_running = allocation.find_version(self._machine) is not None
-            # An order to stop must also work after the node has been deleted.
-            address = self._client.nodes.get(self._machine).address if is_running else ""
-            order = Order(self._machine, row.revision, allocation, address)
+            address = node.address if node and is_running else ""
+            self._accept(job, Order(self._machine, row.revision, allocation, address))
         elif row is None and previous is not None and previous.digest is None:
             # Nothing awaits the confirmation of this stop any longer.
-            order = replace(previous, allocation=Allocation(previous.allocation.job_revision))
-        else:
-            return
-        if order != previous and (order.is_listed or job in self._supervisor.list_jobs()):
-            self._orders.save(job, order)
+            stop = Allocation(previous.allocation.job_revision)
+            self._accept(job, replace(previous, allocation=stop))
+        if job in self._unconfirmed and not is_confirmed:
+            self._deferred.add(job)
+        elif job in self._unconfirmed and (row or self._client.restored_revision()):
+            self._unconfirmed.discard(job)
             self._supervisor.controller.enqueue(job)
+
+    def _accept(self, job: str, order: Order) -> None:
+        """Obey an order. If it cannot be saved, raise the error so that the controller retries."""
+        is_new = order != self._orders.get(job) or job in self._orders.errors
+        if is_new and (order.is_listed or job in self._supervisor.list_jobs()):
+            errors = self._orders.errors
+            try:
+                self._orders.save(job, order)
+            finally:
+                self._supervisor.controller.enqueue(job)
+                if errors != self._orders.errors:
+                    self._request_report()
 
     def _report(self, _: str, context: Context) -> float:
         self._is_started.wait()
         if (states := self._supervisor.collect_states()) is None:
+            # The cluster has not been tried yet, so it does not count as unreachable.
+            self._session = Session(self._session.id, self._clock.monotonic())
             return _STARTUP_RETRY_S
-        node = self._client.nodes.get(self._machine)
-        if not node.status_revision or context.is_restored(node.status_revision):
-            self._published = None
+        try:
+            node = self._client.nodes.get(self._machine)
+        except (Denied, NotFound):
+            self._session.record_rejection()
+            raise
+        is_restored = context.is_restored(node.status_revision or 0)
+        now_s, was_cut_off = self._clock.monotonic(), context.failures > 0
+        if self._session.claim(node, now_s, is_restored=is_restored, was_cut_off=was_cut_off):
+            if is_restored or not self._session.is_named_by(node):
+                self._published = None
+            self._send_report(node, states, context)
+        elif self._session.has_rival and now_s >= self._rival_reported_s + RIVAL_REFRESH_S:
+            log.error("another agent runs as %s, so this one takes no orders", self._machine)
+            name = f"{RUNNING_PREFIX}{self._machine}/{RIVAL_NAME}"
+            self._client.settings.put(name, {"session": self._session.id, "uptime_s": int(now_s)})
+            self._rival_reported_s = now_s
+        return min(HEARTBEAT_S, max(0, self._session.compute_due_s() - self._clock.monotonic()))
+
+    def _send_report(self, node: Node, states: Mapping[str, LocalJob], context: Context) -> None:
         self._publish_running_versions(states)
         reports = {job: state.report for job, state in states.items()}
-        context.report(node, MachineReport(tuple(self._drivers), reports).to_json())
+        warnings = self._find_warnings() + tuple(
+            f"the order for job {job} is obeyed, but would not survive a reboot: {error}"
+            for job, error in sorted(self._orders.errors.items())
+        )
+        report = MachineReport(tuple(self._drivers), reports, warnings, self._session.id, SPEC_KEYS)
+        context.report(node, report.to_json())
         self._client.nodes.heartbeat(self._machine)
         self._supervisor.confirm_report(states)
-        return HEARTBEAT_S
+        while self._deferred:
+            self._follower.enqueue(self._deferred.pop())
 
     def _publish_running_versions(self, states: Mapping[str, LocalJob]) -> None:
         """Publish the version of each job that has no order in the cluster, for `job adopt`.

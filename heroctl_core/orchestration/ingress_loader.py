@@ -89,7 +89,8 @@ class RouteLoader:
             self.error, self.retry_s = error, now_s + _PROXY_RETRY_S
         reasons |= {name: failure.message for (name, _), failure in self._rejected.items()}
         errors = self._describe_routes(table, reasons)
-        return ProxyRecord(self._revision, self.error.message if self.error else None, errors)
+        jobs = tuple(sorted({job for job, _ in self.loaded.pools})) if self.loaded else ()
+        return ProxyRecord(self._revision, self.error.message if self.error else None, errors, jobs)
 
     def _choose_upstreams(self, table: RoutingTable, now_s: float) -> Pools:
         """Return the upstreams of each job and port, without new ones that refuse connections."""
@@ -212,9 +213,10 @@ class RouteLoader:
             if name in table.routes
         }
         for name, route in loaded.routes.items():
-            for upstream in table.find_upstreams(route):
-                if failure := self._unreachable.get(upstream):
-                    failures[name] = RouteFailure(route.job, failure.message, is_unconfirmed=True)
+            if refusing := [u for u in table.find_upstreams(route) if u in self._unreachable]:
+                message = self._unreachable[refusing[-1]].message
+                machines = tuple(upstream.machine for upstream in refusing)
+                failures[name] = RouteFailure(route.job, message, True, machines)
         return failures
 
 

@@ -101,13 +101,17 @@ def read_job_status(cp: Client | ControlPlane, job: Job) -> JobStatus:
         job: The job.
     """
     status = derive_status(job, cp.restored_revision())
+    if job.spec.get("ports") and "warnings" not in (job.status or {"warnings": ()}):
+        warning = "the scheduler runs release 0.6.0, so rollouts do not wait for proxies"
+        status = replace(status, warnings=(warning,))
     if status.state not in ("stable", "failed"):
         return status
     spec, change = parse_job_spec(job.name, job.spec), None
     with suppress(Denied, NotFound):
         if _read_digest(cp, spec) != status.version:
             change = "a changed secret"
-    ready = [name for name, text in status.machines.items() if text == f"{status.version} ready"]
+    prefix = f"{status.version} ready"
+    ready = [name for name, text in status.machines.items() if text.startswith(prefix)]
     with suppress(Denied):
         if status.state == "stable" and _select_drained(cp, spec, ready):
             change = "a drain"

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ..toolkit.jobs import JobSpec
 from .report import MachineReport, ReplicaReport
 
 if TYPE_CHECKING:
     from heroctl_core import Node
+
+# The spec keys of release 0.6.0, whose agents list none.
+_FIRST_KEYS: Final = (
+    *("run_by", "machines", "replicas", "image", "command", "env", "secrets", "secret_files"),
+    *("ports", "host_ports", "volumes", "resources", "health", "health.port", "health.path"),
+    *("update", "update.min_healthy_s", "update.deadline_s", "update.drain_s", "update.stop_s"),
+    "update.rollback",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,24 +30,47 @@ class Machine:
         has_agent: Whether an agent has ever reported, even before the last restore.
         report: The report, or None if there is none or it came out of a backup.
         is_drained: Whether the scheduler must place no replicas here.
+        report_revision: The revision at which the report was written.
     """
 
     state: str | None
     has_agent: bool
     report: MachineReport | None
     is_drained: bool = False
+    report_revision: int = 0
 
     @classmethod
     def from_node(cls, node: Node, restored_revision: int, *, is_drained: bool = False) -> Machine:
         """Build the machine from its node, given the revision of the last restore."""
         report = MachineReport.from_json(node.status)
-        is_current = (node.status_revision or 0) > restored_revision
-        return cls(node.state, report is not None, report if is_current else None, is_drained)
+        revision = node.status_revision or 0
+        current = report if revision > restored_revision else None
+        return cls(node.state, report is not None, current, is_drained, revision)
 
     @property
     def is_available(self) -> bool:
         """Whether the agent sends heartbeats and has reported since the last restore."""
         return self.state == "ready" and self.report is not None
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the agent runs release 0.6.0, which knows neither holds nor trials."""
+        return self.report is not None and not self.report.keys
+
+    def list_unknown_keys(self, spec: JobSpec) -> list[str]:
+        """Return the keys of `spec` that would make the agent ignore its allocation."""
+        known = (self.report and self.report.keys) or _FIRST_KEYS
+        return [key for key in spec.list_keys() if key not in known]
+
+    def find_lack(self, spec: JobSpec, taken_ports: Sequence[int]) -> str | None:
+        """Return what keeps the machine from running `spec`, as far as its report shows."""
+        if self.report is None:
+            return None
+        if spec.driver not in self.report.drivers:
+            return f"has no {spec.driver} driver"
+        if keys := self.list_unknown_keys(spec):
+            return f"needs a newer agent for the key {keys[0]}"
+        return f"gives port {taken_ports[0]} to another job" if taken_ports else None
 
 
 def collect_replicas(job: str, machines: Mapping[str, Machine]) -> dict[str, ReplicaReport]:
@@ -69,11 +100,12 @@ def place_replicas(
     ready: Collection[str],
     machines: Mapping[str, Machine],
     load: Mapping[str, int],
+    unsuitable: Collection[str],
 ) -> list[str]:
     """Return the machines on which a job should run, which may be too few.
 
     `placed` are the machines that have a replica now, `ready` those whose replica is ready, and
-    `load` is the number of allocations on each machine.
+    `unsuitable` those that cannot run it. `load` is the number of allocations on each machine.
     """
     if spec.machines:
         return list(spec.machines)
@@ -82,9 +114,7 @@ def place_replicas(
     is_frozen = 2 * sum(machine.state == "lost" for machine in agents) > len(agents)
     staying, silent, free = list[str](), list[str](), list[str]()
     for name, machine in machines.items():
-        is_suitable = not machine.is_drained and (
-            machine.report is None or spec.driver in machine.report.drivers
-        )
+        is_suitable = not machine.is_drained and name not in unsuitable
         if name not in placed:
             if is_suitable and machine.is_available:
                 free.append(name)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import threading
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -48,6 +50,7 @@ class OrderStore:
         self._directory = directory
         self._lock = threading.Lock()
         directory.mkdir(mode=0o700, exist_ok=True)
+        self.errors: Mapping[str, str] = {}  # why each job's order is only in memory
         self._orders = {path.stem: _read_order(machine, path) for path in directory.glob("*.json")}
 
     def list_jobs(self) -> set[str]:
@@ -60,11 +63,20 @@ class OrderStore:
         return self._orders.get(job)
 
     def save(self, job: str, order: Order) -> None:
-        """Replace the job's order durably."""
+        """Replace the job's order. If this raises FileFault, it is replaced only in memory."""
         document = [order.machine, order.revision, order.allocation.to_json(), order.address]
+        path = self._directory / f"{job}.json"
         with self._lock:
-            write_atomic(self._directory / f"{job}.json", json.dumps(document).encode())
-            self._orders[job] = order
+            previous, self._orders[job] = self._orders.get(job), order
+            try:
+                write_atomic(path, json.dumps(document).encode())
+            except FileFault as error:
+                self.errors = {**self.errors, job: error.message}
+                if previous is not None and previous.digest != order.digest:
+                    with suppress(OSError):  # The next agent must not undo the change.
+                        path.unlink()
+                raise
+            self._clear_error(job)
 
     def discard(self, job: str, order: Order) -> None:
         """Delete the job's order, unless a newer one has replaced `order`."""
@@ -72,6 +84,10 @@ class OrderStore:
             if self._orders.get(job) is order:
                 (self._directory / f"{job}.json").unlink(missing_ok=True)
                 del self._orders[job]
+                self._clear_error(job)
+
+    def _clear_error(self, job: str) -> None:
+        self.errors = {name: error for name, error in self.errors.items() if name != job}
 
 
 def _read_order(machine: str, path: Path) -> Order:

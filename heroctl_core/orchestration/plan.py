@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from ..toolkit.jobs import KEEP, Allocation, JobVersion
 from .machines import Machine, collect_replicas, list_unreported
+from .proxies import JobProxies
 from .report import MAX_FAILURES, ReplicaReport
 
 _Assignments = dict[str, str | None]
@@ -23,6 +24,7 @@ class Observation:
         restored_revision: The revision of the last restore, or 0.
         allocation: The job's allocation, or None if none was made since the last restore.
         allocation_revision: The revision of the allocation's setting, or 0 if there is none.
+        proxies: What the job's proxies have loaded.
     """
 
     job: str
@@ -30,6 +32,7 @@ class Observation:
     restored_revision: int
     allocation: Allocation | None = None
     allocation_revision: int = 0
+    proxies: JobProxies = field(default_factory=JobProxies)
 
     @cached_property
     def replicas(self) -> Mapping[str, ReplicaReport]:
@@ -51,6 +54,16 @@ class Observation:
         if replica is None or digest is None or not self.is_available(machine):
             return False
         return replica.is_ready and digest in (replica.version, KEEP)
+
+    def is_loaded(self, machine: str, digest: str | None) -> bool:
+        """Return whether the version is ready on `machine`, and every proxy has confirmed that."""
+        return self.is_ready(machine, digest) and self.proxies.is_confirmed(self.job, machine)
+
+    def find_digest(self, machine: str) -> str | None:
+        """Return the version that `machine` is ordered to run, or else the one that it reports."""
+        ordered = self.allocation.machines.get(machine) if self.allocation else None
+        reported = self.replicas.get(machine, ReplicaReport()).version
+        return reported if ordered in (None, KEEP) else ordered
 
     def is_serving(self, machine: str) -> bool:
         """Return whether `machine` last reported any version as ready for traffic."""
@@ -106,6 +119,11 @@ def list_assignments(seen: Observation) -> _Assignments:
     }
 
 
+def list_placed(seen: Observation) -> dict[str, str]:
+    """Return the machines that are to run the job, with their digests or KEEP."""
+    return {name: digest for name, digest in list_assignments(seen).items() if digest}
+
+
 def _has_stopped(machine: str, seen: Observation) -> bool:
     response = seen.find_response(machine)
     is_confirmed = response is not None and response.is_gone and response.version is None
@@ -151,28 +169,29 @@ def plan_allocation(
         _replace_next(assignments, wanted, goal, seen)
     elif stable and target.spec.update.rollback:
         broken = [
-            m for m in wanted if assignments.get(m) == digest and not seen.is_ready(m, digest)
+            m for m in wanted if assignments.get(m) == digest and not seen.is_loaded(m, digest)
         ]
         assignments |= dict.fromkeys(broken, stable)
         _replace_next(assignments, wanted, goal, seen)
 
     available = [name for name in wanted if seen.is_available(name)]
     if available and all(
-        assignments.get(m) == digest and seen.is_ready(m, digest) for m in available
+        assignments.get(m) == digest and seen.is_loaded(m, digest) for m in available
     ):
         stable, failure = digest, None
-    needed = {key: each for key, each in versions.items() if key in (stable, *assignments.values())}
+    in_use = {stable, digest, *assignments.values()}
+    needed = {key: each for key, each in versions.items() if key in in_use}
     return Allocation(job_revision, assignments, needed, digest, stable, failure)
 
 
 def list_starting(allocation: Allocation, seen: Observation) -> list[str]:
-    """Return the available machines on which the allocation's target is not ready yet."""
+    """Return the available machines on which the allocation's target is not loaded yet."""
     return [
         name
         for name, digest in allocation.machines.items()
         if digest == allocation.target
         and seen.is_available(name)
-        and not seen.is_ready(name, digest)
+        and not seen.is_loaded(name, digest)
     ]
 
 
@@ -181,7 +200,10 @@ def _find_failure(
 ) -> str | None:
     for name in starting:
         response = seen.find_response(name) or ReplicaReport()
-        cause = f": {response.error}" if response.error else ""
+        error = seen.proxies.find_problem(seen.job, name)
+        if not seen.is_ready(name, target.digest):
+            error = response.error or error
+        cause = f": {error}" if error else ""
         if response.failures >= MAX_FAILURES:
             return f"failed {MAX_FAILURES} times on {name}{cause}"
         if name in overdue:
@@ -195,7 +217,7 @@ def _stop_unwanted(
     """Stop the other machines. If the job may overlap, they serve until they are replaced."""
     available = [name for name in wanted if seen.is_available(name)]
     is_replaced = bool(available or not wanted) and all(
-        seen.is_ready(name, assignments.get(name)) for name in available
+        seen.is_loaded(name, assignments.get(name)) for name in available
     )
     for name in [name for name in assignments if name not in wanted]:
         if name not in seen.machines:
@@ -223,10 +245,12 @@ def _start_missing(
 def _replace_next(
     assignments: _Assignments, wanted: Sequence[str], goal: str, seen: Observation
 ) -> None:
-    """Order `goal` on one more machine, once it is ready on all machines that have it."""
+    """Order `goal` on one more machine, once it is loaded on all machines that have it."""
     current = {name: assignments.get(name) for name in wanted if seen.is_available(name)}
-    if any(digest == goal and not seen.is_ready(name, goal) for name, digest in current.items()):
+    if any(digest == goal and not seen.is_loaded(name, goal) for name, digest in current.items()):
         return
+    if any(map(seen.proxies.list_behind, current)):
+        return  # A silent proxy could not release the replaced replica.
     behind = [name for name, digest in current.items() if digest not in (None, goal)]
     if behind:  # Replacing a broken replica first costs no capacity.
         assignments[min(behind, key=lambda name: (seen.is_ready(name, current[name]), name))] = goal

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from ..toolkit.jobs import KEEP, Allocation, JobSpec, JobState, JobStatus
 from ..toolkit.text import format_count
@@ -22,15 +22,58 @@ def describe_unplanned(
 
 
 def describe_progress(
-    spec: JobSpec, allocation: Allocation, wanted: Sequence[str], seen: Observation
+    spec: JobSpec,
+    allocation: Allocation,
+    wanted: Sequence[str],
+    lacks: Mapping[str, str],
+    seen: Observation,
 ) -> JobStatus:
     """Return the status of a job that is to follow `allocation`."""
     state, message = _choose_state(spec, allocation, wanted, seen)
+    if state == "stable" and len(wanted) < spec.replicas:
+        state, message = (
+            "waiting",
+            describe_shortage(spec.replicas - len(wanted), spec, lacks, seen),
+        )
+    available = filter(seen.is_available, allocation.machines if spec.replicas else ())
+    problems = filter(None, (seen.proxies.find_problem(seen.job, name) for name in available))
+    if state != "failed" and (problem := next(problems, None)):
+        target = allocation.target
+        has_begun = target != allocation.stable and target in allocation.machines.values()
+        state = "rolling" if has_begun and state != "waiting" else "waiting"
+        message = f"{message}; {problem}" if message else problem
     machines = {
         name: _describe_replica(name, digest, seen) for name, digest in allocation.machines.items()
     }
-    revision, running = allocation.job_revision, _count_running(seen)
-    return JobStatus(state, revision, spec.replicas, running, allocation.target, message, machines)
+    counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
+    revision, version = allocation.job_revision, allocation.target
+    return JobStatus(state, revision, *counts, version, message, machines, warnings)
+
+
+def describe_shortage(
+    count: int, spec: JobSpec, lacks: Mapping[str, str], seen: Observation
+) -> str:
+    """Say that a job needs `count` more machines, and why those that exist do not count."""
+    for name in spec.machines:
+        if name in lacks or not seen.is_available(name):
+            reason = lacks.get(name, "is not ready" if name in seen.machines else "is not enrolled")
+            return f"its machine {name} {reason}"
+    missing = format_count(count, "more machine")
+    example = "; {} {}".format(*min(lacks.items())) if lacks else ""
+    return f"it needs {missing}: ready, not drained, with a {spec.driver} driver{example}"
+
+
+def _list_warnings(wanted: Sequence[str], seen: Observation) -> tuple[str, ...]:
+    if not seen.proxies.records:
+        warning = (
+            "no proxy is registered, so rollouts wait for none; see heroctl ingress write --name"
+        )
+        return (warning,) if seen.proxies.route_revision else ()
+    return tuple(
+        f"the agent on {name} runs release 0.6.0, so it stops replicas without waiting for proxies"
+        for name in wanted
+        if name in seen.machines and seen.machines[name].is_outdated
+    )
 
 
 def _choose_state(
@@ -39,6 +82,7 @@ def _choose_state(
     target, stable, assignments = allocation.target, allocation.stable, allocation.machines
     if allocation.failure:
         outcome = f"; rollback to {stable}" if stable and spec.update.rollback else ""
+        outcome = "; the previous check still applies" if stable == target else outcome
         return "failed", f"version {target} {allocation.failure}{outcome}"
     leaving = [name for name in assignments if name not in wanted]
     if leaving and not all(assignments.get(name) for name in wanted):
@@ -48,11 +92,10 @@ def _choose_state(
     is_updating = stable != target or any(assignments[name] != target for name in starting)
     if (starting and is_updating) or (not pending and any(map(seen.is_available, leaving))):
         return "rolling", ""
+    if allocation.trial is not None:
+        return "rolling", "the new health check has not passed yet"
     if pending:
         return "waiting", f"it is not ready on {', '.join(pending)}"
-    if len(wanted) < spec.replicas:
-        missing = format_count(spec.replicas - len(wanted), "more machine")
-        return "waiting", f"it needs {missing}: ready, not drained, with a {spec.driver} driver"
     return "stable", ""
 
 

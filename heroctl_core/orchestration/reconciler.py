@@ -7,26 +7,23 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ..errors import Invalid, NotApplied, NotFound
 from ..toolkit.jobs import (
     ALLOCATIONS_PREFIX,
     DRAINS_PREFIX,
-    HELD_MESSAGE,
+    PROXIES_PREFIX,
     Allocation,
-    JobState,
     JobStatus,
-    JobVersion,
+    ProxyRecord,
     derive_status,
     is_run_by_heroctl,
-    parse_job_spec,
 )
 from . import plan
-from .machines import place_replicas
-from .progress import describe_progress, describe_unplanned
-from .state_reader import ClusterReader, ClusterState
+from .decisions import JobDecision, JobMemory, JobPlanner
+from .state_reader import ClusterReader
 
 if TYPE_CHECKING:
     from heroctl_core import Change, Context, Controller, ControlPlane, Job, Node
@@ -35,33 +32,16 @@ _WORKERS: Final = 32  # Concurrent writes share a log entry and its disk sync.
 _UPGRADE_POLL_S: Final = 5.0
 
 
-@dataclass(frozen=True, slots=True)
-class _Decision:
-    """The allocation and status to write, and the seconds until the job's next deadline."""
-
-    allocation: Allocation | None
-    status: JobStatus | None = None
-    again_s: float | None = None
-
-
-@dataclass(slots=True)
-class _JobMemory:
-    """What the scheduler remembers about a job. A new scheduler rebuilds it."""
-
-    placed: frozenset[str] = frozenset()
-    secrets: frozenset[str] = frozenset()
-    rollout: tuple[int, str] | None = None  # the job's revision and target
-    deadlines_s: dict[str, float] = field(default_factory=dict)  # of each starting machine
-
-
 class JobReconciler:
     """The functions that the scheduler's controller calls. Thread-safe."""
 
     def __init__(self, cp: ControlPlane, clock: Callable[[], float] = time.monotonic) -> None:
         self._cp, self._clock, self._reader = cp, clock, ClusterReader(cp)
         self._lock = threading.Lock()
-        self._jobs: dict[str, _JobMemory] = {}
+        self._jobs: dict[str, JobMemory] = {}
         self._load: Counter[str] = Counter()
+        self._host_ports: Counter[tuple[str, int]] = Counter()
+        self._proxies: dict[str, ProxyRecord] = {}  # as last seen, without their revisions
         self._upgraded_revisions: dict[int, int] = {}  # by restored revision
         self._nodes: dict[str, Node] = {}  # as last seen, to find out what a report changed
 
@@ -71,7 +51,9 @@ class JobReconciler:
             "jobs/": self._map_job_change,
             "nodes/": self._map_node_change,
             "secrets/": self._map_secret_change,
-            f"settings/{ALLOCATIONS_PREFIX}": lambda c: [c.name.removeprefix(ALLOCATIONS_PREFIX)],
+            f"settings/{ALLOCATIONS_PREFIX}": self._map_allocation_change,
+            f"settings/{PROXIES_PREFIX}": self._map_proxy_change,
+            "ingress/": lambda _: list(self._jobs),
             f"settings/{DRAINS_PREFIX}": lambda _: list(self._jobs),
         }
         return self._cp.control(
@@ -88,7 +70,7 @@ class JobReconciler:
                 name = row.name.removeprefix(ALLOCATIONS_PREFIX)
                 with suppress(Invalid):  # The reconcile replaces a malformed allocation.
                     self._record_placement(name, Allocation.from_json(name, row.value))
-                self._jobs.setdefault(name, _JobMemory())
+                self._jobs.setdefault(name, JobMemory())
             return sorted({*self._jobs, *(job.name for job in self._cp.jobs.list_managed())})
 
     def _map_job_change(self, change: Change) -> list[str]:
@@ -96,6 +78,22 @@ class JobReconciler:
             return []  # Only the status has changed.
         is_relevant = is_run_by_heroctl(change.value.spec) or change.name in self._jobs
         return [change.name] if is_relevant else []
+
+    def _map_allocation_change(self, change: Change) -> list[str]:
+        """Return the allocation's job, and those that may be waiting for a port that it had."""
+        with self._lock:
+            waiting = [n for n, job in self._jobs.items() if job.has_ports and not job.is_settled]
+        return [change.name.removeprefix(ALLOCATIONS_PREFIX), *waiting]
+
+    def _map_proxy_change(self, change: Change) -> list[str]:
+        """Return the jobs that may await the proxy, or all if more than its revision changed."""
+        with self._lock:
+            old, new = self._proxies.pop(change.name, None), None
+            if change.action == "put":
+                new = replace(ProxyRecord.from_json(change.value.value), revision=0)
+                self._proxies[change.name] = new
+            is_progress = new is not None and new == old
+            return [n for n, job in self._jobs.items() if not (is_progress and job.is_settled)]
 
     def _map_secret_change(self, change: Change) -> list[str]:
         with self._lock:
@@ -113,9 +111,10 @@ class JobReconciler:
     def reconcile(self, name: str, context: Context) -> float | None:
         """Bring the allocation and status of one job up to date."""
         with self._lock:  # The watches report changes only for known jobs, so this comes first.
-            memory = self._jobs.setdefault(name, _JobMemory())
-        watched_secrets = memory.secrets
-        state = self._reader.read(context.lock.fence if context.lock else 0)
+            memory = self._jobs.setdefault(name, JobMemory())
+            memory.is_settled = False
+        watched_secrets, term = memory.secrets, context.lock.fence if context.lock else 0
+        state = self._reader.read(term)
         job = state.find_managed_job(name)
         try:
             seen = state.observe(name, self._confirm_upgrade(state.restored_revision))
@@ -125,7 +124,13 @@ class JobReconciler:
                 context.report(job, replace(status, message=error.message).to_json())
             return _UPGRADE_POLL_S
         with self._lock:  # Each placement must see the load that the previous one added.
-            decision = self._decide(job, seen, state)
+            if job is None:
+                decision = JobDecision(plan.plan_deletion(seen))
+            else:
+                seen, now_s = memory.track_reports(seen, term), self._clock()
+                planner = JobPlanner(job, seen, memory, self._load, self._host_ports, now_s)
+                decision = planner.decide(state)
+            memory.is_settled = decision.status is None or decision.status.state == "stable"
             self._record_placement(name, decision.allocation)
             if job is None and not seen.allocation_revision:
                 del self._jobs[name]
@@ -142,52 +147,13 @@ class JobReconciler:
             self._upgraded_revisions = known
         return known[restored_revision]
 
-    def _decide(self, job: Job | None, seen: plan.Observation, state: ClusterState) -> _Decision:
-        if job is None:
-            return _Decision(plan.plan_deletion(seen))
-        is_held, desired = job.revision <= seen.restored_revision, 0
-        try:
-            spec = parse_job_spec(job.name, job.spec)  # An older node may have accepted it.
-            self._jobs[job.name].secrets, desired = spec.secret_names, spec.replicas
-            if not is_held:
-                target = state.stamp_secrets(job.name, spec)
-                running, restored = state.iter_running(seen), state.list_restored_secrets(spec)
-                obstacle = plan.find_restore_obstacle(target, seen, running, restored)
-                if obstacle is None:
-                    return self._plan_next_step(job, target, seen)
-        except (Invalid, NotFound) as error:
-            obstacle = error.message
-        job_state: JobState = "held" if is_held else "waiting"
-        message = HELD_MESSAGE if is_held else obstacle or ""
-        # This allocation is not an order. It records that the job existed after the restore, which
-        # distinguishes a later deletion from a job that the backup lacks.
-        marker = Allocation(seen.restored_revision) if seen.restored_revision else None
-        status = describe_unplanned(job_state, message, job.revision, desired, seen)
-        return _Decision(seen.allocation or marker, status)
-
-    def _plan_next_step(self, job: Job, target: JobVersion, seen: plan.Observation) -> _Decision:
-        memory, now_s, spec = self._jobs[job.name], self._clock(), target.spec
-        if memory.rollout != (rollout := (job.revision, target.digest)):
-            memory.rollout, memory.deadlines_s = rollout, {}
-        overdue = [name for name, deadline_s in memory.deadlines_s.items() if deadline_s <= now_s]
-        placed = {name: digest for name, digest in plan.list_assignments(seen).items() if digest}
-        ready = [name for name, digest in placed.items() if seen.is_ready(name, digest)]
-        wanted = place_replicas(spec, placed, ready, seen.machines, self._load)
-        allocation = plan.plan_allocation(job.revision, target, wanted, seen, overdue)
-        is_rolling = allocation.stable != allocation.target and not allocation.failure
-        memory.deadlines_s = {
-            name: memory.deadlines_s.get(name, now_s + spec.update.deadline_s)
-            for name in (plan.list_starting(allocation, seen) if is_rolling else ())
-        }
-        again_s = max(0, min(memory.deadlines_s.values()) - now_s) if memory.deadlines_s else None
-        return _Decision(allocation, describe_progress(spec, allocation, wanted, seen), again_s)
-
     def _record_placement(self, name: str, allocation: Allocation | None) -> None:
-        memory = self._jobs.setdefault(name, _JobMemory())
-        assignments = allocation.machines if allocation else {}
+        memory = self._jobs.setdefault(name, JobMemory())
         self._load.subtract(memory.placed)
-        memory.placed = frozenset(machine for machine, digest in assignments.items() if digest)
+        self._host_ports -= Counter(memory.host_ports)
+        memory.record_placement(allocation or Allocation(0))
         self._load.update(memory.placed)
+        self._host_ports.update(memory.host_ports)
 
     def _write_allocation(
         self, allocation: Allocation | None, seen: plan.Observation, context: Context

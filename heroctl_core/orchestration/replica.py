@@ -7,12 +7,12 @@ import math
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from ..toolkit.jobs import JobVersion
-from .drivers import Instance
+from ..toolkit.jobs import HealthCheck, JobVersion
+from .drivers import Instance, InstanceConfig
 from .health import Health, record_check, run_check
 from .orders import Order
 from .ports import find_address_warning
-from .report import Endpoint, ReplicaReport
+from .report import TRIAL_PASSED, Endpoint, ReplicaReport
 from .steps import Action, Step, compute_backoff_s
 
 CHECK_INTERVAL_S: Final = 2.0
@@ -47,6 +47,11 @@ class Replica:
     failures: int = 0
     error: str | None = None  # of the ordered version
     cleanup_error: str | None = None  # of stopping or removing another
+    has_run: bool = False  # since the agent started
+    never_ready: set[str] = field(default_factory=set)  # No proxy can know these instances.
+    held: set[str] = field(default_factory=set)  # the retiring instances that a proxy may know
+    withdrawal: int = 0  # This changes whenever another instance is held.
+    trial: str | None = None  # the result of the order's changed health check
 
     @property
     def ready(self) -> set[str]:
@@ -69,12 +74,15 @@ class Replica:
         """Follow `order` from now on. Another version or a new put starts without failures."""
         if _identify_attempt(order) != _identify_attempt(self.order):
             self.failures, self.error, self.retry_s = 0, None, {}
+        if _find_trial(order) != _find_trial(self.order):
+            self.trial, self.next_check_s = None, {}
         self.order = order
 
     def observe(self, instances: list[Instance]) -> None:
         """Record the present instances, and count an exit of the ordered one as a failure."""
         self.instances = {instance.config.digest: instance for instance in instances}
         running = {digest for digest, instance in self.instances.items() if instance.is_running}
+        self.has_run = self.has_run or bool(running)
         for digest in self.health.keys() - running:
             self._forget_health(digest)
             if self.order and digest == self.order.digest:
@@ -94,11 +102,10 @@ class Replica:
             if self.clock.monotonic() < self.next_check_s.get(digest, -math.inf):
                 continue
             instance, spec = self.instances[digest], self.get_version(digest).spec
-            config, check = instance.config, spec.health
-            problem = None
-            if check is not None:
-                port = config.host_ports[check.port]
-                problem = run_check(config.address, port, check.path, check.host)
+            config, trial = instance.config, _find_trial(self.order)
+            problem = _run_health_check(config, spec.health)
+            if trial is not None and digest == trial.digest and self.trial != TRIAL_PASSED:
+                self.trial = _run_health_check(config, trial.spec.health) or TRIAL_PASSED
             now_s = self.clock.monotonic()
             is_ready, uptime_s = health.is_ready, now_s - self.started_s.get(digest, now_s)
             self.health[digest] = record_check(health, problem, now_s, spec.update.min_healthy_s)
@@ -107,6 +114,8 @@ class Replica:
             is_starting = not self.health[digest].is_ready and uptime_s < _STARTUP_S
             interval_s = _STARTUP_CHECK_INTERVAL_S if is_starting else CHECK_INTERVAL_S
             self.next_check_s[digest] = now_s + interval_s
+            if self.health[digest].is_ready:
+                self.never_ready.discard(digest)
             if digest == self.digest and self.health[digest].is_ready:
                 self.error = None
                 if uptime_s >= FORGET_FAILURES_AFTER_S:
@@ -121,6 +130,8 @@ class Replica:
             self.error = error
         if error is None and is_cleanup:
             self._forget_health(step.digest)
+        elif error is None and step.action is Action.CREATE:
+            self.never_ready.add(step.digest)
         elif error is None and step.action is Action.START:
             self.health.setdefault(step.digest, Health())  # Even an immediate exit must count.
         elif error is not None and (is_cleanup or is_transient):
@@ -128,14 +139,26 @@ class Replica:
         elif error is not None:
             self._count_failure(error)
 
+    def update_holds(self, retiring: set[str]) -> None:
+        """Hold the `retiring` instances that a proxy may know, if the order asks for that."""
+        previous, order = self.held, self.order
+        is_holding = order is not None and order.machine in order.allocation.hold
+        self.held = retiring - self.never_ready if is_holding else set()
+        if self.held - previous:
+            # A release names this number, so it cannot apply to a later withdrawal.
+            self.withdrawal = max(self.withdrawal + 1, int(self.clock.time() * 1000))
+
     def update_drains(self, retiring: set[str], *, is_reported: bool) -> set[str]:
         """Start the drains of the `retiring` instances, and return those whose drain is over.
 
         A replaced instance drains only after the cluster has the report without it. Otherwise an
-        outage in the middle of a rollout would stop the only instance that the proxy knows.
+        outage in the middle of a rollout would stop the only instance that the proxy knows. A held
+        one also waits until the scheduler has released it.
         """
         now_s = self.clock.monotonic()
         self.drained_s = {key: end_s for key, end_s in self.drained_s.items() if key in retiring}
+        if self.order and self.order.allocation.hold.get(self.order.machine) != self.withdrawal:
+            retiring = retiring - self.held
         for digest in retiring - self.drained_s.keys():
             spec = self.get_version(digest).spec
             if not spec.ports or digest not in self.ready:
@@ -156,6 +179,8 @@ class Replica:
             failures=self.failures,
             error=self.error or problem or self.cleanup_error,
             warning=self._find_warning(),
+            withdrawal=self.withdrawal if self.held else 0,
+            trial=self.trial,
             endpoints=tuple(
                 Endpoint(port, self.instances[digest].config.host_ports[name])
                 for digest in sorted(self.ready - retiring)
@@ -186,6 +211,16 @@ class Replica:
         due_s = self.clock.monotonic() + compute_backoff_s(self.failures)
         for action in (Action.CREATE, Action.START):
             self.retry_s[Step(action, self.digest or "")] = due_s
+
+
+def _run_health_check(config: InstanceConfig, check: HealthCheck | None) -> str | None:
+    if check is None:
+        return None
+    return run_check(config.address, config.host_ports[check.port], check.path, check.host)
+
+
+def _find_trial(order: Order | None) -> JobVersion | None:
+    return None if order is None else order.allocation.trial
 
 
 def _identify_attempt(order: Order | None) -> tuple[str | None, int] | None:

@@ -15,6 +15,7 @@ from ..errors import Invalid
 from ..toolkit.jobs import JobVersion
 
 MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
+TRIAL_PASSED: Final = "passed"
 _ERROR_CHARACTERS: Final = 600  # Docker's errors are long, and end with the reason.
 _DIGEST: Final = re.compile(r"[0-9a-f]{12}")
 _JOB_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -40,6 +41,8 @@ class ReplicaReport:
         error: The last error, which must not contain variables, secrets or the job's output.
         endpoints: The ports of all versions that may receive traffic.
         warning: A likely mistake that does not keep the job from running.
+        withdrawal: A number that names the last withdrawal of a held replica, while it runs.
+        trial: TRIAL_PASSED, or why the allocation's changed health check fails.
     """
 
     order: int = 0
@@ -50,6 +53,8 @@ class ReplicaReport:
     error: str | None = None
     endpoints: tuple[Endpoint, ...] = ()
     warning: str | None = None
+    withdrawal: int = 0
+    trial: str | None = None
 
     def verify_version(self, job: str, published: object) -> JobVersion | None:
         """Parse the version that the agent has published, unless it is not the reported one."""
@@ -70,6 +75,8 @@ class ReplicaReport:
             "error": _sanitize(self.error),
             "endpoints": [list(endpoint) for endpoint in self.endpoints],
             **({"warning": _sanitize(self.warning)} if self.warning else {}),
+            **({"withdrawal": self.withdrawal} if self.withdrawal else {}),
+            **({"trial": _sanitize(self.trial)} if self.trial else {}),
         }
 
     @classmethod
@@ -88,7 +95,12 @@ class ReplicaReport:
             } if version is None or _DIGEST.fullmatch(version):
                 endpoints = tuple(Endpoint(*pair) for pair in pairs if _is_port_pair(pair))
                 error, warning = _sanitize(error), _sanitize(optional.get("warning"))
-                return cls(order, version, is_ready, is_gone, failures, error, endpoints, warning)
+                withdrawal = optional.get("withdrawal")
+                return cls(
+                    *(order, version, is_ready, is_gone, failures, error, endpoints, warning),
+                    withdrawal=withdrawal if isinstance(withdrawal, int) else 0,
+                    trial=_sanitize(optional.get("trial")),
+                )
         return cls(error="the agent's report is malformed")
 
 
@@ -113,32 +125,48 @@ class _LazyReplicas(Mapping[str, ReplicaReport]):
 
 @dataclass(frozen=True, slots=True)
 class MachineReport:
-    """The drivers of a machine (`container`, `process`), and the state of each of its jobs."""
+    """What an agent reports about its machine.
+
+    Attributes:
+        drivers: The kinds of jobs that it can run: `container`, `process` or both.
+        jobs: The state of each job.
+        warnings: Problems of the machine that need an operator. Each raises an alert.
+        session: The id that tells the agent from a clone, or None for release 0.6.0.
+        keys: The keys of a job spec that the agent supports. Release 0.6.0 lists none.
+    """
 
     drivers: tuple[str, ...] = ()
     jobs: Mapping[str, ReplicaReport] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
+    session: str | None = None
+    keys: tuple[str, ...] = ()
 
     def to_json(self) -> dict[str, Any]:
         """Return the status of the machine's node."""
         jobs = {name: replica.to_json() for name, replica in self.jobs.items()}
-        return {"drivers": list(self.drivers), "jobs": jobs}
+        more = {"warnings": list(self.warnings), "session": self.session, "keys": list(self.keys)}
+        return {"drivers": list(self.drivers), "jobs": jobs, **{k: v for k, v in more.items() if v}}
 
     @classmethod
     def from_json(cls, document: object) -> MachineReport | None:
         """Parse a node's status. Return None if it is missing or is not an agent's report."""
         match document:
-            case {"drivers": list(drivers), "jobs": dict(entries)}:
+            case {"drivers": list(drivers), "jobs": dict(entries), **more}:
                 jobs = _LazyReplicas({n: e for n, e in entries.items() if _JOB_NAME.fullmatch(n)})
-                return cls(tuple(name for name in drivers if isinstance(name, str)), jobs)
+                warnings, keys = _parse_texts(more.get("warnings")), _parse_texts(more.get("keys"))
+                session = _sanitize(more.get("session"))
+                return cls(_parse_texts(drivers), jobs, warnings, session, keys)
         return None
+
+
+def _parse_texts(items: object) -> tuple[str, ...]:
+    return tuple(item for item in items if type(item) is str) if isinstance(items, list) else ()
 
 
 def find_changed_jobs(old: object, new: object) -> set[str] | None:
     """Return the jobs in which two statuses of a node differ, or None if more has changed."""
     match old, new:
-        case {"drivers": drivers, "jobs": dict(before)}, {"drivers": same, "jobs": dict(after)} if (
-            drivers == same
-        ):
+        case {"jobs": dict(before), **rest}, {"jobs": dict(after), **same} if rest == same:
             return {
                 name for name in {*before, *after} if _differs(before.get(name), after.get(name))
             }
@@ -146,9 +174,9 @@ def find_changed_jobs(old: object, new: object) -> set[str] | None:
 
 
 def _differs(old: object, new: object) -> bool:
-    """Compare two entries. The order that a ready replica follows affects no decision."""
+    """Compare two entries. The order that a ready replica follows matters only in a trial."""
     if old != new and isinstance(old, dict) and isinstance(new, dict) and new.get("is_ready"):
-        return {**old, "order": new.get("order")} != new
+        return "trial" in new or {**old, "order": new.get("order")} != new
     return old != new
 
 

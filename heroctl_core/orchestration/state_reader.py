@@ -11,16 +11,19 @@ from ..errors import Invalid, NotFound
 from ..toolkit.jobs import (
     ALLOCATIONS_PREFIX,
     DRAINS_PREFIX,
+    PROXIES_PREFIX,
     RUNNING_PREFIX,
     Allocation,
     JobSpec,
     JobVersion,
+    ProxyRecord,
     SecretStamp,
     is_run_by_heroctl,
     is_shared_with_job,
 )
 from .machines import Machine
 from .plan import Observation
+from .proxies import JobProxies
 from .report import find_changed_jobs
 
 if TYPE_CHECKING:
@@ -35,6 +38,8 @@ class ClusterState:
     view: View
     restored_revision: int
     machines: Mapping[str, Machine]
+    route_revisions: Mapping[str, int]  # of the newest route to each job
+    proxies: Mapping[str, ProxyRecord]
 
     def find_managed_job(self, name: str) -> Job | None:
         """Return the job, or None if it does not exist or lacks `run_by: heroctl`."""
@@ -55,10 +60,15 @@ class ClusterState:
                 allocation = Allocation.from_json(job, row.value)
         if allocation and not allocation.is_order(restored) and allocation != Allocation(restored):
             allocation = None
-        return Observation(job, self.machines, restored, allocation, row.revision if row else 0)
+        routed, revision = self.route_revisions.get(job, 0), row.revision if row else 0
+        records = {name: each for name, each in self.proxies.items() if routed or job in each.jobs}
+        proxies = JobProxies(records, routed)
+        return Observation(job, self.machines, restored, allocation, revision, proxies)
 
     def stamp_secrets(self, job: str, spec: JobSpec) -> JobVersion:
         """Return the version that runs `spec` with the current secrets.
+
+        A job without replicas needs no secret, so that it can always be stopped.
 
         Raises:
             NotFound: A secret does not exist.
@@ -66,16 +76,20 @@ class ClusterState:
         """
         stamps = {}
         for name in sorted(spec.secret_names):
-            secret = self._get_secret(name)
-            if not is_shared_with_job(secret.metadata, job):
+            secret = self._find_secret(name)
+            if spec.replicas and secret is None:
+                raise NotFound(f"secret {name} does not exist")
+            if spec.replicas and secret and not is_shared_with_job(secret.metadata, job):
                 raise Invalid(f"secret {name} does not allow this job: add it to metadata.jobs")
-            stamps[name] = SecretStamp(secret.version, secret.modified_ms)
+            stamps[name] = SecretStamp(
+                *((secret.version, secret.modified_ms) if secret else (0, 0))
+            )
         return JobVersion(spec, stamps)
 
     def list_restored_secrets(self, spec: JobSpec) -> list[str]:
         """Return the secrets of `spec` that have not been put since the last restore."""
-        names = sorted(spec.secret_names)
-        return [name for name in names if self._get_secret(name).revision <= self.restored_revision]
+        secrets = map(self._find_secret, sorted(spec.secret_names if spec.replicas else ()))
+        return [each.name for each in secrets if each and each.revision <= self.restored_revision]
 
     def iter_running(self, seen: Observation) -> Iterator[JobVersion]:
         """Yield the versions of a job that the agents have published since a restore."""
@@ -84,11 +98,9 @@ class ClusterState:
             if version := replica.verify_version(seen.job, row and row.value):
                 yield version
 
-    def _get_secret(self, name: str) -> Secret:
+    def _find_secret(self, name: str) -> Secret | None:
         row = self.view.get(self.cp.secrets.table, name)
-        if row is None:
-            raise NotFound(f"secret {name} does not exist")
-        return self.cp.secrets.decode_row(name, row)
+        return None if row is None else self.cp.secrets.decode_row(name, row)
 
     def _find_setting(self, name: str) -> Setting | None:
         row = self.view.get(self.cp.settings.table, name)
@@ -102,6 +114,7 @@ class ClusterReader:
         self._cp = cp
         self._last_restore = (-1, -1), 0  # a term and an epoch, and their restored revision
         self._parsed: Mapping[tuple[str, bytes, int, bool], Machine] = {}
+        self._routes: tuple[int | None, Mapping[str, int]] = None, {}  # with their fingerprint
 
     def read(self, term: int) -> ClusterState:
         """Return this node's state, which includes each change that its watches have delivered.
@@ -116,7 +129,21 @@ class ClusterReader:
             period, restored = (term, cp.view().epoch), cp.restored_revision()
             view = cp.view(consistency="stale")
         self._last_restore = period, restored
-        return ClusterState(cp, view, restored, self._read_machines(view, restored))
+        machines, routes = self._read_machines(view, restored), self._read_routes(view)
+        return ClusterState(cp, view, restored, machines, routes, self._read_proxies(view))
+
+    def _read_routes(self, view: View) -> Mapping[str, int]:
+        ingress, (known, revisions) = self._cp.ingress, self._routes
+        if known != (fingerprint := view.fingerprint(ingress.table)):
+            routes = [ingress.decode_row(*item) for item in view.items(ingress.table)]
+            revisions = {r.job: r.revision for r in sorted(routes, key=lambda r: r.revision)}
+            self._routes = fingerprint, revisions
+        return revisions
+
+    def _read_proxies(self, view: View) -> dict[str, ProxyRecord]:
+        settings = self._cp.settings
+        rows = [settings.decode_row(*item) for item in view.by_name(settings.table, PROXIES_PREFIX)]
+        return {r.name.removeprefix(PROXIES_PREFIX): ProxyRecord.from_json(r.value) for r in rows}
 
     def _read_machines(self, view: View, restored: int) -> dict[str, Machine]:
         cp, known, parsed = self._cp, self._parsed, {}

@@ -49,9 +49,10 @@ class Supervisor:
         ports: PortPool,
         on_change: Callable[[], None],
         clock: TimeSource,
+        may_resume: Callable[[str], bool],
     ) -> None:
         self._client, self._orders, self._drivers, self._ports = client, orders, drivers, ports
-        self._on_change, self._clock = on_change, clock
+        self._on_change, self._clock, self._may_resume = on_change, clock, may_resume
         self._replicas: dict[str, Replica] = {}
         self._steps: dict[str, tuple[Step, Future[None]]] = {}
         self._states: dict[str, LocalJob] = {}
@@ -130,7 +131,11 @@ class Supervisor:
             return None
         retiring = select_retiring(order, replica.instances, replica.ready) if order else set()
         version = None if replica.digest is None else replica.get_version(replica.digest)
+        replica.update_holds(retiring)
         report = replica.build_report(retiring, is_busy=not is_settled)
+        may_start = not version or version.spec.may_overlap or replica.has_run
+        if not (may_start := may_start or self._may_resume(job)):
+            report = replace(report, error="it starts once the cluster has confirmed the order")
         is_observed = engine_error is None or (
             job in self._states and self._states[job].is_observed
         )
@@ -141,7 +146,7 @@ class Supervisor:
             self._states[job] = state
             self._on_change()
         drained = replica.update_drains(retiring, is_reported=self._reported.get(job) == state)
-        if order is not None and is_settled:
+        if order is not None and is_settled and may_start:
             for step in plan_steps(order, replica.instances, drained):
                 if self._clock.monotonic() >= replica.retry_s.get(step, 0.0):
                     self._start_step(replica, order, step)

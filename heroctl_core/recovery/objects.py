@@ -28,10 +28,15 @@ class ObjectSelector:
         return cls(kind, name)
 
     def select(self, names: Collection[str]) -> list[str]:
-        """Return the selected names, sorted. Names may contain wildcards, so an exact one wins."""
-        if self.name is None:
-            return sorted(names)
-        return [self.name] if self.name in names else sorted(filter(compile_glob(self.name), names))
+        """Return the selected names, sorted. Names may contain wildcards, so an exact one wins.
+
+        The settings under `heroctl/` control what runs now, so only their exact names select them.
+        """
+        if self.name is not None and self.name in names:
+            return [self.name]
+        if self.kind == "setting":
+            names = [name for name in names if not name.startswith("heroctl/")]
+        return sorted(names if self.name is None else filter(compile_glob(self.name), names))
 
 
 EVERY_OBJECT: Final = tuple(ObjectSelector(kind) for kind in KIND_TABLES)

@@ -4,6 +4,8 @@ from ..values.allocation import (
     ALLOCATIONS_PREFIX,
     DRAINS_PREFIX,
     KEEP,
+    RIVAL_NAME,
+    RIVAL_REFRESH_S,
     RUNNING_PREFIX,
     Allocation,
     JobVersion,
@@ -11,7 +13,7 @@ from ..values.allocation import (
     parse_order,
 )
 from ..values.job_secrets import is_shared_with_job
-from ..values.job_spec import JobSpec, is_run_by_heroctl, parse_job_spec
+from ..values.job_spec import SPEC_KEYS, HealthCheck, JobSpec, is_run_by_heroctl, parse_job_spec
 from ..values.job_status import HELD_MESSAGE, JobState, JobStatus, derive_status
 from ..values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
 
@@ -21,8 +23,12 @@ __all__ = [
     "HELD_MESSAGE",
     "KEEP",
     "PROXIES_PREFIX",
+    "RIVAL_NAME",
+    "RIVAL_REFRESH_S",
     "RUNNING_PREFIX",
+    "SPEC_KEYS",
     "Allocation",
+    "HealthCheck",
     "JobSpec",
     "JobState",
     "JobStatus",

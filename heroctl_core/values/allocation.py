@@ -16,6 +16,9 @@ DRAINS_PREFIX: Final = "heroctl/drains/"  # followed by MACHINE
 # Followed by MACHINE/JOB. After a restore, an agent publishes here the version that it runs. The
 # version contains the job's `env`, so it cannot be part of the node's status.
 RUNNING_PREFIX: Final = "heroctl/running/"
+# In place of JOB: an agent that finds its machine taken by another keeps rewriting this setting.
+RIVAL_NAME: Final = "_second-agent"
+RIVAL_REFRESH_S: Final = 60.0
 # In place of a digest: the machine continues with its previous order. Reports are untrusted, so a
 # version that is known only from a report never becomes part of an allocation.
 KEEP: Final = "keep"
@@ -73,10 +76,13 @@ class Allocation:
             is a revision at which the job existed; for a held job, that of the restore.
         machines: The digest that each machine must run, KEEP, or None if it must stop and confirm
             that. A machine that is not listed must not run the job either.
-        versions: The versions that `machines` and `stable` refer to, by digest.
+        versions: The versions that `machines`, `target` and `stable` refer to, by digest.
         target: The digest that the job row asks for, or None if the job is deleted or held.
         stable: The last digest that was ready on all machines, to which a rollback returns.
         failure: Why the rollout of `target` was stopped, or None.
+        hold: The machines that must keep a replaced replica running for the proxies. Each maps to
+            the `withdrawal` of its report that every proxy has confirmed, or to 0.
+        trial: The target with a changed health check, which decides nothing until it has passed.
     """
 
     job_revision: int
@@ -85,6 +91,8 @@ class Allocation:
     target: str | None = None
     stable: str | None = None
     failure: str | None = None
+    hold: Mapping[str, int] = field(default_factory=dict)
+    trial: JobVersion | None = None
 
     def is_order(self, restored_revision: int) -> bool:
         """Return whether agents may act on this, given a restored revision that was read later."""
@@ -107,6 +115,8 @@ class Allocation:
             "target": self.target,
             "stable": self.stable,
             "failure": self.failure,
+            **({"hold": dict(self.hold)} if self.hold else {}),
+            **({"trial": self.trial.to_json()} if self.trial else {}),
         }
 
     @classmethod
@@ -120,12 +130,14 @@ class Allocation:
                 "target": str() | None as target,
                 "stable": str() | None as stable,
                 "failure": str() | None as failure,
-            } if is_job_name(job):
+                **more,
+            } if is_job_name(job) and isinstance(hold := more.get("hold", {}), dict):
+                trial = JobVersion.from_json(job, more["trial"]) if "trial" in more else None
                 parsed = [JobVersion.from_json(job, version) for version in stored.values()]
                 versions = {version.digest: version for version in parsed}
                 known = [None, *versions]
                 if stable in known and all(item in [KEEP, *known] for item in machines.values()):
-                    return cls(revision, machines, versions, target, stable, failure)
+                    return cls(revision, machines, versions, target, stable, failure, hold, trial)
         raise Invalid(f"the allocation of job {job} is malformed")
 
 

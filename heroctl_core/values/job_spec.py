@@ -55,6 +55,10 @@ class UpdatePolicy:
     rollback: bool = True
 
 
+_NESTED_KEYS: Final = {"health": HealthCheck.__match_args__, "update": UpdatePolicy.__match_args__}
+SPEC_KEYS: Final = (*KEYS, *(f"{key}.{sub}" for key, subs in _NESTED_KEYS.items() for sub in subs))
+
+
 @dataclass(frozen=True, slots=True)
 class Volume:
     """A named volume and the path at which the container sees it."""
@@ -96,6 +100,11 @@ class JobSpec:
     def driver(self) -> str:
         """The kind of driver that the job needs: `container` or `process`."""
         return "container" if self.image else "process"
+
+    def list_keys(self) -> list[str]:
+        """Return the keys that the spec uses, named as in SPEC_KEYS."""
+        nested = [f"{key}.{sub}" for key in _NESTED_KEYS for sub in self.document.get(key, ())]
+        return [*self.document, *nested]
 
 
 def is_run_by_heroctl(spec: Mapping[str, Any]) -> bool:

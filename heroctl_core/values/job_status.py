@@ -30,6 +30,7 @@ class JobStatus:
         version: The digest of the version that the job row asks for, if it is known.
         message: The reason for the state, or an empty string.
         machines: A short description of the replica on each machine.
+        warnings: The reasons why a rollout of the job would not be safe.
     """
 
     state: JobState
@@ -39,6 +40,7 @@ class JobStatus:
     version: str | None = None
     message: str = ""
     machines: Mapping[str, str] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
     _is_from_backup: bool = field(default=False, kw_only=True, repr=False, compare=False)
 
     @property
@@ -48,7 +50,8 @@ class JobStatus:
 
     def to_json(self) -> dict[str, Any]:
         """Return the status as a JSON object."""
-        return {name: getattr(self, name) for name in self.__match_args__}
+        document: dict[str, Any] = {name: getattr(self, name) for name in self.__match_args__}
+        return document | {"warnings": list(self.warnings)}
 
     @classmethod
     def from_json(cls, document: object) -> JobStatus | None:
@@ -69,8 +72,11 @@ class JobStatus:
                 "version": str() | None as version,
                 "message": str(message),
                 "machines": dict(machines),
+                **more,
             } if type(desired) is type(running) is int:  # The pattern also matches booleans.
-                return cls(state, revision, desired, running, version, message, machines)
+                listed = more.get("warnings")
+                warnings = tuple(map(str, listed)) if isinstance(listed, list) else ()
+                return cls(state, revision, desired, running, version, message, machines, warnings)
         return None
 
 

@@ -18,11 +18,13 @@ class RouteFailure:
         job: The job of the route.
         message: The reason.
         is_unconfirmed: Whether the proxy may still use replicas that the job has withdrawn.
+        machines: The machines whose replicas the proxy cannot reach.
     """
 
     job: str
     message: str
     is_unconfirmed: bool = False
+    machines: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,16 +35,22 @@ class ProxyRecord:
         revision: The cluster revision that was read before the loaded file was built, or 0.
         error: Why the proxy loads no file at all, or None. `revision` does not advance meanwhile.
         routes: The routes that are not served as declared, by name.
+        jobs: The jobs to which the loaded file sends traffic.
     """
 
     revision: int = 0
     error: str | None = None
     routes: Mapping[str, RouteFailure] = field(default_factory=dict)
+    jobs: tuple[str, ...] = ()
 
-    def confirms(self, job: str, revision: int) -> bool:
-        """Return whether the proxy's upstreams for `job` reflect all reports up to `revision`."""
+    def confirms(self, job: str, revision: int, machine: str | None = None) -> bool:
+        """Return whether the proxy's upstreams for `job` reflect all reports up to `revision`.
+
+        With `machine`, only the replicas that this machine offers are considered.
+        """
         return revision <= self.revision and not any(
-            failure.job == job and failure.is_unconfirmed for failure in self.routes.values()
+            failure.job == job and failure.is_unconfirmed and machine in (None, *failure.machines)
+            for failure in self.routes.values()
         )
 
     def find_route_error(self, job: str) -> str | None:
@@ -63,15 +71,22 @@ class ProxyRecord:
             case {"revision": int(revision), "error": str() | None as error, "routes": dict(items)}:
                 routes = {name: f for name, item in items.items() if (f := _parse_failure(item))}
                 if len(routes) == len(items):
-                    return cls(revision, error and _sanitize(error), routes)
+                    jobs = _parse_names(document, "jobs")
+                    return cls(revision, error and _sanitize(error), routes, jobs)
         return cls(error="its record is malformed")
 
 
 def _parse_failure(document: object) -> RouteFailure | None:
     match document:
         case {"job": str(job), "message": str(message), "is_unconfirmed": bool(is_unconfirmed)}:
-            return RouteFailure(job, _sanitize(message), is_unconfirmed)
+            machines = _parse_names(document, "machines")
+            return RouteFailure(job, _sanitize(message), is_unconfirmed, machines)
     return None
+
+
+def _parse_names(document: object, key: str) -> tuple[str, ...]:
+    names = document.get(key) if isinstance(document, Mapping) else None
+    return tuple(map(str, names)) if isinstance(names, list | tuple) else ()
 
 
 def _sanitize(text: str) -> str:

@@ -75,7 +75,9 @@ def proxy() -> FakeProxy:
 def loader(proxy: FakeProxy) -> RouteLoader:
     """Return a loader that was restarted after it had loaded ROUTES."""
     first = RouteLoader(proxy)
-    assert first.converge(build_table(ROUTES, m1={"web": 1, "shop": 2}), 1, 0) == ProxyRecord(1)
+    assert first.converge(build_table(ROUTES, m1={"web": 1, "shop": 2}), 1, 0) == ProxyRecord(
+        1, jobs=("shop", "web")
+    )
     assert first.loaded is not None
     return RouteLoader(
         proxy, LoadedRoutes.from_json(json.loads(json.dumps(first.loaded.to_json())))
@@ -88,14 +90,16 @@ def test_rejected_route_keeps_its_definition_and_affects_no_other(
     routes = ROUTES | {"shop": "https://store", "blog": "http://blog"}
     table = build_table(routes, m1={"web": 3, "shop": 4, "blog": 5})
     record = loader.converge(table, 2, 0)
-    assert record == ProxyRecord(2, None, {"shop": RouteFailure("shop", "no certificate")})
+    assert record == ProxyRecord(
+        2, None, {"shop": RouteFailure("shop", "no certificate")}, ("blog", "shop", "web")
+    )
     assert proxy.served == {"web": ["[::1]:3"], "shop": ["[::1]:4"], "blog": ["[::1]:5"]}
     assert not any(site.tls for site in proxy.file)
     assert record.confirms("shop", 2) and not record.confirms("shop", 3)
 
     proxy.has_certificate = True
     assert loader.converge(table, 3, loader.retry_s - 1).routes
-    assert loader.converge(table, 4, loader.retry_s) == ProxyRecord(4)
+    assert loader.converge(table, 4, loader.retry_s) == ProxyRecord(4, jobs=("blog", "shop", "web"))
     assert proxy.served.keys() == {"web", "store", "blog"} and loader.retry_s == math.inf
 
 
@@ -105,9 +109,9 @@ def test_proxy_is_blamed_if_the_last_good_routes_fail_too(
     loader.converge(build_table(ROUTES), 2, 0)
     proxy.is_down = True
     table = build_table(ROUTES | {"blog": "http://blog"})
-    assert loader.converge(table, 3, 0) == ProxyRecord(2, "down")
+    assert loader.converge(table, 3, 0) == ProxyRecord(2, "down", jobs=("shop", "web"))
     proxy.is_down = False
-    assert loader.converge(table, 4, loader.retry_s) == ProxyRecord(4)
+    assert loader.converge(table, 4, loader.retry_s) == ProxyRecord(4, jobs=("blog", "shop", "web"))
 
 
 def test_first_load_survives_a_bad_route_and_leaves_no_guess_in_the_file(proxy: FakeProxy) -> None:
@@ -150,7 +154,7 @@ def test_previous_upstream_stays_unconfirmed_while_the_new_one_refuses(
     assert "cannot connect to [::1]:9" in (record.find_route_error("web") or "")
     assert ProxyRecord.from_json(record.to_json()) == record
     proxy.closed_ports = set()
-    assert loader.converge(table, 3, loader.retry_s) == ProxyRecord(3)
+    assert loader.converge(table, 3, loader.retry_s) == ProxyRecord(3, jobs=("shop", "web"))
     assert "[::1]:9" in proxy.served["web"] and "[::1]:1" not in proxy.served["web"]
 
 

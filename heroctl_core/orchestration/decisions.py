@@ -1,0 +1,184 @@
+"""Choose a job's next allocation and status from one view of the state."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import product
+from typing import TYPE_CHECKING
+
+from ..errors import Invalid, NotFound
+from ..toolkit.jobs import (
+    HELD_MESSAGE,
+    Allocation,
+    JobSpec,
+    JobState,
+    JobStatus,
+    JobVersion,
+    parse_job_spec,
+)
+from . import plan, precautions
+from .machines import place_replicas
+from .progress import describe_progress, describe_unplanned
+from .report import ReplicaReport
+from .state_reader import ClusterState
+
+if TYPE_CHECKING:
+    from heroctl_core import Job
+
+
+@dataclass(frozen=True, slots=True)
+class JobDecision:
+    """The allocation and status to write, and the seconds until the job's next deadline."""
+
+    allocation: Allocation | None
+    status: JobStatus | None = None
+    again_s: float | None = None
+
+
+@dataclass(slots=True)
+class JobMemory:
+    """What the scheduler remembers about a job. A new scheduler rebuilds it."""
+
+    placed: frozenset[str] = frozenset()
+    host_ports: frozenset[tuple[str, int]] = frozenset()  # with their machines
+    secrets: frozenset[str] = frozenset()
+    has_ports: bool = False  # whether the spec asks for fixed ports
+    is_settled: bool = False  # If not, a proxy's progress or another job's stop may help it.
+    rollout: tuple[int, str] | None = None  # the job's revision and target
+    deadlines_s: dict[str, float] = field(default_factory=dict)  # of each starting machine
+    reports: dict[str, tuple[ReplicaReport, int]] = field(default_factory=dict)
+    term: int = 0  # in which `reports` were seen
+
+    def record_placement(self, allocation: Allocation) -> None:
+        """Record the job's machines, and the ports that it uses or would need for a rollback."""
+        self.placed = frozenset(name for name, digest in allocation.machines.items() if digest)
+        ports = {port for v in allocation.versions.values() for port in v.spec.host_ports.values()}
+        stopping = {p for p in self.host_ports if allocation.machines.get(p[0], "") is None}
+        self.host_ports = frozenset(product(self.placed, ports)) | stopping
+
+    def track_reports(self, seen: plan.Observation, term: int) -> plan.Observation:
+        """Add to `seen` the revision at which each machine's endpoints were first seen.
+
+        The latest report would not do: on a busy machine, no proxy would ever catch up with it.
+        """
+        known = self.reports if term == self.term else {}
+        self.reports, self.term = {}, term
+        for name, new in seen.replicas.items() if seen.proxies.records else ():
+            old, revision = known.get(name, (None, 0))
+            if (
+                old is None
+                or old.endpoints != new.endpoints
+                or new.withdrawal not in (0, old.withdrawal)
+                or revision <= seen.restored_revision
+            ):
+                revision = seen.machines[name].report_revision
+            self.reports[name] = new, revision
+        awaited = {name: revision for name, (_, revision) in self.reports.items()}
+        return replace(seen, proxies=replace(seen.proxies, awaited=awaited)) if awaited else seen
+
+
+@dataclass(frozen=True, slots=True)
+class JobPlanner:
+    """One decision about a job. `load` is the number of allocations on each machine."""
+
+    job: Job
+    seen: plan.Observation
+    memory: JobMemory
+    load: Mapping[str, int]
+    taken_ports: Collection[tuple[str, int]]  # the fixed ports of all jobs, with their machines
+    now_s: float
+
+    def decide(self, state: ClusterState) -> JobDecision:
+        """Plan the job's next step, or leave it as it runs if it is held or blocked."""
+        job, seen = self.job, self.seen
+        try:
+            spec = parse_job_spec(job.name, job.spec)  # An older node may have accepted it.
+        except Invalid as error:
+            return self._leave_alone(error.message, 0)
+        self.memory.secrets, self.memory.has_ports = spec.secret_names, bool(spec.host_ports)
+        if job.revision <= seen.restored_revision:
+            return self._leave_alone(HELD_MESSAGE, spec.replicas)
+        try:
+            target = state.stamp_secrets(job.name, spec)
+        except (Invalid, NotFound) as error:
+            return self._postpone(error.message, spec, is_stopping_only=True)
+        running, restored = state.iter_running(seen), state.list_restored_secrets(spec)
+        if obstacle := plan.find_restore_obstacle(target, seen, running, restored):
+            return self._leave_alone(obstacle, spec.replicas)
+        lacks = self._find_unsuitable(spec)
+        wanted = self._place(spec, lacks)
+        if obstacle := precautions.find_shortage(job.revision, target, wanted, lacks, seen):
+            return self._postpone(obstacle, spec)
+        return self._plan_next_step(job.revision, target, wanted, lacks)
+
+    def _leave_alone(self, message: str, desired: int) -> JobDecision:
+        job, seen = self.job, self.seen
+        is_held = job.revision <= seen.restored_revision
+        state: JobState = "held" if is_held else "waiting"
+        message = HELD_MESSAGE if is_held else message
+        # This allocation is not an order. It records that the job existed after the restore, which
+        # distinguishes a later deletion from a job that the backup lacks.
+        marker = Allocation(seen.restored_revision) if seen.restored_revision else None
+        status = describe_unplanned(state, message, job.revision, desired, seen)
+        return JobDecision(seen.allocation or marker, status)
+
+    def _postpone(
+        self, obstacle: str, spec: JobSpec, *, is_stopping_only: bool = False
+    ) -> JobDecision:
+        """Continue with the previous version, so that drains and rollbacks still happen."""
+        old, waiting = self.seen.allocation, self._leave_alone(obstacle, spec.replicas)
+        if old is None:
+            return waiting
+        previous = old.trial or old.versions.get(old.target or "")
+        if previous is None and plan.list_placed(self.seen):  # Release 0.6.0 drops a failed target.
+            previous = old.versions.get(old.stable or "")
+        if previous is None:
+            return waiting
+        lacks = self._find_unsuitable(previous.spec)
+        if is_stopping_only:
+            wanted = precautions.select_remaining(spec, self.seen)
+        else:
+            wanted = self._place(previous.spec, lacks)
+        step = self._plan_next_step(old.job_revision, previous, wanted, lacks)
+        return replace(step, status=waiting.status)
+
+    def _find_unsuitable(self, spec: JobSpec) -> dict[str, str]:
+        lacks = {
+            name: machine.find_lack(spec, self._select_taken_ports(spec, name))
+            for name, machine in self.seen.machines.items()
+        }
+        return {name: lack for name, lack in lacks.items() if lack}
+
+    def _select_taken_ports(self, spec: JobSpec, machine: str) -> list[int]:
+        pairs = [(machine, port) for port in spec.host_ports.values()]
+        return [p[1] for p in pairs if p in self.taken_ports and p not in self.memory.host_ports]
+
+    def _place(self, spec: JobSpec, lacks: Collection[str]) -> list[str]:
+        placed = plan.list_placed(self.seen)
+        ready = [name for name, digest in placed.items() if self.seen.is_ready(name, digest)]
+        return place_replicas(spec, placed, ready, self.seen.machines, self.load, lacks)
+
+    def _plan_next_step(
+        self, job_revision: int, target: JobVersion, wanted: list[str], lacks: Mapping[str, str]
+    ) -> JobDecision:
+        memory, seen, now_s, spec = self.memory, self.seen, self.now_s, target.spec
+        if memory.rollout != (rollout := (job_revision, target.digest)):
+            memory.rollout, memory.deadlines_s = rollout, {}
+        overdue = [name for name, deadline_s in memory.deadlines_s.items() if deadline_s <= now_s]
+        proven = precautions.select_proven_version(target, seen)
+        allocation = plan.plan_allocation(job_revision, proven, wanted, seen, overdue)
+        starting = (
+            plan.list_starting(allocation, seen) if allocation.stable != proven.digest else []
+        )
+        if proven is not target:
+            allocation = precautions.add_trial(allocation, target, seen, overdue)
+            starting += precautions.list_unproven(target, seen)
+        memory.deadlines_s = {
+            name: memory.deadlines_s.get(name, now_s + spec.update.deadline_s)
+            for name in (() if allocation.failure else starting)
+        }
+        again_s = max(0, min(memory.deadlines_s.values()) - now_s) if memory.deadlines_s else None
+        allocation = precautions.add_holds(allocation, seen) if spec.replicas else allocation
+        status = describe_progress(spec, allocation, wanted, lacks, seen)
+        return JobDecision(allocation, status, again_s)

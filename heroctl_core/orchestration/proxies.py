@@ -1,0 +1,46 @@
+"""What the registered proxies have confirmed about one job. Everything here is pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ..toolkit.jobs import ProxyRecord
+
+
+@dataclass(frozen=True, slots=True)
+class JobProxies:
+    """The proxies that send traffic to a job, or are to do so.
+
+    Attributes:
+        records: The record of each of these proxies, by name.
+        route_revision: The revision of the newest route to the job, or 0 if it has no route.
+        awaited: For each machine, a revision at which it reported its present endpoints.
+    """
+
+    records: Mapping[str, ProxyRecord] = field(default_factory=dict)
+    route_revision: int = 0
+    awaited: Mapping[str, int] = field(default_factory=dict)
+
+    def list_behind(self, machine: str) -> list[str]:
+        """Return the proxies that have not loaded a file since the report of `machine`."""
+        revision = max(self.awaited.get(machine, 0), self.route_revision)
+        return [name for name, record in self.records.items() if record.revision < revision]
+
+    def is_confirmed(self, job: str, machine: str) -> bool:
+        """Return whether every proxy has loaded the endpoints that `machine` reports."""
+        revision = max(self.awaited.get(machine, 0), self.route_revision)
+        return all(record.confirms(job, revision, machine) for record in self.records.values())
+
+    def is_withdrawn(self, job: str, machine: str) -> bool:
+        """Return whether no proxy can still use an endpoint that `machine` no longer reports."""
+        return all(record.confirms(job, self.awaited[machine]) for record in self.records.values())
+
+    def find_problem(self, job: str, machine: str) -> str | None:
+        """Return why some proxy does not serve the replica on `machine` as declared, or None."""
+        for name, record in self.records.items():
+            if error := record.error or record.find_route_error(job):
+                return f"proxy {name}: {error}"
+        if behind := self.list_behind(machine):
+            return f"proxy {', '.join(behind)} has not confirmed the change on {machine}"
+        return None
