@@ -22,7 +22,7 @@ from ..toolkit.config_files import ConfigFile, run_command
 from .ingress_formats import FORMATS, MARKER_HOST, Listeners, Marker, Site
 from .ingress_loader import MixedAnswers
 
-_RELOAD_TIMEOUT_S: Final = 30
+_RELOAD_TIMEOUT_S: Final = 30.0
 # After a failed bind, Caddy 2.6 serves half of its connections from the rejected file.
 _CONFIRMATIONS: Final = 20
 _CONFIRM_TIMEOUT_S: Final = 5.0
@@ -55,6 +55,7 @@ class LocalProxy:
         # Several unregistered writers may share a proxy, which rejects a host that appears twice.
         self._host = MARKER_HOST if is_registered else f"{_hash(path.absolute())}.{MARKER_HOST}"
         self._failures = 0
+        self._timeout_s = _CONFIRM_TIMEOUT_S  # It grows for a proxy that loads slowly.
         self._is_current = False  # whether the last load succeeded
         self._is_unobservable = False
 
@@ -96,15 +97,17 @@ class LocalProxy:
 
     def _confirm(self, digest: str, *, is_required: bool) -> None:
         """Wait until enough consecutive new connections return `digest`."""
-        deadline_s, answers = time.monotonic() + _CONFIRM_TIMEOUT_S, list[str | None]()
+        started_s, answers = time.monotonic(), list[str | None]()
         while answers[-_CONFIRMATIONS:] != [digest] * _CONFIRMATIONS:
             answers.append(self._probe())
             if answers[-1] != digest:
-                if time.monotonic() > deadline_s:
+                if time.monotonic() > started_s + self._timeout_s:
                     break
                 time.sleep(_POLL_S)
         else:
+            self._timeout_s = max(_CONFIRM_TIMEOUT_S, 2 * (time.monotonic() - started_s))
             return
+        self._timeout_s = min(2 * self._timeout_s, _RELOAD_TIMEOUT_S)
         if digest in answers and set(answers[answers.index(digest) :]) - {digest, None}:
             raise MixedAnswers("the proxy answers from several files at once: restart the proxy")
         port = self._listeners.http_port

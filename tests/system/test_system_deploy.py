@@ -163,10 +163,11 @@ def test_kubernetes_backs_up_with_files_of_its_secret(
     assert needed == present == {"backup.key", "s3.id", "s3.secret"}
 
 
-def test_systemd_accepts_the_agent_unit(tmp_path: Path) -> None:
-    unit = tmp_path / "heroctl-agent.service"
+@pytest.mark.parametrize("service", ["agent", "ingress"])
+def test_systemd_accepts_the_unit(service: str, tmp_path: Path) -> None:
+    unit = tmp_path / f"heroctl-{service}.service"
     text = (DEPLOY / unit.name).read_text(encoding="utf-8")
     unit.write_text(text.replace("/usr/bin/heroctl", sys.executable))
     result = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True)
     assert result.returncode == 0 and unit.name not in result.stdout + result.stderr
-    assert "\nKillMode=process\n" in text
+    assert ("\nKillMode=process\n" in text) == (service == "agent")

@@ -162,6 +162,24 @@ def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
     assert runs.read_text() == "\n"
 
 
+def test_only_new_wildcard_certificates_need_the_option(setup: Setup) -> None:
+    def update(*, wildcard_tls: bool = False) -> list[str]:
+        writer = IngressWriter(
+            setup.client, "caddy", setup.file, Listeners(), wildcard_tls=wildcard_tls
+        )
+        return list(writer.update().routes)
+
+    put_route(setup.cp, "old", "web", "*.old.test", tls=True)
+    assert update() == update() == ["old"]
+    saved = setup.directory / "routes.conf.json"  # Make it the file of release 0.6.0.
+    saved.write_text(json.dumps(RoutingTable.from_json(json.loads(saved.read_text())).to_json()))
+    put_route(setup.cp, "new", "web", "*.new.test", tls=True)
+    put_route(setup.cp, "plain", "web", "*.plain.test")
+    assert update() == update() == ["new"]
+    assert "*.old.test" in setup.file.read_text() and "*.new.test" not in setup.file.read_text()
+    assert update(wildcard_tls=True) == update() == []
+
+
 @pytest.mark.parametrize(
     ("good", "bad"), [('"shop.test"', "1"), ("127.0.0.1", "a; b"), (", 3001", "")]
 )
