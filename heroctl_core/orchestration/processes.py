@@ -15,7 +15,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -64,9 +64,10 @@ class ProcessDriver:
         """Create the instance's directory, and store its environment there."""
         directory = self._directory / config.name
         env = {"PATH": os.environ.get("PATH", os.defpath), "BIND_ADDRESS": config.address}
+        env |= {variable: str(path) for variable, path in self._list_volumes(config)}
         env |= config.build_environment(config.host_ports)
         env |= decode_secret_variables(config, secrets)
-        directory.mkdir(exist_ok=True)
+        self._provide(directory / "work", f"work-{config.name}")
         self._store(config, env)
 
     def recreate(self, config: InstanceConfig) -> None:
@@ -80,12 +81,10 @@ class ProcessDriver:
         """Start the command under a launcher, in a new session."""
         spec, directory = config.version.spec, self._directory / config.name
         env = _read_environment(directory / "env")
-        for volume in spec.volumes:
-            name = config.get_volume_name(volume.name)
-            path = self._provide(self._directory / "volumes" / name, f"volume-{name}")
-            variable = "VOLUME_" + volume.name.upper().replace("-", "_").replace(".", "_")
+        for variable, path in self._list_volumes(config):
+            location = self._provide(path, f"volume-{path.name}")
             if variable not in {*spec.env, *spec.secrets}:
-                env[variable] = path
+                env[variable] = location
         work = self._provide(directory / "work", f"work-{config.name}")
         arguments = (list(spec.command), env, work, self._user and self._user.ids)
         child = self._start_launcher(directory)
@@ -126,6 +125,12 @@ class ProcessDriver:
         write_atomic(self._directory / config.name / "config", config.serialize().encode())
         with self._lock:
             self._configs[config.name] = config
+
+    def _list_volumes(self, config: InstanceConfig) -> Iterator[tuple[str, Path]]:
+        """Yield the variable of each volume, and its path in the driver's directory."""
+        for volume in config.version.spec.volumes:
+            variable = "VOLUME_" + volume.name.upper().replace("-", "_").replace(".", "_")
+            yield variable, self._directory / "volumes" / config.get_volume_name(volume.name)
 
     def _provide(self, path: Path, name: str) -> str:
         """Create a work directory or volume, and return the path at which the job finds it."""
