@@ -84,7 +84,11 @@ def _open_node(request: NodeRequest) -> ControlPlane:
 
 def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]) -> None:
     """Run the node until it is no longer needed, or raise the error that stopped it."""
+    from .node.workers.request import list_new_modules
+
     with _open_node(request) as node:
+        directory.write_modules(modules := list_new_modules({}) if request.extensions else {})
+        module_count = len(sys.modules)
         directory.write_outcome(NodeOutcome(request.fingerprint, time.time()))
         log.info("the node has started, pid %d", os.getpid())
         used_s, reason = time.monotonic(), None
@@ -92,11 +96,14 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
             time.sleep(_POLL_S)
             if node.fault is not None:
                 raise node.fault
+            if request.extensions and module_count != (module_count := len(sys.modules)):
+                modules |= list_new_modules(modules)  # A function may import a module when it runs.
+                directory.write_modules(modules)
             now_s = time.monotonic()
             used_s = now_s if directory.has_users() else used_s
             reason = decide_exit(now_s - used_s, now_s - signals_s[0] if signals_s else None)
             if (directory.read_request() or request).fingerprint != request.fingerprint:
-                reason = "a caller needs another release or other arguments"
+                reason = "a caller needs another release, other arguments or newer code"
         log.info("the node is stopping, because %s", reason)
 
 

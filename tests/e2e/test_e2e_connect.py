@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 import os
 import signal
 import subprocess
@@ -80,6 +81,44 @@ def test_node_is_shared_restarted_and_replaced_once(state: Path) -> None:
     wait(lambda: not find_node_processes(state))
     with ControlPlane.open(data_dir=state, key_file="key") as node:
         assert not node.locks.list()  # The node stayed until the lock was released.
+
+
+def test_omitted_arguments_are_kept_while_their_caller_is_connected(
+    state: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def read_node_arguments() -> Any:
+        return json.loads((state / "workers/request.json").read_text())["arguments"]
+
+    generate_key_file("key")
+    Path("backups").mkdir()
+    Path("own_tables.py").write_text(EXTENSION % "old")
+    with connect(data_dir=state, key_file="key", extensions=["own_tables:MARK"]) as service:
+        connect(data_dir=state).close()
+        assert len(list_started_nodes(state)) == 1
+        assert "keeps it: key_file, extension mark" in caplog.text
+
+        connect(data_dir=state, key_file="key", backup="backups").close()
+        assert len(list_started_nodes(state)) == 2
+        assert read_node_arguments()["backup"]
+        service.extensions["mark"].call(b"")
+    connect(data_dir=state, key_file="key", extensions=["own_tables:MARK"]).close()
+    assert read_node_arguments()["backup"] is None
+
+
+def test_node_is_replaced_once_after_a_module_of_an_extension_has_changed(state: Path) -> None:
+    def call() -> bytes | None:
+        with connect(data_dir=state, extensions=["own_tables:MARK"]) as cp:
+            cp.extensions["mark"].call(b"")
+            return cp.extensions["mark"].get("release")
+
+    # The import happens only in the node, and only when the function runs.
+    Path("own_tables.py").write_text(EXTENSION.replace('b"%s"', "__import__('rules').VALUE"))
+    Path("rules.py").write_text("VALUE = b'old'")
+    assert call() == b"old"
+    wait(lambda: str(state.parent / "rules.py") in (state / "workers/modules.json").read_text())
+    Path("rules.py").write_text("VALUE = b'newer'")
+    assert [call(), call()] == [b"newer"] * 2
+    assert len(list_started_nodes(state)) == 2
 
 
 def test_exiting_parent_hands_over_and_its_fork_keeps_the_node_running(state: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import os
 import sys
 import time
@@ -21,14 +22,17 @@ from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
 from ..opening import MemberArguments, resolve_config
-from .request import build_request
-from .run_directory import DIRECTORY_NAME, NodeRequest, RunDirectory
+from .callers import choose_request, find_omitted
+from .request import describe_caller, drop_deleted_extensions
+from .run_directory import DIRECTORY_NAME, Caller, NodeRequest, RunDirectory
 from .supervisor import NODE_PROGRAM, NodeSupervisor
 
 START_TIMEOUT_S: Final = 120.0  # A node with a large state needs a while to load it.
 _LAUNCHES_MAX: Final = 5
 _POLL_S: Final = 0.05
 _PROBE_TIMEOUT_S: Final = 1.0
+
+log = logging.getLogger("heroctl.workers")
 
 
 class _SupervisingClient(Client):
@@ -68,8 +72,9 @@ def connect(
     Call it in every worker of a service, before or after forking. The node runs in a process of its
     own, which the workers restart if it dies. It exits 30 seconds after the last client was closed
     or its process ended. A call with other arguments, another release, or a changed configuration
-    file or extension replaces the node. A node that something else started, such as `heroctl
-    server`, is used as it is, and never restarted.
+    file or extension code replaces the node. An argument or extension that the call omits is kept
+    while a caller that passed it is connected, and a call that only omits some leaves the node as
+    it is. A node that something else started, such as `heroctl server`, is never restarted.
 
     The call blocks until the node has started, and then until it has a quorum or `wait_s` has
     elapsed. It raises the errors of `ControlPlane.open`.
@@ -103,7 +108,7 @@ def connect(
     _check_call(config, wait_s)
     member = MemberArguments(listen, peers, name, advertise)
     node_config, _ = resolve_config(config, data_dir, key_file, member, backup)
-    request = build_request(
+    caller = describe_caller(
         {"config": config, "data_dir": data_dir, "key_file": key_file, "backup": backup}
         | {"listen": listen, "peers": peers, "name": name, "advertise": advertise}
         | {"bootstrap": bool(bootstrap)},
@@ -119,7 +124,13 @@ def connect(
         if key_file is not None:
             load_key_file(key_file)  # The request is stored, so it must not hold the key itself.
         _create_run_directory(directory.path)
-        supervisor = NodeSupervisor(directory, request)
+        with directory.lock_callers() as others:
+            request = _choose_request(directory, caller, others)
+            _raise_recent_failure(directory, request)
+            if config is None and (kept_config := request.arguments["config"]):
+                socket_path = resolve_config(kept_config, None, None)[0].socket_path().absolute()
+            directory.write_request(request)
+            supervisor = NodeSupervisor(directory, caller)
         client = _SupervisingClient(f"unix:{socket_path}", supervisor)
         try:
             _start_node(directory, supervisor, request, socket_path)
@@ -172,12 +183,25 @@ def _create_run_directory(path: Path) -> None:
         )
 
 
+def _choose_request(directory: RunDirectory, caller: Caller, others: list[Caller]) -> NodeRequest:
+    """Return the request to run, and log what it keeps for other callers."""
+    others = list(map(drop_deleted_extensions, others))
+    if omitted := find_omitted(caller, others):
+        log.warning(
+            "connect() omits what a connected caller has passed, so the node in %s keeps it: %s",
+            directory.path.parent,
+            ", ".join(omitted),
+        )
+    current, outcome = directory.read_request(), directory.read_outcome()
+    if current and outcome and outcome.problem and outcome.fingerprint == current.fingerprint:
+        current = None
+    return choose_request(caller, others, current, directory.find_changed_modules())
+
+
 def _start_node(
     directory: RunDirectory, supervisor: NodeSupervisor, request: NodeRequest, socket_path: Path
 ) -> None:
-    """Make `request` the newest, and wait until its node, or that of a newer one, is listening."""
-    _raise_recent_failure(directory, request)
-    directory.write_request(request)
+    """Wait until the node of `request`, or that of a newer one, is listening."""
     deadline_s, launches = time.monotonic() + START_TIMEOUT_S, 0
     hint = f"see {directory.log_file}"
     while time.monotonic() < deadline_s:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from importlib import import_module
+from inspect import getattr_static
 from pathlib import Path
 
 from ...base.files import wrap_os_errors
@@ -16,7 +17,7 @@ from ...errors import UsageError
 from ...state.extensions import Extension
 from ...version import __version__
 from ..opening import validate_extensions
-from .run_directory import NodeRequest
+from .run_directory import Caller, NodeRequest, compute_digest, read_file_version
 
 
 def load_extensions(references: Sequence[str]) -> tuple[Extension, ...]:
@@ -47,22 +48,51 @@ def _load_extension(reference: object) -> Extension:
     return extension
 
 
-def build_request(arguments: Mapping[str, object], references: Sequence[str]) -> NodeRequest:
+def describe_caller(arguments: Mapping[str, object], references: Sequence[str]) -> Caller:
     """Build this process's request from validated arguments of `ControlPlane.open`."""
-    versions = [(extension.name, extension.version) for extension in load_extensions(references)]
+    extensions = load_extensions(references)
+    versions = [(extension.name, extension.version) for extension in extensions]
     values = {name: _convert_argument(name, value) for name, value in arguments.items()}
     modules = [sys.modules[reference.partition(":")[0]] for reference in references]
     # This file stands for the installation, which a deployment may move without a new version.
     files = [__file__, values["config"], *(getattr(m, "__file__", None) for m in modules)]
     identity = [__version__, values, versions, [_describe_file(file) for file in files if file]]
-    return NodeRequest(
-        fingerprint=hashlib.sha256(json.dumps(identity, sort_keys=True).encode()).hexdigest(),
+    request = NodeRequest(
+        fingerprint=compute_digest(identity),
         python=find_interpreter(),
         import_path=[str(Path(entry).absolute()) for entry in sys.path],
         working_directory=str(Path.cwd()),
         arguments=values,
         extensions=list(references),
     )
+    sources = {
+        extension.name: [reference, os.path.realpath(getattr(module, "__file__", None) or "/")]
+        for extension, reference, module in zip(extensions, references, modules, strict=True)
+    }
+    return Caller(request, sources)
+
+
+def drop_deleted_extensions(caller: Caller) -> Caller:
+    """Return an earlier caller without the extensions that a deployment has since deleted."""
+
+    def exists(reference: str, file: str) -> bool:
+        name, _, attribute = reference.partition(":")
+        module = sys.modules.get(name)
+        is_same_file = os.path.realpath(getattr(module, "__file__", None) or "/") == file
+        return hasattr(module, attribute) if is_same_file else Path(file).exists()
+
+    return replace(caller, sources={k: v for k, v in caller.sources.items() if exists(*v)})
+
+
+def list_new_modules(known: Mapping[str, object]) -> dict[str, list[int] | None]:
+    """Return the version of each imported file, other than Python's, HeroCtl's and `known` ones."""
+    skipped = {*sys.stdlib_module_names, "heroctl_core", "__main__"}
+    files = [
+        getattr_static(module, "__file__", None)  # A lazy module would load itself otherwise.
+        for name, module in sys.modules.copy().items()
+        if name.partition(".")[0] not in skipped
+    ]
+    return {f: read_file_version(f) for f in files if isinstance(f, str) and f not in known}
 
 
 def _convert_argument(name: str, value: object) -> object:

@@ -2,6 +2,9 @@
 
     request.json   the release and arguments of the newest caller of `connect`
     status.json    the outcome of the latest start
+    modules.json   the source files that a node with extensions has imported
+    callers/       what each caller has passed, in a file that it keeps locked, shared
+    callers.lock   locked while a process reads or changes callers/
     node.lock      locked by the node process
     users.lock     locked, shared, by every process that uses the node
     node.log       the output of the node process
@@ -12,10 +15,12 @@ Several releases may use them at the same time, so their fields must stay compat
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -27,6 +32,22 @@ if TYPE_CHECKING:
 
 DIRECTORY_NAME: Final = "workers"
 RETRY_DELAY_S: Final = 2.0  # A start that has failed is not repeated sooner.
+_DIGEST_PREFIX: Final = "2-"  # A fingerprint without it is from 0.6.0, which has no callers/.
+_THREAD_LOCKS: Final[dict[int, threading.Lock]] = {}
+
+
+def compute_digest(value: object) -> str:
+    """Return the fingerprint of a JSON value."""
+    return _DIGEST_PREFIX + hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()
+
+
+def read_file_version(path: str) -> list[int] | None:
+    """Return values that change with the content of a file, or None if it cannot be found."""
+    try:
+        status = Path(path).stat()
+    except OSError:
+        return None
+    return [status.st_ino, status.st_size, status.st_mtime_ns]
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +70,14 @@ class NodeRequest:
     working_directory: str
     arguments: dict[str, Any]
     extensions: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """What a caller of `connect` has passed. `sources` has each extension's reference and file."""
+
+    request: NodeRequest
+    sources: dict[str, list[str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +116,43 @@ class RunDirectory:
 
     def clear_outcome(self) -> None:
         (self.path / "status.json").unlink(missing_ok=True)
+
+    def write_modules(self, versions: dict[str, list[int] | None]) -> None:
+        self._write_json("modules.json", versions)
+
+    def find_changed_modules(self) -> dict[str, list[int] | None]:
+        """Return the new version of each file that has changed since the node imported it."""
+        imported = self._read_json("modules.json") or {}
+        versions = {path: read_file_version(path) for path in imported}
+        return {path: version for path, version in versions.items() if version != imported[path]}
+
+    @contextmanager
+    def lock_callers(self) -> Iterator[list[Caller]]:
+        """Keep all other callers from connecting, and yield the connected callers, oldest first."""
+        # The file lock does not exclude other threads. Each fork gets a new thread lock.
+        thread_lock = _THREAD_LOCKS.setdefault(os.getpid(), threading.Lock())
+        with thread_lock, os.fdopen(self._open_lock_file("callers.lock")) as lock:
+            os.lockf(lock.fileno(), os.F_LOCK, 0)
+            (self.path / "callers").mkdir(mode=0o700, exist_ok=True)
+            callers = []
+            for path in sorted((self.path / "callers").iterdir(), key=os.path.getmtime):
+                name = f"callers/{path.name}"
+                if not self._is_locked(name):
+                    path.unlink()
+                elif fields := self._read_json(name):
+                    callers.append(Caller(NodeRequest(**fields["request"]), fields["sources"]))
+            newest = self.read_request()
+            if newest and not newest.fingerprint.startswith(_DIGEST_PREFIX) and self.has_users():
+                callers.append(Caller(newest, {name: [name, ""] for name in newest.extensions}))
+            yield callers
+
+    def register_caller(self, caller: Caller) -> int:
+        """Return a descriptor that keeps `caller` connected. Call it inside `lock_callers`."""
+        name = f"callers/{caller.request.fingerprint}"
+        fd = self._open_lock_file(name)
+        portable.try_lock(fd, shared=True)
+        (self.path / name).write_text(json.dumps(asdict(caller)), encoding="utf-8")
+        return fd
 
     def try_become_node(self) -> bool:
         """Try to take the node's lock until this process exits.
@@ -127,7 +193,10 @@ class RunDirectory:
         return None
 
     def has_users(self) -> bool:
-        fd = self._open_lock_file("users.lock")
+        return self._is_locked("users.lock")
+
+    def _is_locked(self, name: str) -> bool:
+        fd = self._open_lock_file(name)
         try:
             return not portable.try_lock(fd)
         finally:

@@ -17,7 +17,9 @@ from typing import Final
 from ...base.forks import register_fork_cleanup
 from ...client.wire import parse_problem
 from ...errors import HeroctlError, NodeFault
-from .run_directory import RETRY_DELAY_S, NodeRequest, RunDirectory
+from .callers import complete_request
+from .request import drop_deleted_extensions
+from .run_directory import RETRY_DELAY_S, Caller, NodeRequest, RunDirectory
 
 NODE_PROGRAM: Final = "heroctl_core.node_process"
 _CHECK_INTERVAL_S: Final = 0.5
@@ -29,12 +31,13 @@ log = logging.getLogger("heroctl.workers")
 class NodeSupervisor:
     """One user of the node, which keeps it running until `close`, also in forked children."""
 
-    def __init__(self, directory: RunDirectory, request: NodeRequest) -> None:
-        """Register as a user, which keeps a running node from exiting."""
-        self._directory, self._request = directory, request
+    def __init__(self, directory: RunDirectory, caller: Caller) -> None:
+        """Register as a user, which keeps a running node from exiting. Needs `lock_callers`."""
+        self._directory, self._caller = directory, caller
+        self._user_fds = [directory.register_caller(caller)]
         while (fd := directory.try_register_user()) is None:
             time.sleep(_REGISTER_INTERVAL_S)
-        self._user_fds = [fd]
+        self._user_fds.append(fd)
         self._closed = threading.Event()
 
     def launch(self, request: NodeRequest) -> None:
@@ -104,12 +107,13 @@ class NodeSupervisor:
             if request is not None and request.fingerprint == outcome.fingerprint:
                 request = None  # A failed deployment must not take the node from older workers.
         log.warning("starting the node in %s again", self._directory.path.parent)
-        if request is not None and request != self._request:
+        if request is not None:
             try:
                 self.launch(request)
                 return
             except NodeFault as error:  # The newest caller's release may have been uninstalled.
                 log.warning("%s; starting this process's release instead", error)
-        if request != self._request:
-            self._directory.write_request(self._request)
-        self.launch(self._request)
+        with self._directory.lock_callers() as callers:
+            request = complete_request(self._caller, list(map(drop_deleted_extensions, callers)))
+            self._directory.write_request(request)
+        self.launch(request)

@@ -1,0 +1,95 @@
+"""Which node runs when the callers of `connect` pass different arguments."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from heroctl_core.node.workers.callers import choose_request, complete_request
+from heroctl_core.node.workers.request import drop_deleted_extensions
+from heroctl_core.node.workers.run_directory import (
+    Caller,
+    NodeRequest,
+    RunDirectory,
+    compute_digest,
+)
+
+OMITTED = {"config": None, "data_dir": "/d", "key_file": None, "backup": None, "bootstrap": False}
+
+
+def make_caller(*names: str, release: str = "/v1", **passed: object) -> Caller:
+    sources = {name: [f"tables:{name}", f"{release}/tables.py"] for name in names}
+    fingerprint = compute_digest([names, release, passed])
+    references = [reference for reference, _ in sources.values()]
+    request = NodeRequest(fingerprint, "python", [release], "/", OMITTED | passed, references)
+    return Caller(request, sources)
+
+
+SERVICE = make_caller("a", "b", key_file="/key", backup="/backups")
+CONFIGURED = make_caller("a", config="/server.yaml", data_dir=None)
+
+
+@pytest.mark.parametrize(
+    ("service", "visitor"),
+    [
+        (SERVICE, make_caller(release="/other")),
+        (SERVICE, make_caller(key_file="/key")),
+        (SERVICE, make_caller("b", key_file="/key", backup="/backups")),
+        (CONFIGURED, make_caller(key_file="/key")),
+        (CONFIGURED, make_caller(config="/server.yaml", data_dir=None)),
+    ],
+)
+def test_caller_that_only_omits_arguments_attaches(service: Caller, visitor: Caller) -> None:
+    assert choose_request(visitor, [service], service.request, {}) is service.request
+    assert choose_request(visitor, [], service.request, {}) == visitor.request
+
+
+def test_caller_that_omits_and_changes_arguments_keeps_the_omitted_ones() -> None:
+    caller = make_caller("a", "c", release="/v2", key_file="/key")
+    request = choose_request(caller, [SERVICE], SERVICE.request, {})
+    assert request.arguments == SERVICE.request.arguments
+    assert request.extensions == ["tables:a", "tables:c", "tables:b"]
+    assert request.import_path == ["/v2", "/v1"]
+    assert choose_request(caller, [SERVICE, caller], request, {}) == request
+
+
+def test_configuration_file_is_not_combined_with_other_arguments() -> None:
+    assert complete_request(CONFIGURED, [SERVICE]).arguments == CONFIGURED.request.arguments
+    kept = complete_request(make_caller("c", key_file="/key"), [CONFIGURED])
+    assert kept.arguments == {"config": "/server.yaml", "bootstrap": False}
+
+
+def test_changed_module_replaces_the_node_once_but_not_for_a_visitor() -> None:
+    changed = {"/v1/rules.py": [1, 2, 3]}
+    assert choose_request(make_caller(), [SERVICE], SERVICE.request, changed) is SERVICE.request
+    request = choose_request(SERVICE, [SERVICE], SERVICE.request, changed)
+    assert request.fingerprint != SERVICE.request.fingerprint
+    assert choose_request(SERVICE, [SERVICE], request, changed) == request
+    assert choose_request(SERVICE, [SERVICE], request, {}) == request
+
+
+def test_extension_that_was_deleted_is_not_kept() -> None:
+    sources = {
+        "present": [f"{__name__}:SERVICE", os.path.realpath(__file__)],
+        "not-imported": ["other:A", __file__],
+        "no-attribute": [f"{__name__}:GONE", os.path.realpath(__file__)],
+        "no-file": ["gone:A", "/missing/gone.py"],
+    }
+    kept = drop_deleted_extensions(replace(SERVICE, sources=sources))
+    assert list(kept.sources) == ["present", "not-imported"]
+
+
+def test_callers_of_release_0_6_count_while_the_node_has_users(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    directory.write_request(request := replace(SERVICE.request, fingerprint="ab" * 32))
+    fd = directory.try_register_user()
+    assert fd is not None
+    with directory.lock_callers() as callers:
+        assert choose_request(make_caller(), callers, request, {}) is request
+        assert complete_request(SERVICE, callers) is SERVICE.request
+    os.close(fd)
+    with directory.lock_callers() as callers:
+        assert not callers
