@@ -208,10 +208,11 @@ class AsyncClient(EndpointMixin, ClientCoordination):
     def submit(self, command: Part, request_id: bytes | str | None = None) -> Future[Outcome]:
         """Submit a write without waiting for its outcome, for pipelining.
 
-        The write is retried like any other, and its timeout starts now. Writes to the same row that
-        have the same timeout are sent in order, each after the previous one has completed. Other
-        submitted writes may be applied in any order. A later write of the same thread, such as
-        `put`, first waits for the submitted ones, and so does `close`.
+        The write is retried like any other, and its timeout starts now, or again whenever an
+        earlier write that cannot be batched succeeds. Writes to the same row that have the same
+        timeout are sent in order, each after the previous one has completed. Other submitted writes
+        may be applied in any order. A later write of the same thread, such as `put`, first waits
+        for the submitted ones, and so does `close`.
 
         Args:
             command: The result of `put_command` or `delete_command`.

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -84,6 +85,15 @@ class _Lane:
         self.submitted_count = self.finished_count = 0
         self.count_by_thread: dict[int, int] = {}  # `submitted_count` after a thread's last write.
         self.gates: dict[Gate, int] = {}  # Each opens when that many writes have finished.
+        self.progress_s = -math.inf  # When a write last succeeded in a request of its own.
+
+    def renew_deadline(self, write: _SubmittedWrite) -> _SubmittedWrite:
+        """Restart the timeout of a write that has waited behind single requests that succeeded.
+
+        Those are so much slower than batches that a healthy cluster could not empty a long queue.
+        """
+        write.tries.until_s = max(write.tries.until_s, self.progress_s + self.timeout_s)
+        return write
 
     def finish(self, count: int) -> None:
         """Record that the next `count` writes have finished, and wake the callers behind them."""
@@ -135,9 +145,13 @@ class WritePipeline:
         return write.future
 
     def drain(self) -> None:
-        """Wait until the queued writes have completed, which takes at most their timeout."""
-        for lane, drained in self._add_gates(lambda lane: lane.submitted_count):
-            drained.wait(lane.timeout_s + _WORKER_GRACE_S)
+        """Wait until the queued writes have completed or timed out."""
+        is_advancing = True
+        while is_advancing:
+            is_advancing = False
+            for lane, drained in self._add_gates(lambda lane: lane.submitted_count):
+                if not drained.wait(lane.timeout_s + _WORKER_GRACE_S):
+                    is_advancing |= monotonic() < lane.progress_s + lane.timeout_s
 
     def wait_for_own_writes(self, timeout_s: float) -> float:
         """Wait for the writes that this thread has submitted, and return the time that is left.
@@ -164,7 +178,7 @@ class WritePipeline:
 
     def _run_lane(self, lane: _Lane) -> None:
         while self._take_batch(lane):
-            self._send_writes([w for w in lane.sending if start_future(w.future)])
+            self._send_writes(lane, [w for w in lane.sending if start_future(w.future)])
 
     def _take_batch(self, lane: _Lane) -> bool:
         """Move the next writes to `lane.sending`. If there are none, remove the lane."""
@@ -176,10 +190,12 @@ class WritePipeline:
                 return False
             # Later writes have later deadlines. With a small, fixed tolerance, the queue would grow
             # without end whenever a request takes longer than that.
-            first = queue.popleft()
+            first = lane.renew_deadline(queue.popleft())
             batch = Batch(first, first.tries.remaining_s(monotonic()) / 2, limits.BATCH_WRITES)
             rows = {first.call.target}
-            while queue and queue[0].call.target not in rows and batch.try_add(queue[0]):
+            while queue and queue[0].call.target not in rows:
+                if not batch.try_add(lane.renew_deadline(queue[0])):
+                    break
                 rows.add(queue.popleft().call.target)
             lane.sending = batch.writes
             return True
@@ -197,23 +213,23 @@ class WritePipeline:
         for write in lane.queued:
             write.future.cancel()
 
-    def _send_writes(self, writes: list[_SubmittedWrite]) -> None:
+    def _send_writes(self, lane: _Lane, writes: list[_SubmittedWrite]) -> None:
         """Complete the writes: together for as long as that works, and otherwise one by one."""
         singles = [write for write in writes if not write.call.is_batchable]
         pending = [write for write in writes if write.call.is_batchable]
         while pending := [write for write in pending if write.is_still_wanted()]:
             pending = self._attempt_together(pending, singles.append)
-        for start in range(0, len(singles), MAX_CONNECTIONS):
-            first, *others = singles[start : start + MAX_CONNECTIONS]
-            gates = [Gate() for _ in others]
-            for write, done in zip(others, gates, strict=True):
-                try:
-                    self._workers.start(partial(self._send_alone, write, done), write.abandon)
-                except RuntimeError:  # No thread can be started.
-                    self._send_alone(write, done)
-            self._send_alone(first, Gate())
-            for write, done in zip(others, gates, strict=True):
-                done.wait(write.tries.remaining_s(monotonic()) + _WORKER_GRACE_S)
+        queue, gates = deque(singles), [Gate() for _ in singles[1:MAX_CONNECTIONS]]
+        for done in gates:
+            try:
+                self._workers.start(partial(self._send_each, lane, queue, done), done.open)
+            except RuntimeError:  # No thread can be started.
+                done.open()
+        self._send_each(lane, queue, Gate())
+        for done in gates:
+            done.wait(lane.timeout_s + _WORKER_GRACE_S)
+        for write in singles:
+            write.abandon()
 
     def _attempt_together(
         self, writes: list[_SubmittedWrite], add_single: Callable[[_SubmittedWrite], None]
@@ -240,14 +256,19 @@ class WritePipeline:
             sleep(pause_s)
         return left
 
-    def _send_alone(self, write: _SubmittedWrite, done: Gate) -> None:
-        try:
-            if write.is_still_wanted():
-                resume = self._transport.resume_request
-                write.complete(resume(write.call, write.tries, write.raise_if_canceled))
-        except _WriteCanceled:
-            pass
-        except HeroctlError as error:
-            write.complete(error)
-        finally:
-            done.open()
+    def _send_each(self, lane: _Lane, queue: deque[_SubmittedWrite], done: Gate) -> None:
+        """Send writes from a queue that other workers share, each in a request of its own."""
+        while True:
+            try:
+                write = lane.renew_deadline(queue.popleft())
+            except IndexError:
+                return done.open()
+            try:
+                if write.is_still_wanted():
+                    resume = self._transport.resume_request
+                    write.complete(resume(write.call, write.tries, write.raise_if_canceled))
+                    lane.progress_s = monotonic()
+            except _WriteCanceled:
+                pass
+            except HeroctlError as error:
+                write.complete(error)

@@ -503,6 +503,17 @@ def test_submitted_write_is_not_sent_just_before_its_deadline(driver: Driver) ->
 
 
 @pytest.mark.parametrize("driver", [Client], indirect=True)
+def test_submitted_write_does_not_time_out_behind_single_writes_that_succeed(
+    driver: Driver,
+) -> None:
+    cp = driver.client.within(60)
+    with cp, cp._get_pipeline()._lock:
+        futures = [cp.submit(cp.secrets.put_command("a", text)) for text in ("first", "second")]
+        cp._get_pipeline()._lanes[60].queued[1].tries.until_s -= 60
+    assert [type(get_result(future)) for future in futures] == [Applied] * 2
+
+
+@pytest.mark.parametrize("driver", [Client], indirect=True)
 def test_writes_submitted_at_different_times_share_a_batch(driver: Driver) -> None:
     """Otherwise the queue would keep growing whenever the node responds slowly."""
     cp = driver.client.within(60)
