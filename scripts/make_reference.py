@@ -271,6 +271,7 @@ def render_request_rules() -> str:
         + format_table("REPEATABLE_WRITES", writes)
         + format_table("BATCHABLE_WRITES", (text for r, text in requests if r.is_batchable))
         + format_table("NODE_BOUND_REQUESTS", (text for r, text in requests if r.is_bound))
+        + format_table("URGENT_REQUESTS", (text for r, text in requests if r.is_urgent))
         + "# Any JSON object counts as a node's response here; see intermediaries.py.\n"
         + format_table("PATHS_WITHOUT_NODE_KEYS", without_keys)
     )

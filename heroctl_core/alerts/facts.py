@@ -88,6 +88,7 @@ class AlertFacts:
     certificates: Mapping[str, int] = field(default_factory=dict)  # The expiry time of each file.
     disk: tuple[int, int] = (1, 1)  # The free and total bytes.
     data_dir: str = ""
+    refused_requests: int = 0  # Since the last minute in which this node refused none.
     has_unit: bool = True  # Whether systemd runs this node, and so presumably the others.
     failing: Mapping[str, str] = field(default_factory=dict)  # The error of each failing channel.
     backups: BackupFacts | None = None

@@ -17,6 +17,7 @@ SILENT_S: Final = 300.0  # This is longer than a reboot.
 CERTIFICATE_WARNING_MS: Final = 14 * DAY_MS
 CLOCK_SKEW_MAX_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
 STATE_AHEAD_S: Final = 180.0  # A brief clock jump causes a smaller offset.
+REFUSED_REQUESTS_MIN: Final = 100  # Clients retry, so a few refusals need no operator.
 
 
 def check_read_only(facts: AlertFacts) -> ProblemsBySubject:
@@ -117,6 +118,12 @@ def check_disk_space(facts: AlertFacts) -> ProblemsBySubject:
     return {
         facts.node: AlertProblem(f"{where} has {format_size(free)} left of {format_size(total)}")
     }
+
+
+def check_overload(facts: AlertFacts) -> ProblemsBySubject:
+    """Report that this node has refused many requests, some of them in the last minute."""
+    problem = AlertProblem(f"{facts.node} is overloaded and refuses requests")
+    return {facts.node: problem} if facts.refused_requests >= REFUSED_REQUESTS_MIN else {}
 
 
 def find_evaluation_failures(facts: AlertFacts) -> ProblemsBySubject:

@@ -51,6 +51,7 @@ class Observer:
     lag_s: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
     scheduled: Tasks
     job_statuses: Callable[[], Mapping[str, JobStatus]] = dict
+    count_refusals: Callable[[], int] = int
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
     # The uptime at which each task was first seen without a holder.
@@ -96,6 +97,7 @@ class Observer:
             data_dir=str(self.data_dir),
             has_unit=runs_in_systemd_unit(),
             failing=failing,
+            refused_requests=self.count_refusals(),
             backups=read_fact_or_last_value("backups", self._gather_backup_facts, None),
             tests=read_fact_or_last_value("restore tests", self._gather_restore_test_facts, None),
             tasks=read_fact_or_last_value("tasks", self.scheduled.list_local, ()),

@@ -340,6 +340,14 @@ RULES: Final = (
         is_local=True,
     ),
     AlertRule(
+        "node_overloaded",
+        _WARNING,
+        nodes.check_overload,
+        "find the routes in the metric heroctl_api_refused_total; use caches instead of lists, "
+        "or spread the clients over all nodes",
+        is_local=True,
+    ),
+    AlertRule(
         "channel_failing",
         _WARNING,
         nodes.find_failing_channels,

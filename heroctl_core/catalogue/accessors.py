@@ -24,6 +24,7 @@ class CatalogueParts(ResourceServices):
         self._catalogue = catalogue
         # These are for the API server, and are not public.
         self._command_writer, self._state_reader = catalogue.writer, catalogue.reader
+        self._refusals = catalogue.refusals
         for kind in KINDS.values():
             setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))
         self.leases = catalogue.leases

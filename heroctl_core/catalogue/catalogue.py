@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
+from ..base.refusals import RefusalCounter
 from ..crypto.sealed import Keyring
 from ..locks.lock import FencedLock, Lock
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
@@ -80,6 +81,7 @@ class Catalogue(ResourceServices):
     ) -> None:
         self.writer = CommandWriter(replicator, entropy, deadline_s)
         self.reader = StateReader(replicator, deadline_s)
+        self.refusals = RefusalCounter()
         self.jobs = Jobs(self.writer, self.reader)
         self.secrets = Secrets(self.writer, self.reader, seals)
         self.settings = Settings(self.writer, self.reader)

@@ -29,6 +29,9 @@ NODE_BOUND_REQUESTS = (
     "GET /v1/backup/retention?", "POST /v1/backup/retention/", "POST /v1/backup/doctor?",
     "GET /livez?", "GET /readyz?", "GET /metrics?",
 )  # fmt: skip
+URGENT_REQUESTS = (
+    "PUT /v1/node-heartbeat/", "POST /v1/lock-renewals?",
+)  # fmt: skip
 # Any JSON object counts as a node's response here; see intermediaries.py.
 PATHS_WITHOUT_NODE_KEYS = (
     "/v1/node-heartbeat/", "/v1/acl/can?", "/v1/keyring?", "/v1/keyring/rotate?", "/v1/drill?",

@@ -208,7 +208,8 @@ class RetryState:
         if not is_transient or (self._call.is_bound and not has_quorum):
             raise self._build_outcome_unknown_error(error) if is_unknown else error
         self._last_rejection = node, error
-        pause_s = max(getattr(error, "retry_after_s", 0), self._next_backoff_s())
+        # The random part keeps clients that were refused together from returning together.
+        pause_s = getattr(error, "retry_after_s", 0) + self._next_backoff_s()
         if has_quorum and not self._is_patient:
             self._overload_retries -= 1
             if self._overload_retries < 0 or pause_s >= self.remaining_s(now_s):

@@ -29,7 +29,7 @@ from ..errors import (
 )
 from ..released_messages import parse_unknown_route
 from .intermediaries import describe_response, is_from_node, parse_retry_after
-from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES
+from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES, URGENT_REQUESTS
 from .response_parser import MalformedResponse, ResponseHead
 
 _DEFAULT_PARAMETER: Final = ("consistency", "linearizable")
@@ -60,6 +60,7 @@ class ClientRequest:
     is_bound: bool = False  # Whether it must stay with the first node that received it.
     is_batchable: bool = False  # Whether it may travel with other writes; see batches.py.
     expect: int | None = None  # The revision in the If-Match header.
+    is_urgent: bool = False  # Whether it must not wait behind the client's other requests.
 
 
 class ResponseLost(Exception):
@@ -223,6 +224,7 @@ def build_call(
         is_bound=request.startswith(NODE_BOUND_REQUESTS),
         is_batchable=is_batchable,
         expect=expect,
+        is_urgent=request.startswith(URGENT_REQUESTS),
     )
 
 

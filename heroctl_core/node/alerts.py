@@ -50,6 +50,7 @@ def open_alerts(node: NodeParts, config: Callable[[], Config]) -> Alerts:
         node.backups.get_lag_s,
         node.catalogue.tasks,
         node.catalogue.jobs.list_managed_statuses,
+        count_refusals=node.catalogue.refusals.count_recent,
     )
     return Alerts(
         node.runtime,

@@ -14,8 +14,8 @@ from .. import limits
 from ..base.futures import map_future
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
-from ..errors import NoLeader
-from ..raft.interface import READ_TIMEOUT_S, Waiter
+from ..errors import HeroctlError
+from ..raft.interface import Renewal, Waiter
 from ..raft.waiter_ids import LockTurn
 from ..responses.common import HexId, Name
 from ..responses.resources import LockJson, LockRenewalJson, LockTurnJson
@@ -27,13 +27,12 @@ from .declaration import operation
 from .node_interface import ApiNode
 from .query import Query, flag
 from .resource_routes import declare_read_routes
-from .route import Retry
+from .route import Retry, Route
 from .schemas import NAME, Json, Schema, closed
-from .wire import ApiReply
+from .wire import ApiReply, decode_body
 
 _SESSION_PATTERN: Final = re.compile(r"[0-9a-f]{16}")
 _ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
-_GRACE_S: Final = 1.0
 _WAITED_MS_MAX: Final = 10**12  # About thirty years.
 _WAITER: Final = closed({"waiter": HexId, "lock": NAME, "holder": str, "waited_ms": int})
 
@@ -69,31 +68,54 @@ def break_lock(node: ApiNode, name: str, now: _Now) -> Command:
     return node.locks.drop_command(name, now=now)
 
 
-@operation("POST /v1/lock-renewals", retry=Retry.SAFE, body="renewal")
+# With leases, this may wait for a read barrier. It then runs in a thread, because it is urgent.
+@operation(
+    "POST /v1/lock-renewals",
+    retry=Retry.SAFE,
+    body="renewal",
+    returns=LockRenewalJson,
+    is_nonblocking=True,
+    is_urgent=True,
+)
 def renew_locks(
     node: ApiNode,
     actor: Actor,
     *,
     leases: dict[str, Name] | None = None,
     waiting: list[Annotated[Json, _WAITER]] | None = None,
-) -> LockRenewalJson:
+) -> Future[ApiReply]:
     """Renew leases and register the clients that are waiting for locks.
 
     The response lists the leases that remain valid for their TTL, counted from when the request was
     sent, and the waiters that may now try to acquire their lock.
     """
     held = {_parse_hex_id("leases", lease): name for lease, name in (leases or {}).items()}
+
+    def build_renewal_reply(renewal: Renewal) -> ApiReply:
+        alive, may_try = (sorted(map(bytes.hex, ids)) for ids in (renewal.alive, renewal.may_try))
+        return ApiReply(LockRenewalJson(alive=alive, may_try=may_try))
+
     future = node.leases.renew(held, list(_parse_waiters(waiting or [])), actor=actor)
+    return map_future(future, build_renewal_reply)
+
+
+def is_waiter_report(route: Route, data: bytes) -> bool:
+    """Return whether a request is a renewal without leases, which is not urgent."""
     try:
-        renewal = future.result(READ_TIMEOUT_S + _GRACE_S)
-    except TimeoutError as error:
-        raise NoLeader("cannot renew the lock leases: no leader answered the renewal") from error
-    alive, may_try = (sorted(map(bytes.hex, ids)) for ids in (renewal.alive, renewal.may_try))
-    return {"alive": alive, "may_try": may_try}
+        body = decode_body(data) if route is renew_locks else None
+    except HeroctlError:
+        return False
+    return isinstance(body, dict) and not body.get("leases")
 
 
 # A client abandons a repeatable request after a silent second, so this one is sent only once.
-@operation("POST /v1/lock-turns", body="turn", returns=LockTurnJson, is_nonblocking=True)
+@operation(
+    "POST /v1/lock-turns",
+    body="turn",
+    returns=LockTurnJson,
+    is_nonblocking=True,
+    is_long_lived=True,
+)
 def await_lock_turn(
     node: ApiNode,
     actor: Actor,

@@ -100,6 +100,13 @@ def collect_job_metrics(statuses: Mapping[str, JobStatus]) -> Mapping[str, Sampl
     }
 
 
+def collect_refusal_metrics(counts: Mapping[str, int]) -> Mapping[str, Samples]:
+    """Return the metric of refused requests, given their number for each route."""
+    # The series without a route keeps a sum over all routes from being absent.
+    samples: Samples = {(route,): count for route, count in {"": 0, **counts}.items()}
+    return {"heroctl_api_refused_total": samples}
+
+
 def _find_latest_time_per_label_set(
     times: Iterable[tuple[tuple[str, ...], int]], now_ms: int
 ) -> Samples:
@@ -219,6 +226,9 @@ FAMILIES: Final[dict[str, MetricFamily]] = {
     ),
     "heroctl_job_state": MetricFamily(
         "gauge", "1 for the current state of a job.", ("job_name", "state")
+    ),
+    "heroctl_api_refused_total": MetricFamily(
+        "counter", "Number of requests that this node refused as overloaded.", ("route",)
     ),
     "heroctl_alerts": MetricFamily(
         "gauge", "Number of active alerts, as seen by this node.", ("name", "severity")

@@ -33,7 +33,7 @@ _EVENTS: Final = Schema(
 _ROWS: Final = flag("send all rows first, unless the watch can resume from `since`")
 _WATCH_QUERY: Final = {"prefix": PREFIX, "since": SINCE, "rows": _ROWS}
 WATCH: Final = declare_streaming_route(
-    "GET /v1/watch", StreamRoute.WATCH, "watch", _WATCH_QUERY, _EVENTS
+    "GET /v1/watch", StreamRoute.WATCH, "watch", _WATCH_QUERY, _EVENTS, is_long_lived=True
 )
 
 
@@ -90,6 +90,7 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
     extra_metrics = metrics.run_collectors(
         {
             "process": metrics.collect_process_metrics,
+            "api": lambda: metrics.collect_refusal_metrics(node._refusals.count_by_route()),
             "backups": lambda: metrics.collect_backup_metrics(
                 filter_copies(read_judged_archives(node.backups), locations),
                 node_status.destinations,

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ..alerts.alerts import Alerts
+from ..base.refusals import RefusalCounter
 from ..catalogue.access_control.acl import Acl
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.audit import AuditLog
@@ -222,6 +223,8 @@ class ApiNode(Protocol):
     def _command_writer(self) -> CommandWriter: ...
     @property
     def _state_reader(self) -> StateReader: ...
+    @property
+    def _refusals(self) -> RefusalCounter: ...
 
     @property
     def revision(self) -> int:

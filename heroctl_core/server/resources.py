@@ -267,6 +267,7 @@ def put_node_status(node: ResourceServices, name: str, *, status: Json) -> Comma
     "PUT /v1/node-heartbeat/{name:.+}",
     retry=Retry.SAFE,
     body=Document("heartbeat"),
+    is_urgent=True,
     returns={"state": str},
 )
 def send_heartbeat(

@@ -66,6 +66,8 @@ class Route:
         is_batchable: The route can be part of POST /v1/batch. Its handler must return a command
             without blocking.
         is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
+        is_urgent: A lease or a machine depends on the request, so it waits behind no other route.
+        is_long_lived: The request stays open while it waits for an event.
         is_conditional: The route supports If-Match and If-None-Match.
         is_bound: A client must not fail over, because the request concerns the node that receives
             it, or makes that node query its destinations, which is slow.
@@ -85,6 +87,8 @@ class Route:
     is_point_read: bool = False
     is_batchable: bool = False
     is_scrape: bool = False
+    is_urgent: bool = False
+    is_long_lived: bool = False
     is_conditional: bool = False
     is_bound: bool = False
 
@@ -112,6 +116,11 @@ class Route:
     def takes_body(self) -> bool:
         """Whether requests to this route have a JSON body."""
         return self.method in ("PUT", "POST")
+
+    @property
+    def is_list(self) -> bool:
+        """Whether the route returns a page of items, which can take much CPU time."""
+        return "limit" in self.query
 
     @property
     def headers(self) -> tuple[str, ...]:

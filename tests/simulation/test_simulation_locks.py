@@ -95,7 +95,7 @@ STAGED: dict[str, Callable[[LockRules], bool]] = {
 }
 # For each rule: a seed that fails without it, and the expected violation. Faults, clients and
 # the network draw from one generator, so one frame more or less changes the rest of a run. Between
-# 2% and 10% of the seeds reach the rarer violations. After a change of the protocol, check that
+# 2% and 25% of the seeds reach the rarer violations. After a change of the protocol, check that
 # this share has not fallen before you record another seed.
 MET_BY_SEEDS = {
     "lock-full-ttl": (2, "two have the lock"),

@@ -212,7 +212,7 @@ class ConnectionPool:
 
     def __init__(self, node: NodeAddress) -> None:
         self.writes = WriteCoalescer(node)
-        self.slots = RequestSlots(MAX_CONNECTIONS)
+        self.slots, self.urgent_slots = RequestSlots(MAX_CONNECTIONS), RequestSlots(MAX_CONNECTIONS)
         self.idle: list[HttpConnection] = []
 
 
@@ -322,8 +322,9 @@ class ClientTransport:
     def _attempt_request(self, call: ClientRequest, node: NodeAddress, tries: RetryState) -> Answer:
         pool, connection = self._get_pool(node), None
         avoid_until_s = self.nodes.avoid_until_s[node]
+        slots = pool.urgent_slots if call.is_urgent else pool.slots
         try:
-            pool.slots.acquire(tries.remaining_s(monotonic()))
+            slots.acquire(tries.remaining_s(monotonic()))
         except TimeoutError as error:
             message = f"{MAX_CONNECTIONS} requests to {node.text} are already in progress"
             raise ConnectFailed(Unreachable(message)) from error
@@ -349,7 +350,7 @@ class ClientTransport:
         finally:
             if connection is not None:
                 connection.close()
-            pool.slots.release()
+            slots.release()
         check_base_path_was_stripped(call, node.url.base_path, head, body)
         return parse_response(head, body, call.target)
 

@@ -21,6 +21,7 @@ from ...client import local_socket
 from ...config.model import Limits
 from ...errors import CommandRejected, Overloaded
 from ..node_interface import ApiNode
+from ..route import Route
 from .request import IncomingRequest
 
 _BUCKETS_MAX: Final = 10_000  # An evicted caller starts with a full bucket.
@@ -118,41 +119,48 @@ class RequestAuthenticator:
         """Apply new rate limits and reset all counters."""
         self._limit = limit
         self._token_limiter = RequestRateLimiter(limit.api_requests_per_s)
+        self._urgent_limiter = RequestRateLimiter(limit.api_requests_per_s)
         self._address_limiter = RequestRateLimiter(limit.api_strangers_per_s)
 
-    def admit_request(self, request: IncomingRequest, *, is_public: bool) -> Actor:
+    def admit_request(self, request: IncomingRequest, route: Route) -> Actor:
         """Authenticate a request, count it against its rate limit and return the actor.
 
-        A public route gets `NO_ACTOR`.
+        A public route gets `NO_ACTOR`. For an urgent route, call `count_request` later, because the
+        body decides which limit applies to a token.
 
         Raises:
             Overloaded: The caller has exceeded its rate limit.
         """
-        if is_public or "authorization" not in request.headers:
+        if route.is_public or "authorization" not in request.headers:
             if not request.connection.is_local:
                 self._enforce_unauthenticated_rate_limit(request)
-            return NO_ACTOR if is_public else self.authenticate(request)
+            return NO_ACTOR if route.is_public else self.authenticate(request)
         try:
             actor = self.authenticate(request)
         except CommandRejected:
             self._enforce_unauthenticated_rate_limit(request)
             raise
-        self.count_request(request, actor)
+        if not route.is_urgent:
+            self.count_request(request, actor)
         return actor
 
-    def count_request(self, request: IncomingRequest, actor: Actor, share: float = 1) -> None:
+    def count_request(
+        self, request: IncomingRequest, actor: Actor, share: float = 1, *, is_urgent: bool = False
+    ) -> None:
         """Count a request, or one more write of a batch, against an admitted caller's rate limit.
 
         A token is charged `share` of a request. A caller without one is always charged in full.
+        Urgent requests have a limit of their own, so that a token's other work cannot cost a lock.
 
         Raises:
             Overloaded: The caller has exceeded its rate limit.
         """
         if actor.operator:
             return
+        limiter = self._urgent_limiter if is_urgent else self._token_limiter
         if "authorization" not in request.headers:
             self._enforce_unauthenticated_rate_limit(request)
-        elif not self._token_limiter.try_acquire(actor.name, time.monotonic(), share):
+        elif not limiter.try_acquire(actor.name, time.monotonic(), share):
             max_per_s = self._limit.api_requests_per_s
             raise Overloaded(f"token {actor.name} exceeded {max_per_s} requests per second")
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import math
 import socket
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
 from typing import Final, cast
 
 from ... import limits
+from ...base.shares import exceeds_share
 from ...config.model import Limits
 from ...errors import Overloaded, UsageError
 from .. import wire
@@ -35,6 +36,7 @@ _BODY_TIMEOUT_S: Final = 30.0
 # A list request continues for this long after the client half-closes the connection.
 _HALF_CLOSE_TIMEOUT_S: Final = 10.0
 _DISCARD_TIMEOUT_S: Final = 10.0
+_REFUSAL_INTERVAL_S: Final = 0.5
 
 
 class ApiConnection(asyncio.BufferedProtocol):
@@ -57,6 +59,7 @@ class ApiConnection(asyncio.BufferedProtocol):
         self.is_closed = False
         self._half_closed_at_s = math.inf
         self.caller = ""  # The name of the most recent caller; empty until one authenticates.
+        self._next_refusal_s = 0.0
         self.on_close: Callable[[], object] = lambda: None
         self.deadline_s = manager.compute_idle_deadline_s()
 
@@ -121,10 +124,26 @@ class ApiConnection(asyncio.BufferedProtocol):
         if caller != self.caller:
             self._manager.assign_caller(self, caller)
 
+    def reserve_for_long_request(self) -> None:
+        """Count the request as long-lived, or raise Overloaded beyond the caller's share."""
+        self._manager.add_long_request(self)
+
+    def schedule_refusal(self) -> float:
+        """Return how long to delay a refusal, which slows a client that ignores Retry-After."""
+        now_s = self._manager.now_s()
+        at_s = max(now_s, self._next_refusal_s)
+        self._next_refusal_s = at_s + _REFUSAL_INTERVAL_S
+        return at_s - now_s
+
     @property
     def is_idle(self) -> bool:
         """Whether every request on this connection has been answered."""
         return all(request.is_answered for request in self._requests)
+
+    @property
+    def is_long_polling(self) -> bool:
+        """Whether the current request only waits for an event, and has no response yet."""
+        return self._manager.has_long_request(self) and not self._requests[0].is_streaming
 
     @property
     def is_drained(self) -> bool:
@@ -165,6 +184,7 @@ class ApiConnection(asyncio.BufferedProtocol):
             self.apply_backpressure()
             return  # Closing now could lose the response for a client that is still sending.
         self._requests.popleft()
+        self._manager.remove_long_request(self)
         if not request.keep_alive or self._manager.is_closing:
             self.close()
         elif self._requests:
@@ -260,6 +280,8 @@ class ApiConnectionManager:
         self.open: set[ApiConnection] = set()
         # The connections of each caller, oldest first. The inner dict serves as an ordered set.
         self._by_caller: defaultdict[str, dict[ApiConnection, None]] = defaultdict(dict)
+        self._long_requests: dict[ApiConnection, str] = {}  # The caller of each watch or long poll.
+        self._long_request_counts: Counter[str] = Counter()
         self._loop = asyncio.get_running_loop()
         self.now_s = self._loop.time
         self.call_soon = self._loop.call_soon
@@ -296,6 +318,30 @@ class ApiConnectionManager:
         """Unregister a closed connection."""
         self.open.discard(connection)
         self._detach_from_caller(connection)
+        self.remove_long_request(connection)
+
+    def add_long_request(self, connection: ApiConnection) -> None:
+        """Count a watch or long poll. These are never evicted, so each caller gets only a share."""
+        self.remove_long_request(connection)  # A request that is retried is counted once.
+        caller, limit = connection.caller, self.limit.api_connections
+        own = self._long_request_counts[caller]
+        if not connection.is_local and exceeds_share(own, limit - len(self._long_requests), limit):
+            raise Overloaded(
+                f"{caller} has {own} of {limit} connections in watches and long polls: the rest "
+                "is reserved for other tokens"
+            )
+        if not connection.is_closed:
+            self._long_requests[connection] = caller
+            self._long_request_counts[caller] += 1
+
+    def has_long_request(self, connection: ApiConnection) -> bool:
+        """Return whether the connection's current request is a watch or long poll."""
+        return connection in self._long_requests
+
+    def remove_long_request(self, connection: ApiConnection) -> None:
+        """Stop counting the connection's watch or long poll, if it has one."""
+        if (caller := self._long_requests.pop(connection, None)) is not None:
+            self._long_request_counts[caller] -= 1
 
     def _detach_from_caller(self, connection: ApiConnection) -> None:
         caller_connections = self._by_caller[connection.caller]
@@ -329,7 +375,7 @@ class ApiConnectionManager:
         self._deadline_timer.cancel()
         self.is_closing = True
         for connection in tuple(self.open):
-            if connection.is_idle:
+            if connection.is_idle or connection.is_long_polling:
                 connection.close()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):

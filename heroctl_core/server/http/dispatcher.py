@@ -17,15 +17,17 @@ from ...catalogue.access_control.authorization import Actor
 from ...catalogue.access_control.conflict_redaction import redact_outcome
 from ...catalogue.writes import unwrap_outcome
 from ...config.model import Limits
-from ...errors import HeroctlError, NotApplied, UsageError
+from ...errors import HeroctlError, NotApplied, Overloaded, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire
 from ..batches import write_batch
+from ..locks import is_waiter_report
 from ..monitoring import require_token_for_metrics
 from ..node_interface import ApiNode
 from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
+from .admission import MAX_WAIT_S, FairQueue, QueueFull
 from .auth import RequestAuthenticator
 from .barriers import SharedReadBarriers
 from .batches import BatchExecution, BatchServices, explain_uncertain_denial
@@ -66,6 +68,11 @@ def _format_exception_chain(error: BaseException) -> str:
 log = logging.getLogger("heroctl.api.http")
 log.addFilter(TracebackRedactionFilter())
 _INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes half a millisecond.
+# More threads would finish no sooner, but each delays every system call of the Raft thread.
+_COMPUTING_THREADS: Final = 4
+WRITES_IN_FLIGHT: Final = 4096  # Writes that are proposed and not yet answered.
+_LOOP_BURST: Final = 256
+_FLEET_BURST: Final = 1024  # This many clients may reconnect at once after a node restarts.
 
 StepResult = HandlerResult | None  # None means that a callback or task continues the request.
 StreamHandler = Callable[[HttpExchange, wire.ApiCall], Awaitable[wire.ApiReply | None]]
@@ -97,9 +104,21 @@ class RequestDispatcher:
         self._node_headers = NodeStateHeaders(node)
         self._barriers = SharedReadBarriers(node.acl.catch_up, loop, self._inbox)
         self._pool = BoundedThreadPool("api", limit.api_threads)
-        self._scrape_pool = BoundedThreadPool("metrics", 1)
+        self._loop_queue = FairQueue(WRITES_IN_FLIGHT, _LOOP_BURST)
+        create_pool = partial(BoundedThreadPool, max_wait_s=MAX_WAIT_S)
+        self._watch_pool = create_pool("watch", _COMPUTING_THREADS, burst=_FLEET_BURST)
+        list_pool, scrape_pool = create_pool("list", _COMPUTING_THREADS), create_pool("metrics", 1)
+        self._pools_by_route = {
+            **{route.id: list_pool for route in ROUTES if route.is_list},
+            **{route.id: scrape_pool for route in ROUTES if route.is_scrape},
+        }
+        self._urgent_pools = {
+            route.id: create_pool(route.id, limit.api_threads, burst=_FLEET_BURST)
+            for route in ROUTES
+            if route.is_urgent
+        }
         self._transfers = ArchiveTransfers(node, self._authenticator)
-        self._watch_handler = WatchHandler(node, self._pool, self._authenticator, self._inbox)
+        self._watch_handler = WatchHandler(node, self._watch_pool, self._authenticator, self._inbox)
         self.end_watches = self._watch_handler.end_watches
         self._tasks: set[asyncio.Task[StepResult]] = set()  # The loop holds only weak references.
         self._stream_handlers: dict[StreamRoute, StreamHandler] = {
@@ -124,8 +143,9 @@ class RequestDispatcher:
 
     def close(self) -> None:
         """Shut down the thread pools and wait for their threads to exit."""
-        self._pool.close()
-        self._scrape_pool.close()
+        pools = *self._pools_by_route.values(), *self._urgent_pools.values()
+        for pool in {self._pool, self._watch_pool, *pools}:
+            pool.close()
         self._transfers.close()
 
     def _run_request_step(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> None:
@@ -144,6 +164,8 @@ class RequestDispatcher:
         except HeroctlError as error:
             if error.reason == "denied" and exchange.may_be_behind:
                 self._retry_after_catch_up(exchange, error)
+            elif isinstance(error, Overloaded):
+                self._refuse_request(exchange, error)
             else:
                 self._send_error_or_disconnect(exchange, error)
         except (ConnectionError, asyncio.CancelledError):
@@ -151,6 +173,14 @@ class RequestDispatcher:
             exchange.request.connection.abort()
         except Exception as error:  # noqa: BLE001 - it is logged and reported
             self._send_error_or_disconnect(exchange, _convert_error(error))
+
+    def _refuse_request(self, exchange: HttpExchange, error: Overloaded) -> None:
+        self._node._refusals.record(exchange.route)
+        is_shed = isinstance(error, QueueFull)
+        if is_shed and (delay_s := exchange.request.connection.schedule_refusal()):
+            self._loop.call_later(delay_s, self._send_error_or_disconnect, exchange, error)
+        else:
+            self._send_error_or_disconnect(exchange, error)
 
     def _retry_after_catch_up(self, exchange: HttpExchange, denial: HeroctlError) -> None:
         """Retry a denied request after this node has caught up with the cluster.
@@ -205,12 +235,14 @@ class RequestDispatcher:
         authenticate = (
             self._authenticator.authenticate
             if is_retry
-            else partial(self._authenticator.admit_request, is_public=route.is_public)
+            else partial(self._authenticator.admit_request, route=route)
         )
         exchange.actor = authenticate(request)
         if not route.is_public:
             self._unauthenticated.mark_authenticated(request.connection.socket)
             request.connection.set_caller(exchange.actor.name)
+        if route.is_long_lived:
+            request.connection.reserve_for_long_request()
         if isinstance(route.handler, StreamRoute):
             stream_handler = self._stream_handlers[route.handler]
             self._continue_request_in_task(
@@ -242,7 +274,8 @@ class RequestDispatcher:
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
         if route.is_point_read:
-            return self._read_on_loop(exchange, route, exchange.build_call(names))
+            read = partial(self._read_on_loop, exchange, route, exchange.build_call(names))
+            return self._queue_on_loop(exchange, read)
 
         def run_handler() -> StepResult:
             body = None if data is None else wire.decode_body(data)
@@ -256,14 +289,31 @@ class RequestDispatcher:
             with cancellation_scope(exchange.request.connection.check_client_connected):
                 return route.run(self._node, exchange.actor, call)
 
-        if route.is_scrape:
-            self._continue_request_in_task(exchange, self._scrape_pool.run(run_handler))
-            return None
-        # Health checks must be answered even when every thread is busy.
         is_small = route is write_batch or len(data or b"") <= _INLINE_BODY_BYTES_MAX
-        if route.is_public or (route.is_nonblocking and is_small):
+        pool = self._pools_by_route.get(route.id)
+        if route.is_urgent:
+            is_urgent = not (is_small and is_waiter_report(route, data or b""))
+            if "authorization" in (request := exchange.request).headers:  # Others were counted.
+                self._authenticator.count_request(request, exchange.actor, is_urgent=is_urgent)
+            pool = self._urgent_pools[route.id] if is_urgent else None
+        if pool is None and route.is_public:  # Health checks are answered even under overload.
             return run_handler()
-        self._continue_request_in_task(exchange, self._pool.run(run_handler))
+        if pool is None and route.is_nonblocking and is_small:
+            return self._queue_on_loop(exchange, run_handler)
+        work = (pool or self._pool).run(exchange.actor.name, run_handler)
+        self._continue_request_in_task(exchange, work)
+        return None
+
+    def _queue_on_loop(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> StepResult:
+        """Run a step that does not block in its caller's turn, which is now unless others wait."""
+
+        def start_step(refusal: QueueFull | None) -> None:
+            if refusal is None:
+                self._run_request_step(exchange, step)
+            else:
+                self._refuse_request(exchange, refusal)
+
+        self._loop_queue.submit(exchange.actor.name, start_step)
         return None
 
     def _read_on_loop(self, exchange: HttpExchange, route: Route, call: wire.ApiCall) -> StepResult:
@@ -294,23 +344,29 @@ class RequestDispatcher:
 
     def _execute_batch(self, exchange: HttpExchange, batch: wire.WriteBatch) -> None:
         def send_reply(reply: wire.ApiReply) -> None:
+            self._loop_queue.release(caller, slots)
             self._run_request_step(exchange, lambda: reply)
 
+        caller, slots = exchange.actor.name, _count_write_slots(exchange, len(batch.writes))
+        self._loop_queue.hold(caller, slots)
         BatchExecution(self._batch_services, exchange, batch.writes, send_reply).start()
 
     def _propose_command(self, exchange: HttpExchange, command: Command) -> None:
         """Propose a write and send the response when it completes, without blocking a thread."""
+        caller, slots = exchange.actor.name, _count_write_slots(exchange, 1)
+        future = self._node.submit(command, exchange.actor, exchange.request_id)
 
-        def post_outcome(future: Future[Outcome]) -> None:
-            self._inbox.post_callback(
-                lambda: self._run_request_step(
-                    exchange, partial(_build_write_reply, future, exchange.actor)
-                )
-            )
+        def send_outcome() -> None:
+            self._loop_queue.release(caller, slots)
+            self._run_request_step(exchange, partial(_build_write_reply, future, exchange.actor))
 
-        self._node.submit(command, exchange.actor, exchange.request_id).add_done_callback(
-            post_outcome
-        )
+        self._loop_queue.hold(caller, slots)
+        future.add_done_callback(lambda _: self._inbox.post_callback(send_outcome))
+
+
+def _count_write_slots(exchange: HttpExchange, write_count: int) -> int:
+    """Return a request's part of WRITES_IN_FLIGHT, in which a large write counts once per KiB."""
+    return max(1, write_count, exchange.body_bytes // limits.KIB)
 
 
 def _convert_error(error: Exception) -> HeroctlError:

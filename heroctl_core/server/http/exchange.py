@@ -147,6 +147,11 @@ class HttpExchange:
             self._body = self.request.consume_body()
         return self._body
 
+    @property
+    def body_bytes(self) -> int:
+        """The size of the request body, once it has been read."""
+        return len(self._body or b"")
+
     def build_call(self, names: Mapping[str, str], body: Any = None) -> wire.ApiCall:
         """Build the `ApiCall` that is passed to the route's handler."""
         get_header = self.request.headers.get
@@ -215,6 +220,8 @@ class HttpExchange:
         # A line costs more than a read, and the audit log already records every write.
         is_routine = error is None and not self.failed_count
         level = logging.WARNING if needs_operator else logging.DEBUG if is_routine else logging.INFO
+        # Refusals come by the thousand, and have a metric and an alert instead.
+        level = logging.DEBUG if self.status == 429 else level
         if not _log.isEnabledFor(level):
             return
         counts = {"writes": self.write_count, "failed": self.failed_count}

@@ -21,6 +21,7 @@ from ...interpreter import AdaptivePause
 from ...values.rows import Change
 from ..node_interface import ApiNode
 from . import events
+from .admission import FairQueue
 from .pool import BoundedThreadPool
 from .request import IncomingRequest
 
@@ -36,11 +37,11 @@ class InitialSyncSender:
     def __init__(self, node: ApiNode, pool: BoundedThreadPool) -> None:
         self._node = node
         self._pool = pool
-        self._slots = asyncio.Semaphore(limits.INITIAL_SYNCS)
+        # The queue adds one spare slot, for a token that has no other.
+        self._slots = FairQueue(limits.INITIAL_SYNCS - 1, limits.WATCHERS)
         # Only one thread encodes at a time, because the Raft thread competes with each for the GIL.
         self._encoding_lock = asyncio.Lock()
         self._pause = AdaptivePause(lambda: node.revision)
-        self._waiter_count = 0
 
     async def __call__(
         self, request: IncomingRequest, watch: Watch, prefix: str, actor: Actor
@@ -54,8 +55,12 @@ class InitialSyncSender:
             ConnectionError: The client has disconnected.
             TimeoutError: The client did not read a chunk in time.
         """
-        await self._acquire_sync_slot(request, watch)
+        turn = self._slots.reserve_slot(actor.name)
         try:
+            while not (await asyncio.wait([turn], timeout=_KEEPALIVE_INTERVAL_S))[0]:
+                watch.take()
+                await request.write_chunk(events.KEEPALIVE, _READ_TIMEOUT_S)
+            turn.result()
             # The rows include every acknowledged write. Without a quorum, they are this node's
             # local state.
             with suppress(NotApplied):
@@ -66,20 +71,7 @@ class InitialSyncSender:
             await self._send_rows(request, watch, chunk, rows)
             return cursor
         finally:
-            self._slots.release()
-
-    async def _acquire_sync_slot(self, request: IncomingRequest, watch: Watch) -> None:
-        self._waiter_count += 1
-        try:
-            while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_KEEPALIVE_INTERVAL_S):
-                        await self._slots.acquire()
-                        return
-                watch.take()
-                await request.write_chunk(events.KEEPALIVE, _READ_TIMEOUT_S)
-        finally:
-            self._waiter_count -= 1
+            self._slots.free_slot(actor.name, turn)
 
     async def _send_rows(
         self, request: IncomingRequest, watch: Watch, chunk: bytes, rows: Iterator[Change]
@@ -90,7 +82,7 @@ class InitialSyncSender:
             started_s = clock()
             await request.write_chunk(chunk, _READ_TIMEOUT_S)
             waited_s += clock() - started_s
-            if waited_s > _READ_TIMEOUT_S and self._waiter_count:
+            if waited_s > _READ_TIMEOUT_S and self._slots.has_backlog:
                 raise SlowConsumer(
                     "the client reads rows too slowly while other clients are waiting"
                 )

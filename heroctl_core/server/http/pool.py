@@ -8,27 +8,29 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from ...base.thread_pool import DaemonThreadPool
-from ...errors import Overloaded
+from .admission import FairQueue
 
 T = TypeVar("T")
 
-_WAITING_PER_THREAD: Final = 16
+_WAITING_PER_THREAD: Final = 15
 
 
 class BoundedThreadPool:
-    """A bounded thread pool for blocking functions.
+    """A thread pool for blocking functions, whose callers take turns; see `FairQueue`.
 
     All methods except `close` must be called on the server's event loop.
     """
 
-    def __init__(self, name: str, threads: int) -> None:
-        self._name = name
-        self._pending = 0
+    def __init__(
+        self, name: str, threads: int, *, burst: int | None = None, max_wait_s: float = 0.0
+    ) -> None:
+        self._name, self._burst = name, burst
+        self._queue = FairQueue(0, 0, max_wait_s)
         self._create_executor(threads)
 
     def _create_executor(self, threads: int) -> None:
-        self._executor = DaemonThreadPool(threads, self._name)
-        self._max_pending = _WAITING_PER_THREAD * threads
+        self._queue.slots, self._queue.burst = threads, self._burst or _WAITING_PER_THREAD * threads
+        self._executor = DaemonThreadPool(self._queue.max_slots, self._name)
 
     def resize(self, threads: int) -> None:
         """Use a new pool of `threads` threads, and let the old pool finish its work."""
@@ -36,15 +38,14 @@ class BoundedThreadPool:
         self._create_executor(threads)
         previous.shutdown(wait=False)
 
-    async def run(self, function: Callable[[], T]) -> T:
-        """Run `function` in a worker thread, or raise Overloaded if the queue is full."""
-        if self._pending >= self._max_pending:
-            raise Overloaded(f"the request queue is full: {self._max_pending} requests are waiting")
-        self._pending += 1
+    async def run(self, caller: str, function: Callable[[], T]) -> T:
+        """Run `function` in a worker thread in the caller's turn, or raise QueueFull."""
+        turn = self._queue.reserve_slot(caller)
         try:
+            await turn
             return await self.run_without_limit(function)
         finally:
-            self._pending -= 1
+            self._queue.free_slot(caller, turn)
 
     async def run_without_limit(self, function: Callable[[], T]) -> T:
         """Run `function` in a worker thread, ignoring the queue limit."""

@@ -40,7 +40,7 @@ class ArchiveTransfers:
         self._node = node
         self._authenticator = authenticator
         self._pool = BoundedThreadPool("transfer", _TRANSFER_THREADS)
-        self._spooled_count = 0
+        self._spooled_for: list[str] = []  # The caller of each transfer in progress.
 
     def close(self) -> None:
         """Shut down the transfer threads and wait for them to exit."""
@@ -51,9 +51,10 @@ class ArchiveTransfers:
     ) -> wire.ApiReply | None:
         """Write and verify a snapshot in the spool, then stream it with its digest."""
         self._check_concurrent_transfer_limit(exchange)
-        async with self._create_spool_directory() as directory:
+        async with self._create_spool_directory(exchange.actor.name) as directory:
             path, saved, summary = await self._pool.run(
-                lambda: restores.save_snapshot(self._node, exchange.actor, call, directory)
+                exchange.actor.name,
+                lambda: restores.save_snapshot(self._node, exchange.actor, call, directory),
             )
             await self._send_archive(exchange, path, saved.sha256, summary, stale=saved.stale)
             return None
@@ -62,17 +63,19 @@ class ArchiveTransfers:
         """Rebuild a backed-up state as a temporary archive, and stream it to the client."""
         exchange.actor.check("restore", "snapshot", "*")
         self._check_concurrent_transfer_limit(exchange)
-        async with self._create_spool_directory() as directory:
+        async with self._create_spool_directory(exchange.actor.name) as directory:
             path = directory / "export"
             sha256, summary = await self._pool.run(
-                lambda: restores.export_backed_up_state(self._node, call, path)
+                exchange.actor.name, lambda: restores.export_backed_up_state(self._node, call, path)
             )
             await self._send_archive(exchange, path, sha256, summary)
             return None
 
     def _check_concurrent_transfer_limit(self, exchange: HttpExchange) -> None:
-        if self._spooled_count >= _SPOOLED_MAX and not exchange.actor.operator:
-            raise Overloaded(f"{_SPOOLED_MAX} archive transfers are already in progress")
+        count, actor = len(self._spooled_for), exchange.actor
+        # The last transfer is kept for a token that has none.
+        if count + (actor.name in self._spooled_for) >= _SPOOLED_MAX and not actor.operator:
+            raise Overloaded(f"{count} archive transfers are already in progress")
 
     async def _send_archive(
         self,
@@ -127,7 +130,7 @@ class ArchiveTransfers:
         host, headers = self._node.drill_host, exchange.request.headers
         if (token := headers.get("authorization")) is None:
             raise make_unauthenticated_error("no token was given")
-        await self._pool.run(lambda: host.admit(token))
+        await self._pool.run(exchange.actor.name, lambda: host.admit(token))
         key_text = headers.get(KEY_HEADER.lower(), "")
         key = parse_key(key_text.encode(errors="surrogateescape"), KEY_HEADER)
 
@@ -144,7 +147,7 @@ class ArchiveTransfers:
         # The request cannot be retried from here on, because the archive is sent only once.
         exchange.may_be_behind = False
         exchange.request.send_100_continue()
-        async with self._create_spool_directory() as directory:
+        async with self._create_spool_directory(exchange.actor.name) as directory:
             path = directory / "upload"
             # The file is unbuffered, so that a write cannot fail later, on close.
             with FileIO(path, "xb") as file:
@@ -162,18 +165,18 @@ class ArchiveTransfers:
                 with report_errors_as(call.query.get("archive_name") or "the archive", path):
                     return restore(self._node, exchange.actor, call, path)
 
-            return await self._pool.run(run_restore)
+            return await self._pool.run(exchange.actor.name, run_restore)
 
     @asynccontextmanager
-    async def _create_spool_directory(self) -> AsyncIterator[Path]:
+    async def _create_spool_directory(self, caller: str) -> AsyncIterator[Path]:
         """Provide a temporary directory in the spool and delete it afterwards."""
         with wrap_os_errors(self._node.spool_dir):
             directory = TemporaryDirectory(prefix="api-", dir=self._node.spool_dir)
-        self._spooled_count += 1
+        self._spooled_for.append(caller)
         try:
             yield Path(directory.name)
         finally:
-            self._spooled_count -= 1
+            self._spooled_for.remove(caller)
             await self._pool.run_without_limit(directory.cleanup)
 
 

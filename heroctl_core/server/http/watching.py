@@ -74,15 +74,14 @@ class WatchHandler:
         changes_ready = _ChangeSignal()
 
         async def open_watch(opener: Callable[..., Watch], since: str | None) -> Watch:
-            # The queue limit does not apply. A thousand watchers may reconnect at once when a node
-            # restarts, and the connection limit already bounds their number.
-            watch = await self._pool.run_without_limit(
+            watch = await self._pool.run(
+                exchange.actor.name,
                 lambda: opener(
                     prefix,
                     since=since,
                     actor=exchange.actor,
                     notify=partial(self._inbox.post_callback, changes_ready.deliver),
-                )
+                ),
             )
             watch.change_of = watches.collections.shared_change
             self._watches.add(watch)

@@ -212,6 +212,7 @@ def test_failed_or_overdue_restore_test_is_an_alert() -> None:
         ({"certificates": {"n1.crt": NOW_MS}}, ("certificate_expired", "n1.crt")),
         ({"disk": (10**10 - 1, 10**11), "data_dir": "/d"}, None),
         ({"disk": (5 * 2**30 - 1, 10**12)}, ("disk_nearly_full", "n1")),
+        ({"refused_requests": 100}, ("node_overloaded", "n1")),
         ({"disk": (10**9 - 1, 10**10)}, ("disk_nearly_full", "n1")),
         ({"disk": (10**9, 10**10)}, None),
         ({"state_ahead_s": 180.1}, ("time_ahead", "")),

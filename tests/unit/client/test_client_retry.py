@@ -112,7 +112,7 @@ def test_retry_after_is_honored_on_the_same_node() -> None:
     retry, nodes = start_call(WRITE)
     busy = Overloaded("slow down")
     busy.retry_after_s = 3
-    assert retry.handle_error_response(A, busy, 0) == 3
+    assert 3 < retry.handle_error_response(A, busy, 0) <= 3.1
     assert nodes.choose(0) == A
     with pytest.raises(Overloaded):
         retry.handle_error_response(A, busy, REQUEST_TIMEOUT_S - 2)

@@ -135,11 +135,14 @@ def test_stalled_upload_is_evicted_if_no_connection_is_idle(served: ServedNode) 
 
 
 def test_watch_connections_are_not_evicted(served: ServedNode) -> None:
-    """They would only reconnect, and the number of watches per token is limited."""
+    """They would only reconnect, and a token cannot use the last connections for watches."""
     token = served.token()
     served.server.set_limits(Limits(api_connections=16))
-    watching = [open_request(served, token, "GET /v1/watch") for _ in range(16)]
-    assert raw(served, "GET", "/livez")[0] == 429
+    watching = [open_request(served, token, "GET /v1/watch") for _ in range(15)]
+    assert raw(served, "GET", "/v1/watch", Authorization=f"Bearer {token}")[0] == 429
+    assert raw(served, "GET", "/livez")[0] == 200
+    served.server.set_limits(Limits(api_connections=15))
+    wait(lambda: raw(served, "GET", "/livez")[0] == 429)
     watching[0].close()
     wait(lambda: raw(served, "GET", "/livez")[0] == 200)
 

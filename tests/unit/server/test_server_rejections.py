@@ -186,11 +186,13 @@ def test_nonblocking_route_does_not_block_the_event_loop(
     documents = {path.split("/")[2]: body for path, body in DOCUMENTS}
     documents["locks"] = {"lease": "0" * 32, "holder": "web", "ttl_s": 10}
     documents["lock-turns"] = {"session": "0" * 16, "lock": "x"}
+    waiter = {"waiter": "0" * 32, "lock": "x", "holder": "web", "waited_ms": 0}
+    documents["lock-renewals"] = {"waiting": [waiter]}
     documents["lock-withdrawals"] = {"waiters": {"0" * 32: "x"}}
     documents["batch"] = {"writes": [{"method": "PUT", "path": "/v1/jobs/x", "body": WEB}]}
-    # These two routes send a renewal instead of a write, so make it stall like a write.
+    # The lock routes send a renewal instead of a write, so make it stall like a write.
     propose = served.node.replicator.propose
-    monkeypatch.setattr(served.node.replicator, "renew_leases", lambda _: propose(b"", b""))
+    monkeypatch.setattr(served.node.replicator, "renew_leases", lambda *_: propose(b"", b""))
     path = route.path.replace("{name:.+}", "x") + ("?lease=" + "0" * 32) * ("lease" in route.query)
     body = documents.get(path.split("/")[2], {"status": {}}) if route.takes_body else None
     served.node.replicator.stall()

@@ -66,6 +66,7 @@ def test_concurrent_snapshot_downloads_are_limited(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each download spools an archive next to the log, so slow readers could fill the disk."""
+    create = served.node.acl.put_token
     may_end, save = threading.Event(), restores.save_snapshot
     monkeypatch.setattr(restores, "save_snapshot", lambda *asked: may_end.wait() and save(*asked))
     bearer = f"Bearer {served.token()}"
@@ -73,12 +74,18 @@ def test_concurrent_snapshot_downloads_are_limited(
     host, port = served.address.split(":")
     with ExitStack() as held:
         held.callback(may_end.set)
-        for _ in range(8):
+        for _ in range(7):
             slow = held.enter_context(socket.create_connection((host, int(port)), timeout=10))
             slow.sendall(head.encode())
-        while len(list_spool(served)) < 8:
+        while len(list_spool(served)) < 7:
             os.sched_yield()
         assert raw(served, "GET", "/v1/snapshot", Authorization=bearer)[0] == 429
+        other, late = (f"Bearer {create(name, ['test']).text}" for name in ("other", "late"))
+        last = held.enter_context(socket.create_connection((host, int(port)), timeout=10))
+        last.sendall(head.replace(bearer, other).encode())
+        while len(list_spool(served)) < 8:
+            os.sched_yield()
+        assert raw(served, "GET", "/v1/snapshot", Authorization=late)[0] == 429
         may_end.set()
         assert served.client().download("/v1/snapshot", None, io.BytesIO()).size_bytes
 
