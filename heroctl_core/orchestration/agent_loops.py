@@ -185,6 +185,11 @@ class AgentLoops:
     def _send_report(self, node: Node, states: Mapping[str, LocalJob], context: Context) -> None:
         self._publish_running_versions(states)
         reports = {job: state.report for job, state in states.items()}
+        previous = MachineReport.from_json(node.status) or MachineReport()
+        for job, state in states.items():
+            # Containers may outlive their engine, so unlisted ones keep their traffic.
+            if not state.is_observed and job in previous.jobs:
+                reports[job] = replace(state.report, endpoints=previous.jobs[job].endpoints)
         warnings = self._find_warnings() + tuple(
             f"the order for job {job} is obeyed, but would not survive a reboot: {error}"
             for job, error in sorted(self._orders.errors.items())
