@@ -63,6 +63,7 @@ class RouteLoader:
         self.error: HeroctlError | None = None
         self.retry_s = math.inf
         self._revision = 0
+        self._unconfirmed: dict[str, RouteFailure] = {}  # the exceptions to that revision
         self._rejected: dict[tuple[str, RouteEntry], _Failure] = {}
         self._unreachable: dict[Upstream, _Failure] = {}
 
@@ -89,6 +90,9 @@ class RouteLoader:
             self.error, self.retry_s = error, now_s + _PROXY_RETRY_S
         reasons |= {name: failure.message for (name, _), failure in self._rejected.items()}
         errors = self._describe_routes(table, reasons)
+        if self.error is None:
+            self._unconfirmed = {name: e for name, e in errors.items() if e.is_unconfirmed}
+        errors |= self._unconfirmed
         jobs = tuple(sorted({job for job, _ in self.loaded.pools})) if self.loaded else ()
         return ProxyRecord(self._revision, self.error.message if self.error else None, errors, jobs)
 

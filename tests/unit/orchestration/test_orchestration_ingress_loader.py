@@ -167,3 +167,12 @@ def test_route_cannot_take_the_host_of_the_marker(proxy: FakeProxy, loader: Rout
 def test_malformed_record_confirms_nothing(value: object) -> None:
     record = ProxyRecord.from_json(value)
     assert record.error and not record.confirms("web", 1)
+
+
+def test_failed_load_does_not_confirm_an_upstream_that_has_become_reachable(
+    proxy: FakeProxy, loader: RouteLoader
+) -> None:
+    proxy.closed_ports, table = {9}, build_table(ROUTES, m1={"web": 9})
+    loader.converge(table, 2, 0)
+    proxy.closed_ports, proxy.is_down = set(), True
+    assert not loader.converge(table, 3, loader.retry_s).confirms("web", 2)
