@@ -199,9 +199,8 @@ class Acquisition:
             if not is_held and type(error) is not self._logged_type:
                 self._logged_type = type(error)
                 log.warning("still waiting for lock %s: %s", self._request.name, error)
-        if not self._is_queued:
-            self._is_queued = True
-            self._session.enqueue(self._waiters)
+        self._is_queued = True
+        self._session.enqueue(self._waiters)
         return None
 
     def cancel(self, timeout_s: float = 0.0) -> None:

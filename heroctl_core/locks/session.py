@@ -152,6 +152,7 @@ class LockSession:
         self._held_by_name: dict[str, Lock] = {}
         self._queue: dict[bytes, LocalWaiter] = {}
         self._listen_s = -math.inf  # When to ask for a turn; infinite while a request is pending.
+        self._all_have_turns = False  # No request is pending or needed until `enqueue` is called.
         self._may_park = False  # Whether the leader has offered it in its last response.
         self._parked: frozenset[bytes] = (
             frozenset()
@@ -206,8 +207,13 @@ class LockSession:
         raise NotApplied(f"lock {name} was granted too late to be used: the cluster is slow")
 
     def enqueue(self, waiters: Sequence[LocalWaiter]) -> None:
-        """Report `waiters` to the leader now and every second, until they are dequeued."""
+        """Report `waiters` to the leader now and every second, until they are dequeued.
+
+        Call it again after each failed attempt, so that the session listens for another turn.
+        """
         with self._lock:
+            if self._all_have_turns:
+                self._all_have_turns, self._listen_s = False, -math.inf
             self._queue |= {waiter.waiter: waiter for waiter in waiters}
             self._schedule_wakeup(-math.inf)
 
@@ -319,7 +325,13 @@ class LockSession:
             delay_s = WAITER_REPORT_INTERVAL_S
         elif (may_try := response.result().may_try) is not None:
             self._may_park = response.result().may_park and not may_try
+            with self._lock:
+                if all_have_turns := bool(may_try) and may_try.issuperset(self._queue):
+                    self._all_have_turns = True
+                    self._reported_s, self._parked = seconds_since_boot(), frozenset()
             self._notify_waiters(may_try)
+            if all_have_turns:
+                return
         else:
             delay_s = _UPGRADE_CHECK_INTERVAL_S
             if not self._has_warned_of_polling:

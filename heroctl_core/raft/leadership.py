@@ -26,6 +26,7 @@ COMMIT_NOTICE_DELAY_S: Final = 0.01
 # New proposals wait while this many entries are unapplied.
 UNAPPLIED_ENTRIES_MAX: Final = 256
 _REGULAR: Final = bytes([guard.REGULAR])
+_BATCH_BYTES_MAX: Final = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
 COMMIT_WAIT_S: Final = 0.001
 CALLERS_WAIT_S: Final = 0.001
 # Larger batches would save little, and waiting for them would leave the disks idle.
@@ -112,13 +113,19 @@ class Leadership:
             self._group_commit.record_answered_callers(now, callers, node.proposals.unsent_count)
         if not self.has_capacity() or self._get_write_batch_delay(now) is not None:
             return
-        commands = node.proposals.take_batch(limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES)
+        commands = node.proposals.take_batch(_BATCH_BYTES_MAX)
         self._group_commit.on_batch_sent()
         if now < node.locks.grants_from_s:
             commands = node.locks.filter_rejected_commands(commands)
-        if commands:
-            index = self.append(commands, now)
-            if node.proposals.took_forwarded:
+        handoffs, took_forwarded = node.locks.handoffs, node.proposals.took_forwarded
+        commands = handoffs.hold_early_attempts(commands, now, is_forwarded=took_forwarded)
+        attempts, held_forwarded = handoffs.take_due_attempts(now)
+        if attempts and sum(len(each) + 8 for each in (*commands, *attempts)) > _BATCH_BYTES_MAX:
+            self.append(commands, now)
+            commands = []
+        if commands or attempts:
+            index = self.append(commands + attempts, now)
+            if took_forwarded or held_forwarded:
                 self._forwarded_index = index
 
     def append(self, commands: list[bytes], now: float) -> int:

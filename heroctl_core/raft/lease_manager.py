@@ -23,6 +23,7 @@ from ..state.envelope import Envelope, decode_parts, encode, new_request_id, rea
 from ..state.lock_commands import DropLocks, TakeLock
 from ..state.locks import describe_held_lock
 from ..state.rows import LOCKS
+from .handoffs import Handoffs
 from .interface import Renewal, Waiter
 from .leases import LeaseTracker
 from .lock_queues import Claim, LockWaitQueues
@@ -57,6 +58,7 @@ class LeaseManager:
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_lock_holder)
+        self.handoffs = Handoffs(self._wait_queues)
         self._lock_changes = 0  # The state's counter when the queues last advanced.
         # No locks are granted before this time; see `markers.compute_lock_grant_time_s`.
         self.grants_from_s = -math.inf
@@ -64,6 +66,7 @@ class LeaseManager:
     def on_become_leader(self) -> None:
         """Forget all renewals and waiters after this node becomes leader."""
         self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_lock_holder)
+        self.handoffs = Handoffs(self._wait_queues)
 
     def renew_leases(
         self,
@@ -137,7 +140,9 @@ class LeaseManager:
         remaining_s = self.grants_from_s - self._node.clock.monotonic_s()
         if remaining_s > 0:
             return _make_locks_unavailable_error(remaining_s)
-        return find_lock_conflict(self._node.machine, self._wait_queues, command)
+        conflict = find_lock_conflict(self._node.machine, self._wait_queues, command)
+        is_invited = conflict is not None and self.handoffs.expects(*decode_parts(command)[6][:2])
+        return None if is_invited else conflict
 
     def filter_rejected_commands(self, commands: list[bytes]) -> list[bytes]:
         """Fail the lock acquisitions in `commands` that cannot succeed, and return the rest.

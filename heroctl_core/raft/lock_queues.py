@@ -12,6 +12,7 @@ import math
 from bisect import insort
 from collections.abc import Callable, Collection, Container, Iterable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -82,6 +83,21 @@ class LockWaitQueues:
         queue = self._queues.get(name)
         first = queue.entries[:1] if queue else ()  # The engine thread may empty the list.
         return next((entry.waiter for entry in first if not entry.has_made(claim)), None)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no lock has a waiter."""
+        return not self._queues
+
+    def find_successor(self, name: str, claim: Claim) -> bytes | None:
+        """Return the id of the waiter behind the one that is next and has made this attempt."""
+        # The previous holder is still listed if its acquisition has not been applied yet.
+        entries = self._queues[name].entries[:3] if name in self._queues else ()
+        return next((b.waiter.waiter for a, b in pairwise(entries) if a.has_made(claim)), None)
+
+    def invite(self, waiter: bytes, now_s: float) -> None:
+        """Ask a waiter to send its attempt now, without starting its turn."""
+        self._notify_session(get_session(waiter), frozenset([waiter]), now_s)
 
     def poll_waiters(self, waiters: Collection[Waiter], now_s: float) -> frozenset[bytes]:
         """Record that `waiters` are still waiting, and return the ids of those next in line.

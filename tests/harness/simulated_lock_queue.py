@@ -2,16 +2,20 @@
 
 Waiters arrive through random nodes while the lock is held. Some are notified, some also park, and
 some poll, as in 0.5.0. One gives up or dies, and a newcomer tries to take the lock at every step.
+Most waiters release the lock immediately, so that the leader invites their successors in advance.
 """
 
 from __future__ import annotations
 
+import math
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from heroctl_core.base.codec import unpack
 from heroctl_core.errors import HeroctlError, OutcomeUnknown
+from heroctl_core.raft.guard import REGULAR
 from heroctl_core.raft.interface import Waiter
 from heroctl_core.raft.waiter_ids import (
     compute_lease_prefix,
@@ -29,11 +33,13 @@ if TYPE_CHECKING:
 
     from .simulated_locks import LockWorld
 
+HANDOFF: Final = [DropLocks.kind, TakeLock.kind]
 _LOCK: Final = "queue"
-_WAITER_COUNT: Final = 4
+_WAITER_COUNT: Final = 6
 _ARRIVAL_INTERVAL_S: Final = 0.2  # This exceeds the delay of a report on a reliable network.
 _HOLD_TIMES_S: Final = (0.2, 0.2, 2.6)  # The last outlasts a waiter that neither reports nor parks.
-_DEADLINE_S: Final = 18.0
+_WAITER_HOLD_TIMES_S: Final = (0, 0, 0, 0, 0.05, 0.4)  # The last outlasts an invitation.
+_DEADLINE_S: Final = 20.0
 
 
 @dataclass(slots=True, eq=False)
@@ -45,6 +51,8 @@ class _Contender:
     parks: bool = False
     since_s: float = 0.0
     report_s: float = 0.0
+    release_s: float = math.inf
+    has_turn: bool = False
     fence: int = 0
     responses: list[Future[Any]] = field(default_factory=list)
     turn: Future[Any] | None = None
@@ -86,8 +94,18 @@ class _Contender:
             self.responses.append(self.turn)
         done = [response for response in self.responses if response.done()]
         self.responses = [response for response in self.responses if response not in done]
-        if self.attempt or any(not r.exception() and r.result().may_try for r in done):
+        self.has_turn |= any(not r.exception() and r.result().may_try for r in done)
+        if self.attempt or self.has_turn:
+            self.has_turn &= self.attempt is not None  # A turn during an attempt causes another.
             self.take()
+
+
+def list_lock_commands(node: RaftNode) -> list[list[int]]:
+    """Return the kinds of the lock commands in each log entry that has any."""
+    entries = [data for data, *_ in node.log.load(node.log.entries[1:]) if data[0] == REGULAR]
+    kinds = [[command[1] for command in unpack(data[1:])[1]] for data in entries]
+    kept = [[kind for kind in each if kind in (DropLocks.kind, TakeLock.kind)] for each in kinds]
+    return [each for each in kept if each]
 
 
 def check_fifo_order(world: LockWorld) -> None:
@@ -108,6 +126,8 @@ def check_fifo_order(world: LockWorld) -> None:
     def is_disturbed() -> bool:
         return [node.core.term for node in nodes] != terms or not set(nodes) <= set(world.nodes)
 
+    if rng.random() < 0.7:  # Only a lock that changes hands quickly leads to invitations.
+        world.network.conditions = world.network.conditions._replace(latency_s=(0, 0.002))
     terms, deadline_s = [node.core.term for node in nodes], world.now_s + _DEADLINE_S
     holder, newcomer = create("holder"), create("newcomer")
     while not holder.fence and world.now_s < deadline_s:
@@ -118,7 +138,7 @@ def check_fifo_order(world: LockWorld) -> None:
         waiter.since_s = world.now_s + position * _ARRIVAL_INTERVAL_S
         waiter.parks = waiter.session is not None and rng.random() < 0.5
     release_s: float | None = line[-1].since_s + rng.choice(_HOLD_TIMES_S)
-    while not all(waiter.fence for waiter in line) and not is_disturbed():
+    while not all(w.fence and w.release_s == math.inf for w in line) and not is_disturbed():
         if world.now_s > deadline_s:
             raise Violation("a waiter was never served")
         if release_s is not None and world.now_s >= release_s:
@@ -129,7 +149,10 @@ def check_fifo_order(world: LockWorld) -> None:
         for waiter in [w for w in line if world.now_s >= w.since_s and not w.fence]:
             waiter.wait_in_line(world.now_s)
             if waiter.fence:
-                waiter.release()
+                waiter.release_s = world.now_s + rng.choice(_WAITER_HOLD_TIMES_S)
+        for waiter in [w for w in line if world.now_s >= w.release_s]:
+            waiter.release_s = math.inf
+            waiter.release()
         if release_s is None and not newcomer.fence:
             newcomer.take()
             if newcomer.fence:
@@ -140,4 +163,5 @@ def check_fifo_order(world: LockWorld) -> None:
         if (order := sorted(served, key=lambda contender: contender.fence)) != served:
             raise Violation(f"served out of order: {', '.join(each.name for each in order)}")
         world.stats["served in order"] += len(line)
+        world.stats["handed over in one entry"] += list_lock_commands(nodes[0]).count(HANDOFF)
         world.stats["served after parking"] += sum(waiter.parks for waiter in line)

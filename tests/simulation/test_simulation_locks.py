@@ -141,5 +141,5 @@ def test_seeds_exercise_lock_handovers() -> None:
         stats.update(run.stats)
     least = {"granted": 60, "renewed": 120, "released": 10, "died": 5, "told to try": 15}
     least |= {"restored": 8, "restored online": 15, "suspended": 15, "served in order": 60}
-    least |= {"served after parking": 15}
+    least |= {"served after parking": 15, "handed over in one entry": 10}
     assert not {what: stats[what] for what, count in least.items() if stats[what] < count}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from asyncio import CancelledError
@@ -13,7 +14,7 @@ import pytest
 
 from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUnknown, UsageError
 from heroctl_core.locks import election, lock, session
-from heroctl_core.locks.acquisition import LocalWaiter
+from heroctl_core.locks.acquisition import Acquisition, LocalWaiter, LockRequest
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.lock import Lock
 from heroctl_core.locks.session import LockSession
@@ -338,3 +339,18 @@ def test_parked_waiter_reports_again_only_after_its_long_poll_ends(
     advance_and_wake(locks, clock, 1.0)
     wait(lambda: len(polls) == 3 and service.asked[-1][1])
     assert not polls[2][0]
+
+
+def test_session_polls_again_only_if_the_attempt_after_a_turn_fails(
+    locks: LockSession, service: FakeLeaseService
+) -> None:
+    polls = service.polls = []
+    service.answers = [HELD, HELD]
+    acquisition = Acquisition(locks, LockRequest("a"), None, lambda: None)
+    assert acquisition.attempt() is None
+    wait(lambda: polls and polls[0][1]._done_callbacks)
+    polls[0][1].set_result(LockTurn(frozenset(locks._queue)))
+    assert locks._listen_s == math.inf and len(polls) == 1
+    assert acquisition.attempt() is None
+    wait(lambda: len(polls) == 2)
+    assert acquisition.attempt() is not None
