@@ -477,14 +477,16 @@ __all__ = [
 # fmt: on
 
 
-def __getattr__(name: str) -> object:
-    """Import and cache the public object called `name`."""
-    if name not in _MODULE_BY_NAME:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = import_module(f".{_MODULE_BY_NAME[name]}", __name__)
-    value: object = getattr(module, _ORIGINAL_NAMES.get(name, name))
-    globals()[name] = value
-    return value
+if not TYPE_CHECKING:  # A type checker would otherwise accept any misspelled name.
+
+    def __getattr__(name: str) -> object:
+        """Import and cache the public object called `name`."""
+        if name not in _MODULE_BY_NAME:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        module = import_module(f".{_MODULE_BY_NAME[name]}", __name__)
+        value: object = getattr(module, _ORIGINAL_NAMES.get(name, name))
+        globals()[name] = value
+        return value
 
 
 def __dir__() -> list[str]:

@@ -17,7 +17,7 @@ else:
         """A type annotation that accepts either a ControlPlane or a Client.
 
         It offers the calls that both have: the resource services, `acl`, `extensions`,
-        `transaction`, `watch`, `lock`, `semaphore`, `elect`, `groups`, `task`, `control`,
+        `transaction`, `submit`, `watch`, `lock`, `semaphore`, `elect`, `groups`, `task`, `control`,
         `snapshot`, `backups`, `continuous_backup`, `restore_tests`, `members`, `audit`, `alerts`,
         `rotation` and `status`. A type checker rejects anything that only one of them has, such as
         the `actor` argument. `AsyncClient` has the same calls for asyncio, except `control`.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -114,81 +115,6 @@ def test_docstrings_state_timeout_and_errors(tmp_path: Path) -> None:
     assert checked > 30
 
 
-PROGRAM = """
-from types import MappingProxyType
-from typing import Literal, assert_type
-
-from heroctl_core import (
-    Change, Client, Cluster, ControlPlane, ExtensionTable, Job, Jobs, Snapshot, Snapshots, Written
-)
-
-def react(change: Change, table: ExtensionTable) -> Written:
-    assert_type(change.action, Literal["put", "delete"])
-    return table.call(change.value.row)
-
-def put(jobs: Jobs) -> Written:
-    return jobs.put("web", MappingProxyType({"replicas": 3}))
-
-def save(snapshots: Snapshots) -> Snapshot:
-    return snapshots.save("now.tar.gz")
-
-def release(cp: Cluster) -> int:
-    with cp.lock("release") as lock, cp.jobs.follow() as jobs, cp.watch("jobs/") as watch:
-        part = cp.jobs.put_command("web", {}, expect=cp.jobs.get("web").revision)
-        written = cp.transaction([part, cp.secrets.expectation("db", 3)], under=lock)
-        jobs.wait(revision=written.revision)
-        assert_type([change.name for change in watch], list[str])
-    assert_type(cp.snapshot.save("now.tar.gz"), Snapshot)
-    assert_type(cp.snapshot.restore("now.tar.gz", confirm_cluster="shop").finished, bool)
-    assert_type(cp.jobs.page(before="web")[0].name + cp.members.list()[0].name, str)
-    assert_type(cp.backups.runs()[0].name + cp.audit.list()[0].actor, str)
-    assert_type([cp.alerts.list()[0].text, *cp.status().warnings], list[str])
-    cp.extensions["flags"].call(b"on", request_id=bytes(16))
-    return written.revision if cp.status().has_quorum else jobs["web"].revision
-
-def read(cp: Cluster) -> None:
-    assert_type(cp.jobs.get("web"), Job)
-    assert_type(cp.jobs.get("web", default=None), Job | None)
-
-def anywhere(node: ControlPlane, client: Client) -> int:
-    return release(node) + release(client)
-"""
-
-
-# Strict mypy reports an ignore comment that is not needed, so each marked line must be an error.
-TASK_PROGRAM = """
-import subprocess
-from concurrent.futures import Executor
-from datetime import timedelta
-from pathlib import Path
-from typing import is_typeddict
-from heroctl_core import ActiveRun, AsyncClient, Client, ControlPlane
-
-def plain(run: ActiveRun) -> int:
-    return run.attempt
-
-async def coroutine() -> None: ...
-
-def ignore_results(client: Client, pool: Executor) -> None:
-    client.task("a", "@daily")(lambda: subprocess.run(["true"]))
-    client.task("a", "@daily")(lambda: pool.submit(print))
-    client.task("a", "@daily")(lambda: Path("a").rename("b"))
-    client.task("a", "@daily")(lambda: timedelta(1))
-    client.task("a", "@daily")(lambda: open("a"))
-
-def declare(node: ControlPlane, client: Client, aio: AsyncClient) -> None:
-    node.task("a", every=timedelta(seconds=30), retries=3)(plain)
-    client.task("a", "@daily", on_lost="again")(lambda: client.settings.put("a", 1))
-    aio.task("a", "@daily", on_lost="again")(coroutine)
-    node.task("a", "@daily", on_lost="agian")  # type: ignore[arg-type]
-    aio.task("a", "@daily", on_lost="agian")  # type: ignore[arg-type]
-    aio.task("a", "@daily", retrys=3)  # type: ignore[call-arg]
-    node.task("a", "@daily")(coroutine)  # type: ignore[type-var]
-    client.task("a", "@daily")(coroutine)  # type: ignore[type-var]
-    aio.task("a", "@daily")(plain)  # type: ignore[type-var]
-"""
-
-
 def list_shared_calls(node: object, client: object, path: str = "cp") -> list[str]:
     """Return a call, with its required arguments, of each method that both objects have."""
     calls = []
@@ -221,15 +147,16 @@ def shared_calls(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 def mypy_run(
     tmp_path_factory: pytest.TempPathFactory, shared_calls: list[str]
 ) -> subprocess.CompletedProcess[str]:
-    """Run strict mypy once on the programs above, the shared calls and the docs' code blocks."""
+    """Run strict mypy once on tests/typing, the shared calls and the docs' code blocks."""
     tmp_path = tmp_path_factory.mktemp("programs")
     (tmp_path / "shared_calls.py").write_text(
         "from typing import Any\nfrom heroctl_core import Cluster\n"
         "def use(cp: Cluster, given: Any) -> None:\n"
         + "".join(f"    reveal_type(lambda: {call})\n" for call in shared_calls)
     )
-    (tmp_path / "program.py").write_text(PROGRAM)
-    (tmp_path / "task_program.py").write_text(TASK_PROGRAM)
+    shutil.copytree(ROOT / "tests/typing", tmp_path, dirs_exist_ok=True)
+    hosts_page = (ROOT / "docs/how-to/hosts.md").read_text(encoding="utf-8")
+    (tmp_path / "service.py").write_text(PYTHON.findall(hosts_page)[0])  # Other blocks import it.
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     for page in pages:
         for number, code in enumerate(PYTHON.findall(page.read_text(encoding="utf-8")), 1):
@@ -249,7 +176,7 @@ def test_documentation_examples_pass_mypy(mypy_run: subprocess.CompletedProcess[
     assert mypy_run.returncode == 0, mypy_run.stdout
 
 
-# A node and a client return different classes here. PROGRAM uses what they have in common.
+# A node and a client return different classes here. tests/typing uses what both have.
 RESULT_DIFFERS = re.compile(
     r"cp\.(status|watch|snapshot\.restore|[\w.]+\.(\w+_command|expectation))\("
 )

@@ -10,9 +10,15 @@ from ..catalogue.coordination import CoordinationMixin
 from ..errors import UsageError
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+    from ..catalogue.access_control.authorization import Actor
     from ..catalogue.catalogue import Catalogue
     from ..catalogue.locks import Leases
     from ..catalogue.tasks import Tasks
+    from ..client.documents import Part
+    from ..state.commands import Command
+    from ..state.outcome import Outcome
 
 
 class NodeCoordination(CoordinationMixin, CatalogueParts):
@@ -21,6 +27,12 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)
         self._holder_name = f"{node}, pid {os.getpid()}"
+
+    if TYPE_CHECKING:
+        # The commands of a `Cluster` have this union type, although a node builds no Part.
+        def submit(
+            self, command: Command | Part, actor: Actor = ..., request_id: bytes | str | None = None
+        ) -> Future[Outcome]: ...
 
     def _get_lock_service(self) -> Leases:
         return self.leases

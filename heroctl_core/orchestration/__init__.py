@@ -41,8 +41,10 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> object:
-    """Import the public object called `name`."""
-    if name not in _MODULE_BY_NAME:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f".{_MODULE_BY_NAME[name]}", __name__), name)
+if not TYPE_CHECKING:  # A type checker would otherwise accept any misspelled name.
+
+    def __getattr__(name: str) -> object:
+        """Import the public object called `name`."""
+        if name not in _MODULE_BY_NAME:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f".{_MODULE_BY_NAME[name]}", __name__), name)

@@ -25,7 +25,7 @@ import os, runpy, signal
 hooks = runpy.run_path("gunicorn.conf.py")
 for _ in range(hooks["workers"]):
     if os.fork() == 0:
-        hooks["post_fork"](None, None)
+        hooks["post_worker_init"](None)
         signal.pause()
 signal.pause()
 """
@@ -71,8 +71,9 @@ def test_nightly_job_runs_manually_as_documented(tmp_path: Path) -> None:
 
 
 def test_one_gunicorn_worker_holds_the_task(tmp_path: Path) -> None:
-    configuration = BLOCKS[-1]
-    (tmp_path / "gunicorn.conf.py").write_text(configuration)
+    page = (Path(__file__).parents[2] / "docs/how-to/hosts.md").read_text("utf-8")
+    for name, text in re.findall(r'^```python title="(\S+)"\n(.*?)^```', page, re.DOTALL | re.M):
+        (tmp_path / name).write_text(text)
     with run_program(tmp_path, "-c", ARBITER) as process:
         assert heroctl(tmp_path, "task", "run", "invoices") == "task invoices: done\n"
         first = int(heroctl(tmp_path, "task", "list").split()[-1])

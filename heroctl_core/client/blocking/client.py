@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from ...locks.lock import FencedLock
+    from ...state.commands import Command
     from ...state.outcome import Outcome
     from ...values.rows import NodeStatus, Written
     from ..documents import Part
@@ -206,7 +207,9 @@ class Client(EndpointMixin, ClientCoordination):
         response = self.request("POST", "/v1/transaction", body=body, request_id=request_id)
         return Written(response.body["revision"])
 
-    def submit(self, command: Part, request_id: bytes | str | None = None) -> Future[Outcome]:
+    def submit(
+        self, command: Part | Command, request_id: bytes | str | None = None
+    ) -> Future[Outcome]:
         """Submit a write without waiting for its outcome, for pipelining.
 
         The write is retried like any other, and its timeout starts now, or again whenever an
@@ -216,7 +219,7 @@ class Client(EndpointMixin, ClientCoordination):
         for the submitted ones, and so does `close`.
 
         Args:
-            command: The result of `put_command` or `delete_command`.
+            command: The result of a client's `put_command` or `delete_command`.
             request_id: An idempotency key. Reuse it when you retry the write.
 
         Returns:

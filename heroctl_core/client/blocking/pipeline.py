@@ -16,7 +16,7 @@ from ... import limits
 from ...errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
 from ...state.outcome import Applied, Outcome, Rejected
 from ..batches import Batch
-from ..documents import Part, build_part_call
+from ..documents import build_part_call
 from ..retry import RetryState
 from ..wire import Answer, ClientRequest
 from .backend import Gate, Workers, create_future, sleep, start_future
@@ -122,7 +122,7 @@ class WritePipeline:
         return not self._lanes
 
     def submit(
-        self, part: Part, request_id: bytes | str | None, timeout_s: float
+        self, part: object, request_id: bytes | str | None, timeout_s: float
     ) -> Future[Outcome]:
         """Queue a write and return its future, or raise Overloaded if the queue is full."""
         call = build_part_call(part, request_id)
