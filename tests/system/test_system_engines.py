@@ -1,0 +1,35 @@
+"""Run engine_scenarios.py with Podman and with a Docker daemon, in private namespaces."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness.releases import LATEST, install_release
+
+pytestmark = pytest.mark.system
+
+NAMESPACES = ("--net", "--mount", "--pid", "--cgroup", "--fork", "--mount-proc", "--kill-child")
+# The shell stays as process 1, to reap the orphans of the engines.
+PREPARE = """ip link set lo up
+mount -t tmpfs none /run
+umount --lazy /sys/fs/cgroup || true
+mount -t cgroup2 none /sys/fs/cgroup
+"$@"
+exit"""
+
+
+@pytest.mark.parametrize("engine", ["podman", "docker"])
+def test_scenarios_fail_no_request(engine: str, tmp_path: Path) -> None:
+    scenarios = Path(__file__).with_name("engine_scenarios.py")
+    release = install_release(LATEST, tmp_path)  # The namespaces have no network.
+    command = [sys.executable, "-m", "pytest", "-msystem", f"--basetemp={tmp_path}/run", scenarios]
+    subprocess.run(
+        ["unshare", *NAMESPACES, "sh", "-ec", PREPARE, "sh", *command],
+        env=os.environ | {"TEST_ENGINE": engine, "TEST_RELEASE": str(release)},
+        check=True,
+    )
