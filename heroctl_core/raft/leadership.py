@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from .. import limits
 from ..base import codec
 from . import guard
+from .catch_up import select_snapshot_recipients
 from .clocks import EntryClock
 from .members.membership import Configuration, plan_next_membership_change
 from .members.roster import get_live_members
@@ -193,7 +194,7 @@ class Leadership:
         if node.reads.awaits_quorum:
             self._confirm_linearizable_reads()
         node.admin_executor.process_requests(now)
-        snapshot_recipients = node.replication.needs_snapshot & node.connected
+        snapshot_recipients = select_snapshot_recipients(node, now)
         node.sender.send_chunks(snapshot_recipients, node.log.dump, node.core.term)
         if due:
             node.replication.record_acknowledged_indexes()

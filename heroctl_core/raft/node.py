@@ -36,6 +36,7 @@ from ..state.outcome import Outcome
 from . import elections, guard, inbound
 from .admin_operations import AdminExecutor
 from .admin_requests import AdminRequests
+from .catch_up import plan_catch_up
 from .clocks import Clocks
 from .compaction import Compaction
 from .core_callbacks import CoreCallbacks
@@ -245,6 +246,8 @@ class RaftNode:
             self.connected.add(member_id)
             if self.leading:
                 self.replication.on_follower_reconnected(member_id)
+                if plan_catch_up(self, member_id):
+                    self._heartbeat_due_s = 0.0  # It drops snapshot chunks from an unknown leader.
             elif member_id == self.core.leader_id:
                 self._resend_pending_requests()  # The old connection may have lost them.
             self.clocks.send_local_time(member_id)

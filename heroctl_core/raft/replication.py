@@ -12,7 +12,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from .. import limits
 from ..errors import Damaged
@@ -26,6 +26,13 @@ WINDOW_BYTES: Final = 8 * limits.MIB
 CAUGHT_UP_ENTRIES: Final = 64
 
 _logger = logging.getLogger("heroctl.raft")
+
+
+class SnapshotShortcut(NamedTuple):
+    """A plan to send a Raft snapshot at `dump_index` instead of entries that the log still has."""
+
+    dump_index: int
+    until_s: float
 
 
 @dataclass(slots=True)
@@ -42,6 +49,7 @@ class FollowerProgress:
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)  # (seq, bytes)
     in_flight_bytes: int = 0
     is_read_postponed: bool = False  # The entries that it needs could not be read from disk.
+    shortcut: SnapshotShortcut | None = None
 
     def has_window_space(self) -> bool:
         if self.probing:
@@ -100,7 +108,7 @@ class Replication:
         first, last = log.entries[0][1], log.entries[-1][1]
         sent = False
         while (next_index := core.next_index(member_id)) <= last and follower.has_window_space():
-            if next_index <= first:
+            if next_index <= first or follower.shortcut:
                 self.needs_snapshot.add(member_id)
                 return sent
             batch, size = _build_entry_batch(log.entries, next_index - first)
@@ -124,7 +132,7 @@ class Replication:
     def _send_heartbeat(self, member_id: str) -> None:
         first = self._log.entries[0][1]
         previous = self._core.next_index(member_id) - 1
-        if previous < first:
+        if previous < first or self.followers[member_id].shortcut:
             self.needs_snapshot.add(member_id)
             self._send_append_entries(member_id, None, [])
         else:
@@ -169,7 +177,7 @@ class Replication:
             },
         )
         if success:
-            follower.probing = False
+            follower.probing, follower.shortcut = False, None
             self.needs_snapshot.discard(member_id)
             # pysyncobj resets nextIndex to the acknowledged message and would resend the rest.
             self._core.set_next_index(member_id, max(before, self._core.next_index(member_id)))
