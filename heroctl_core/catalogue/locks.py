@@ -194,6 +194,17 @@ class Leases(Service):
             Denied: The actor may not, or may no longer, write one of the locks.
         """
         check_actor_type(actor)
+        if not actor.operator and not self._are_known(leases):
+            self._reader.wait_for_barrier("linearizable")  # This node may be behind.
+        return self._renew_known(leases, waiting, actor)
+
+    def _are_known(self, leases: Collection[bytes]) -> bool:
+        return all(lease in self._replicator.machine.leases for lease in leases)
+
+    def _renew_known(
+        self, leases: Mapping[bytes, str], waiting: Collection[Waiter], actor: Actor
+    ) -> Future[Renewal]:
+        """Renew without blocking. A token's leases that this node does not know count as lost."""
         if actor.operator:
             return self._replicator.renew_leases(leases.keys(), waiting)
         for name in sorted({*leases.values(), *(waiter.lock for waiter in waiting)}):
@@ -218,10 +229,6 @@ class Leases(Service):
         Each lock's name is looked up in the state. The names that the caller sent cannot be
         trusted, because the leader renews by lease id alone.
         """
-        if any(lease not in self._replicator.machine.leases for lease in leases):
-            self._reader.wait_for_barrier(
-                "linearizable"
-            )  # This node may not have applied the lock yet.
         held, permitted = self._replicator.machine.leases, []
         for lease in leases:
             if (lock := held.get(lease)) is not None:

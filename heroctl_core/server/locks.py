@@ -14,7 +14,6 @@ from .. import limits
 from ..base.futures import map_future
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
-from ..errors import HeroctlError
 from ..raft.interface import Renewal, Waiter
 from ..raft.waiter_ids import LockTurn
 from ..responses.common import HexId, Name
@@ -29,10 +28,11 @@ from .query import Query, flag
 from .resource_routes import declare_read_routes
 from .route import Retry, Route
 from .schemas import NAME, Json, Schema, closed
-from .wire import ApiReply, decode_body
+from .wire import ApiCall, ApiReply
 
 _SESSION_PATTERN: Final = re.compile(r"[0-9a-f]{16}")
 _ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
+_LEASES_PATTERN: Final = re.compile(rb'"leases"\s*:\s*\{\s*"')
 _WAITED_MS_MAX: Final = 10**12  # About thirty years.
 _WAITER: Final = closed({"waiter": HexId, "lock": NAME, "holder": str, "waited_ms": int})
 
@@ -68,7 +68,6 @@ def break_lock(node: ApiNode, name: str, now: _Now) -> Command:
     return node.locks.drop_command(name, now=now)
 
 
-# With leases, this may wait for a read barrier. It then runs in a thread, because it is urgent.
 @operation(
     "POST /v1/lock-renewals",
     retry=Retry.SAFE,
@@ -80,6 +79,7 @@ def break_lock(node: ApiNode, name: str, now: _Now) -> Command:
 def renew_locks(
     node: ApiNode,
     actor: Actor,
+    call: ApiCall,
     *,
     leases: dict[str, Name] | None = None,
     waiting: list[Annotated[Json, _WAITER]] | None = None,
@@ -95,17 +95,19 @@ def renew_locks(
         alive, may_try = (sorted(map(bytes.hex, ids)) for ids in (renewal.alive, renewal.may_try))
         return ApiReply(LockRenewalJson(alive=alive, may_try=may_try))
 
-    future = node.leases.renew(held, list(_parse_waiters(waiting or [])), actor=actor)
+    if call.may_be_behind and not node.leases._are_known(held):
+        # The dispatcher repeats a denied request once this node has caught up.
+        raise actor.build_denial("renew a lease that this node does not know")
+    future = node.leases._renew_known(held, list(_parse_waiters(waiting or [])), actor)
     return map_future(future, build_renewal_reply)
 
 
 def is_waiter_report(route: Route, data: bytes) -> bool:
-    """Return whether a request is a renewal without leases, which is not urgent."""
-    try:
-        body = decode_body(data) if route is renew_locks else None
-    except HeroctlError:
-        return False
-    return isinstance(body, dict) and not body.get("leases")
+    """Return whether a request is a renewal without leases, which is not urgent.
+
+    Decoding the body would make a refusal almost as expensive as a response.
+    """
+    return route is renew_locks and not _LEASES_PATTERN.search(data)
 
 
 # A client abandons a repeatable request after a silent second, so this one is sent only once.

@@ -15,8 +15,12 @@ from typing import Final
 from ...errors import Overloaded
 
 MAX_WAIT_S: Final = 0.7  # A client tries another node after a silent second.
-_SLICE_S: Final = 0.01  # After this much work, the event loop reads its sockets again.
+_SLICE_S: Final = (0.01, 0.1)  # The least and the most work before the sockets are read again.
 _RATE_WINDOW_S: Final = (0.25, 2.0)  # The shortest and the longest time for measuring a rate.
+# Even a refusal costs CPU time, so Retry-After lets clients return only as fast as they are served,
+# or at this rate if that is more.
+_RETURNS_PER_S: Final = 200
+_RETRY_AFTER_MAX_S: Final = 10
 
 
 class QueueFull(Overloaded):
@@ -32,6 +36,8 @@ class _Backlog:
 
     since_s: float
     started: float = 0.0
+    rate_per_s: float = 0.0
+    next_return_s: float = 0.0
     jobs: deque[Job] = field(default_factory=deque)
 
     def estimate_capacity(self, wait_s: float, now_s: float) -> float:
@@ -39,10 +45,16 @@ class _Backlog:
         elapsed_s = now_s - self.since_s
         if elapsed_s < _RATE_WINDOW_S[0]:
             return len(self.jobs) if wait_s else 0
-        rate = self.started / elapsed_s
+        self.rate_per_s = self.started / elapsed_s
         if elapsed_s > _RATE_WINDOW_S[1]:
             self.since_s, self.started = now_s - elapsed_s / 2, self.started / 2
-        return rate * wait_s
+        return self.rate_per_s * wait_s
+
+    def schedule_return(self, now_s: float) -> int:
+        """Return the Retry-After of the next refusal, which grows with the number of clients."""
+        next_s = max(self.next_return_s, now_s + 1) + 1 / max(_RETURNS_PER_S, self.rate_per_s)
+        self.next_return_s = min(next_s, now_s + _RETRY_AFTER_MAX_S + 0.5)
+        return int(self.next_return_s - now_s)
 
 
 class FairQueue:
@@ -67,7 +79,7 @@ class FairQueue:
         self._backlogs: dict[str, _Backlog] = {}  # The caller whose turn is next comes first.
         self._held: Counter[str] = Counter()
         self._held_count = 0
-        self._spent_s = 0.0  # The part of the current slice that has been used.
+        self._left_s = _SLICE_S[0]  # The unused part of the current slice.
         self._is_scheduled = False
 
     @property
@@ -82,7 +94,7 @@ class FairQueue:
 
     def submit(self, caller: str, job: Job) -> None:
         """Start `job` now or in its caller's turn, or refuse it."""
-        if not self._backlogs and self._spent_s < _SLICE_S and self._has_slot(caller):
+        if not self._backlogs and self._left_s > 0 and self._has_slot(caller):
             self._start(job)
             return
         if (backlog := self._backlogs.get(caller)) is None:
@@ -131,17 +143,19 @@ class FairQueue:
     def _start(self, job: Job) -> None:
         started_s = self._clock()
         job(None)
-        self._spent_s += self._clock() - started_s
+        self._left_s -= self._clock() - started_s
 
     def _schedule_slice(self) -> None:
         if self._backlogs and not self._is_scheduled:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._run_slice)
+            asyncio.get_running_loop().call_soon(self._run_slice, self._clock())
 
-    def _run_slice(self) -> None:
-        self._is_scheduled, self._spent_s = False, 0.0
+    def _run_slice(self, scheduled_s: float) -> None:
+        # Work gets three times as long as reading and refusing took, so a flood cannot starve it.
+        self._left_s = min(max(_SLICE_S[0], 3 * (self._clock() - scheduled_s)), _SLICE_S[1])
+        self._is_scheduled = False
         while (caller := next(filter(self._has_slot, self._backlogs), None)) is not None:
-            if self._spent_s >= _SLICE_S:
+            if self._left_s <= 0:
                 self._schedule_slice()
                 break
             backlog = self._backlogs.pop(caller)
@@ -155,8 +169,9 @@ class FairQueue:
 
     def _refuse_excess(self, caller: str, backlog: _Backlog) -> None:
         """Refuse the caller's newest jobs, until the rest are within its share."""
-        share = self.burst // len(self._backlogs)
-        capacity = int(max(1, share, backlog.estimate_capacity(self._max_wait_s, self._clock())))
+        share, now_s = self.burst // len(self._backlogs), self._clock()
+        capacity = int(max(1, share, backlog.estimate_capacity(self._max_wait_s, now_s)))
         while len(backlog.jobs) > capacity:
-            message = f"the request queue is full: {caller} has {capacity} requests waiting"
-            backlog.jobs.pop()(QueueFull(message))
+            refusal = QueueFull(f"the request queue is full: {capacity} of {caller} are waiting")
+            refusal.retry_after_s = backlog.schedule_return(now_s)
+            backlog.jobs.pop()(refusal)

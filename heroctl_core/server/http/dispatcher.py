@@ -70,8 +70,8 @@ log.addFilter(TracebackRedactionFilter())
 _INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes half a millisecond.
 # More threads would finish no sooner, but each delays every system call of the Raft thread.
 _COMPUTING_THREADS: Final = 4
-WRITES_IN_FLIGHT: Final = 4096  # Writes that are proposed and not yet answered.
-_LOOP_BURST: Final = 256
+WRITES_IN_FLIGHT: Final = 2048  # Writes that are proposed and not yet answered.
+_CLIENT_BURST: Final = 16  # One client sends at most this many requests at a time.
 _FLEET_BURST: Final = 1024  # This many clients may reconnect at once after a node restarts.
 
 StepResult = HandlerResult | None  # None means that a callback or task continues the request.
@@ -104,10 +104,12 @@ class RequestDispatcher:
         self._node_headers = NodeStateHeaders(node)
         self._barriers = SharedReadBarriers(node.acl.catch_up, loop, self._inbox)
         self._pool = BoundedThreadPool("api", limit.api_threads)
-        self._loop_queue = FairQueue(WRITES_IN_FLIGHT, _LOOP_BURST)
+        self._loop_queue = FairQueue(WRITES_IN_FLIGHT, 2 * _CLIENT_BURST)
+        self._urgent_queue = FairQueue(WRITES_IN_FLIGHT, _FLEET_BURST)
         create_pool = partial(BoundedThreadPool, max_wait_s=MAX_WAIT_S)
         self._watch_pool = create_pool("watch", _COMPUTING_THREADS, burst=_FLEET_BURST)
-        list_pool, scrape_pool = create_pool("list", _COMPUTING_THREADS), create_pool("metrics", 1)
+        list_pool = create_pool("list", _COMPUTING_THREADS, burst=_CLIENT_BURST)
+        scrape_pool = create_pool("metrics", 1)
         self._pools_by_route = {
             **{route.id: list_pool for route in ROUTES if route.is_list},
             **{route.id: scrape_pool for route in ROUTES if route.is_scrape},
@@ -275,7 +277,7 @@ class RequestDispatcher:
     ) -> StepResult:
         if route.is_point_read:
             read = partial(self._read_on_loop, exchange, route, exchange.build_call(names))
-            return self._queue_on_loop(exchange, read)
+            return self._queue_on_loop(self._loop_queue, exchange, read)
 
         def run_handler() -> StepResult:
             body = None if data is None else wire.decode_body(data)
@@ -290,21 +292,24 @@ class RequestDispatcher:
                 return route.run(self._node, exchange.actor, call)
 
         is_small = route is write_batch or len(data or b"") <= _INLINE_BODY_BYTES_MAX
-        pool = self._pools_by_route.get(route.id)
+        queue, pool = self._loop_queue, self._pools_by_route.get(route.id)
         if route.is_urgent:
-            is_urgent = not (is_small and is_waiter_report(route, data or b""))
+            is_urgent = not is_waiter_report(route, data or b"")
             if "authorization" in (request := exchange.request).headers:  # Others were counted.
                 self._authenticator.count_request(request, exchange.actor, is_urgent=is_urgent)
-            pool = self._urgent_pools[route.id] if is_urgent else None
+            if is_urgent:
+                queue, pool = self._urgent_queue, self._urgent_pools[route.id]
         if pool is None and route.is_public:  # Health checks are answered even under overload.
             return run_handler()
-        if pool is None and route.is_nonblocking and is_small:
-            return self._queue_on_loop(exchange, run_handler)
+        if route.is_nonblocking and is_small:
+            return self._queue_on_loop(queue, exchange, run_handler)
         work = (pool or self._pool).run(exchange.actor.name, run_handler)
         self._continue_request_in_task(exchange, work)
         return None
 
-    def _queue_on_loop(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> StepResult:
+    def _queue_on_loop(
+        self, queue: FairQueue, exchange: HttpExchange, step: Callable[[], StepResult]
+    ) -> StepResult:
         """Run a step that does not block in its caller's turn, which is now unless others wait."""
 
         def start_step(refusal: QueueFull | None) -> None:
@@ -313,7 +318,7 @@ class RequestDispatcher:
             else:
                 self._refuse_request(exchange, refusal)
 
-        self._loop_queue.submit(exchange.actor.name, start_step)
+        queue.submit(exchange.actor.name, start_step)
         return None
 
     def _read_on_loop(self, exchange: HttpExchange, route: Route, call: wire.ApiCall) -> StepResult:

@@ -193,7 +193,8 @@ class HttpExchange:
         if error.http_status == 401:
             headers["WWW-Authenticate"] = "Bearer"
         if error.http_status == 429:
-            headers["Retry-After"] = "1"  # Every rate limit allows at least one request per second.
+            # Every rate limit allows at least one request per second.
+            headers["Retry-After"] = str(getattr(error, "retry_after_s", 0) or 1)
         reply = wire.ApiReply(
             wire.build_problem_document(error),
             status=error.http_status,

@@ -157,3 +157,15 @@ def test_overload_ends_after_a_minute_without_refusals(monkeypatch: pytest.Monke
         clock.advance(pause_s)
         assert counter.count_recent() == expected
     assert counter.count_by_route() == {"/v1/jobs": 4}
+
+
+def test_retry_after_grows_with_the_number_of_refused_clients() -> None:
+    async def run() -> None:
+        queue, refused = FairQueue(1, 1, 0.0, ManualClock().monotonic_s), list[QueueFull | None]()
+        queue.hold("fleet")
+        for _ in range(2600):
+            queue.submit("fleet", refused.append)
+        waits_s = [refusal.retry_after_s for refusal in refused if refusal]
+        assert (waits_s[0], waits_s[150], waits_s[250], waits_s[-1]) == (1, 1, 2, 10)
+
+    asyncio.run(run())
