@@ -140,7 +140,7 @@ def test_command_starts_as_from_a_shell(driver: ProcessDriver, tmp_path: Path) -
     wait(lambda: driver.list_instances()[0].exit_code == 128 + signal.SIGPIPE)
     assert (tmp_path / config.name / "output.log").read_text() == "é'\n"
     with pytest.raises(DriverError, match="misspelled: No such file"):
-        start_script(driver, "", command=["misspelled"])
+        start_script(driver, "", command=["/bin/misspelled"])
 
 
 @pytest.mark.process
