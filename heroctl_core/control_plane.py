@@ -83,8 +83,11 @@ class ControlPlane(NodeCoordination):
         from .node.backups import NodeBackups
         from .node.first_start import check_first_start
         from .node.hooks import ExtensionHooks
-        from .node.keys import derive_proof_key, read_credentials, read_node_keys
+        from .node.key_change import KeyChange
+        from .node.key_follower import KeyFollower
+        from .node.keys import derive_proof_key, read_node_keys
         from .node.lifecycle import Lifecycle
+        from .node.new_members import NewMemberRecorder
         from .node.opening import build_raft_settings, validate_extensions
         from .node.parts import NodeParts
         from .node.serving import ApiListeners
@@ -107,12 +110,14 @@ class ControlPlane(NodeCoordination):
             self._keys = read_node_keys(config, self._data_dir)
             backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
             key = self._keys.wrapping
-            self._credentials = None if alone else read_credentials(config, clock, key)
+            follower = KeyFollower(self._keys, self._data_dir, None if alone else config, clock)
+            self._key_follower, self._credentials = follower, follower.credentials
             settings = build_raft_settings(
                 config, key.key_id, extensions, alone=alone, old_backups=backups
             )
             trust = PeerCredentials(derive_proof_key(key), self._credentials)
             self._runtime = Runtime(self._data_dir, settings, clock, trust)
+            follower.attach(self._runtime)
         except BaseException:
             self._data_dir.close()
             raise
@@ -125,7 +130,7 @@ class ControlPlane(NodeCoordination):
             ),
         )
         super().__init__(catalogue, config.node.name)
-        self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all_keys)
+        self._keyring = KeyringSource(self._runtime, catalogue.writer, lambda: self._keys.all_keys)
         self.rotation = Rotation(
             self._runtime,
             catalogue.writer,
@@ -151,16 +156,29 @@ class ControlPlane(NodeCoordination):
         self._parts = NodeParts(
             self._runtime, catalogue, self._node_backups, self._data_dir, self._credentials, clock
         )
+        self._key_change = KeyChange(
+            self._runtime,
+            catalogue,
+            self._keys,
+            self.rotation,
+            lambda: self.config,
+            lambda: self._runtime.call(self._runtime.generations.list_connected_peers),
+        )
         self._periodic_tasks = self._build_periodic_tasks()
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
         # tasks.
-        self._reseal_task = PeriodicRunner(self.rotation.advance, every_s=INTERVAL_S / 5)
+        self._reseal_task = PeriodicRunner(
+            NewMemberRecorder(self._runtime, catalogue).record,
+            *self._key_change.list_periodic_tasks(),
+            self.rotation.advance,
+            every_s=INTERVAL_S / 5,
+        )
         self._hooks = ExtensionHooks(self._runtime, extensions)
         attach_services(catalogue, self)
         attach_services(self, self)
 
     def _start(self) -> None:
-        self._runtime.start(self._keyring.get_stored_keyring)
+        self._runtime.start(self._keyring.get_stored_keyring, self._key_follower)
         # Alerts are loaded only now, so that the node contacts its peers in the meantime.
         self.alerts = attach_service(self._build_alerts(), self)
         self._periodic_tasks.start()
@@ -325,7 +343,7 @@ class ControlPlane(NodeCoordination):
             self._runtime,
             self._catalogue.writer,
             self._keyring.get_from_view,
-            self._keys.wrappers,
+            self._keys.list_wrappers,
             self._data_dir.spool,
             cluster=self.config.cluster.name,
             node=self.config.node.name,
@@ -487,13 +505,9 @@ class ControlPlane(NodeCoordination):
         Raises:
             ConfigError: A file that the configuration names is unusable. Nothing was changed.
         """
-        from .node.keys import get_tls_source
-
         with self._reload_lock:
             effective = self._add_shared_config(config)
-            source = get_tls_source(config, self._keys.wrapping)
-            if self._credentials is not None and source is not None:
-                self._credentials.switch_files(source)
+            self._key_follower.reload(config)
             self.local_config = config
             self._apply_config(effective)
             if config.cluster.shared:

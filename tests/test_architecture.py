@@ -61,7 +61,13 @@ OFFLINE_CLI = (
     ),
     *("commands.acl_reset", "commands.audit_verify", "commands.backup_doctor"),
     *("commands.cluster_setup", "commands.config", "commands.dev", "commands.diff"),
-    *("commands.export", "commands.key", "commands.restore*", "commands.rewrap"),
+    *(
+        "commands.export",
+        "commands.key",
+        "commands.key_change",
+        "commands.restore*",
+        "commands.rewrap",
+    ),
     *("commands.init", "commands.join", "commands.recover", "setup.*"),
     *("commands.server", "commands.snapshot", "commands.tls", "commands.version", "terminal.logs"),
 )

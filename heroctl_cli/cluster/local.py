@@ -80,9 +80,12 @@ class LocalMachine:
     def load_encryption_keys(self) -> list[KeyWrapper]:
         """Return the keys that new archives are encrypted for.
 
-        These are the first backup key and all public keys in `backup.encryption_recipients`.
+        These are the current backup key and all public keys in `backup.encryption_recipients`.
         """
-        return [*self.load_keys()[:1], *self.parse_encryption_public_keys()]
+        from heroctl_core.node.key_cache import choose_offline_backup_key  # This import is slow.
+
+        own = choose_offline_backup_key(self.data_dir, self.load_keys())
+        return [*own, *self.parse_encryption_public_keys()]
 
     def parse_encryption_public_keys(self) -> list[Recipient]:
         """Return the additional public keys that backups are configured to be encrypted for."""

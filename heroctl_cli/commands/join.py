@@ -9,9 +9,11 @@ import click
 from heroctl_core.base.addresses import describe_loopback_alias, is_loopback
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Config
-from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.crypto.key_state import KeyState
+from heroctl_core.crypto.keys import BackupKey, combine_keys, expand_keys, list_key_ids
 from heroctl_core.errors import RecoveryError, Unreachable, UsageError, WrongKey
 from heroctl_core.node import offline
+from heroctl_core.node.key_cache import write_key_cache
 from heroctl_core.node.probing import identify_member, probe_peers
 from heroctl_core.recovery.facts import ProbedPeer
 
@@ -41,12 +43,18 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     cluster, key_id = claims.cluster_name, claims.key_id
     config = files.check_config(node.build_config(cluster, node.choose_address([member])))
     key = files.load_key(node.read_keys())
-    if key.key_id != key_id:
+    if key_id not in list_key_ids([key]):
         raise WrongKey(
             f"cluster {cluster} at {member} uses key {key_id}, but this is key {key.key_id}",
             hint="use the cluster's recovery kit; to write it on a member: heroctl key kit FILE",
         )
-    peer = _probe_member(member, config, [key])
+    presented = next(each for each in expand_keys([key]) if each.key_id == key_id)
+    peer = _probe_member(member, config, [combine_keys(presented, ())])
+    if presented != key:
+        output.warn(
+            f"{member} uses the earlier key {key_id}, which is right only until heroctl key finish "
+            "has run: otherwise do not start this node, because that machine is an impostor"
+        )
     if peer.name == config.node.name:
         raise UsageError(f"the node at {member} is named {peer.name} too", hint="change --name")
     _check_reachable_by(peer.members, config)
@@ -54,6 +62,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
 
     files.write(key, config)
     offline.join(files.describe_node(config, key), member)
+    write_key_cache(files.data_dir, KeyState(key_id, is_tentative=True))
     node.start_if_requested()
     summary = f"node {config.node.name} joins cluster {cluster} when its server starts"
     node.print_result(summary, config, ["check that it is a voter: heroctl status"])

@@ -15,11 +15,12 @@ import click
 from heroctl_core.base.files import write_atomic
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.crypto.keys import combine_keys, expand_keys, generate_key_file, load_key_file
-from heroctl_core.errors import NoKey, UsageError
+from heroctl_core.errors import UsageError
 
-from ..cluster import connection, local
-from ..setup.keys import KIT_FILE_NAME, format_kit, read_backup_key
+from ..cluster import connection
+from ..setup.keys import format_kit, load_node_config, read_backup_key, read_external_copy
 from ..terminal import output
+from .key_change import finish_key_change, install_kit, write_new_kit
 from .key_rotate import rotate_secrets_key
 
 
@@ -64,15 +65,7 @@ def _print_key_id(file: str) -> None:
 @connection.add_connection_options
 def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
     """Record that an external copy of the backup key exists, sending only the key's id."""
-    key = read_backup_key(copy)
-    key_files = local.resolve_local_machine(None).key_files
-    # `heroctl init` leaves the kit next to the key, where it is lost with the machine.
-    own_files = [*key_files, *(path.parent / KIT_FILE_NAME for path in key_files)]
-    if copy != "-" and any(path.exists() and path.samefile(copy) for path in own_files):
-        raise UsageError(
-            f"{copy} is the node's own key file",
-            hint="give the path of the external copy, or type the key",
-        )
+    key = read_external_copy(copy)
     with connection.connect(addr) as client:
         TypedApi(client).confirm_backup_key(key.key_id)
     output.print_result(
@@ -106,12 +99,7 @@ def _print_public_key(file: Path) -> None:
 def _write_recovery_kit(file: Path) -> None:
     if str(file) == "-":
         raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
-    config = local.resolve_local_machine(None).config
-    if config is None or not config.backup.encryption_key_file:
-        raise NoKey(
-            "no server.yaml names a backup key",
-            hint="run this on a node, as root or with HEROCTL_CONFIG set",
-        )
+    config = load_node_config()
     keys = [load_key_file(path) for path in config.backup.encryption_key_file]
     key, path = combine_keys(keys[0], keys), config.secrets.key_file
     write_atomic(file, format_kit(key, config), overwrite=False)
@@ -125,13 +113,16 @@ def _write_recovery_kit(file: Path) -> None:
 
 command = click.Group(
     "key",
-    help="Manage backup keys and rotate the key that encrypts secrets.",
+    help="Manage and change the cluster's key, and rotate the key that encrypts secrets.",
     commands=[
         _generate_backup_key,
         _print_key_id,
         _confirm_external_key_copy,
         _print_public_key,
         _write_recovery_kit,
+        write_new_kit,
+        install_kit,
+        finish_key_change,
         rotate_secrets_key,
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,10 +13,12 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination
-from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.crypto.key_state import KeyState
+from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import ConfigError, Damaged, NoKey, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node import offline
+from heroctl_core.node.key_cache import write_key_cache
 from heroctl_core.node.probing import probe_peers
 from heroctl_core.recovery.confirmation_rules import CONFIRM_COMMAND
 from heroctl_core.recovery.discovery import DiscoveringRepository
@@ -54,6 +57,7 @@ class _Setup:
     config: model.Config
     storage: tuple[model.Storage, ...] = ()
     warnings: tuple[str, ...] = ()
+    keys: KeyState | None = None
 
 
 @click.command(
@@ -136,6 +140,7 @@ def recover_cluster(
             key = merge_kits(kits, repository.newest_key_ids)
         state = replace(state, stored_ends=state.stored_ends or find_stored_ends(source, [key]))
         setup = _plan_setup(node, source.cluster.name, state, key, rehearsal=rehearsal)
+        setup = replace(setup, keys=_plan_key_state(key, repository.newest_key_ids))
         result = _restore(node, setup, state, key, options, dry_run=dry_run, yes=yes)
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
     if not dry_run:
@@ -166,6 +171,13 @@ def _plan_setup(
     if not config.raft.peers:
         warnings.append("no old node was asked whether it is running: make sure that none is")
     return _Setup(config, warnings=tuple(warnings))
+
+
+def _plan_key_state(key: BackupKey, backup_key_ids: Sequence[str]) -> KeyState:
+    """Make the newest key current, but keep the CA of the newest backup, which clients trust."""
+    newest, *earlier = list_key_ids([key])
+    api = next((key_id for key_id in earlier if key_id in backup_key_ids), "")
+    return KeyState(newest, api=api).with_backup_key(newest, earlier)
 
 
 @suspend_gc()
@@ -206,7 +218,10 @@ def _restore(
         plan = old_machines.ask_if_destroyed(plan)
         plan = replace(plan, next_steps=_list_next_steps(node, setup, plan))
         node.files.write(key, config)
-        return replace(opened, plan=plan).execute(progress.report_step).to_json()
+        report = replace(opened, plan=plan).execute(progress.report_step)
+    if setup.keys is not None:
+        write_key_cache(node.files.data_dir, setup.keys)
+    return report.to_json()
 
 
 def _list_next_steps(node: NodeOptions, setup: _Setup, plan: RestorePlan) -> tuple[str, ...]:
@@ -221,6 +236,10 @@ def _list_next_steps(node: NodeOptions, setup: _Setup, plan: RestorePlan) -> tup
         steps.append(f"to resume backups{where} once the old nodes are gone: {CONFIRM_COMMAND}")
     elif where and not plan.options.paused:
         steps.append(f"check that backups{where} have resumed: heroctl status")
+    if setup.keys is not None and setup.keys.api:
+        steps.append(
+            "finish the key change, until which clients see the old CA: heroctl key finish KIT"
+        )
     if plan.options.paused:
         steps.append("after checking the restored state, end the pause: heroctl cluster resume")
     return (*steps, *list_held_job_steps(plan))

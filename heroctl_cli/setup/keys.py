@@ -35,6 +35,7 @@ from heroctl_core.crypto.keys import (
 )
 from heroctl_core.errors import NoKey, UsageError
 
+from ..cluster import local
 from ..terminal import output
 
 KIT_FILE_NAME: Final = "recovery-kit.txt"
@@ -62,6 +63,31 @@ def read_backup_key(file: str) -> BackupKey:
             "the text that you entered is not a backup key",
             hint="paste the whole file, or only the last line of the recovery kit",
         ) from error
+
+
+def read_external_copy(copy: str) -> BackupKey:
+    """Read a key like `read_backup_key`, but refuse the local node's own files."""
+    key = read_backup_key(copy)
+    key_files = local.resolve_local_machine(None).key_files
+    # `heroctl init` leaves the kit next to the key, where it is lost with the machine.
+    own_files = [*key_files, *(path.parent / KIT_FILE_NAME for path in key_files)]
+    if copy != "-" and any(path.exists() and path.samefile(copy) for path in own_files):
+        raise UsageError(
+            f"{copy} is the node's own key file",
+            hint="give the path of the external copy, or type the key",
+        )
+    return key
+
+
+def load_node_config() -> Config:
+    """Return the local node's configuration, or raise NoKey unless it names a backup key."""
+    config = local.resolve_local_machine(None).config
+    if config is None or not config.backup.encryption_key_file:
+        raise NoKey(
+            "no server.yaml names a backup key",
+            hint="run this on a node, as root or with HEROCTL_CONFIG set",
+        )
+    return config
 
 
 def _prompt_for_kit() -> str:

@@ -236,6 +236,14 @@ def check_key_missing(facts: AlertFacts) -> ProblemsBySubject:
     return {"": AlertProblem("no backup key is configured, so no snapshots are made")}
 
 
+def check_key_outdated(facts: AlertFacts) -> ProblemsBySubject:
+    """Report that this node lacks the current backup key, so it makes no backups as the leader."""
+    problem = facts.backups.key_problem if facts.backups else None
+    if problem is None:
+        return {}
+    return {"": AlertProblem(f"{facts.node} makes no backups while it is the leader", problem)}
+
+
 def check_key_not_copied(facts: AlertFacts) -> ProblemsBySubject:
     """Report a backup key that has no confirmed copy outside the cluster."""
     key_id = facts.backups.uncopied_key if facts.backups else None

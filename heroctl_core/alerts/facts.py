@@ -39,6 +39,7 @@ class BackupFacts:
         has_key: Whether a backup key or a recipient is configured.
         unconfirmed_ms: When the generation started waiting for confirmation.
         uncopied_key: The id of a key that may exist only on the nodes.
+        key_problem: Why this node cannot encrypt with the cluster's current key.
         runs: The recorded backup runs.
         archives: The recorded snapshots.
         lag_s: The continuous backup lag of each destination.
@@ -56,6 +57,7 @@ class BackupFacts:
     has_key: bool = True
     unconfirmed_ms: int | None = None
     uncopied_key: str | None = None
+    key_problem: str | None = None
     runs: tuple[Run, ...] = ()
     archives: tuple[Archive, ...] = ()
     lag_s: Mapping[str, float] = field(default_factory=dict)
@@ -85,6 +87,7 @@ class AlertFacts:
     clocks: Mapping[str, float] = field(default_factory=dict)
     # The number of seconds since each voter last responded.
     silent: Mapping[str, float] = field(default_factory=dict)
+    joined: Mapping[str, int] = field(default_factory=dict)  # When each new member joined.
     certificates: Mapping[str, int] = field(default_factory=dict)  # The expiry time of each file.
     disk: tuple[int, int] = (1, 1)  # The free and total bytes.
     data_dir: str = ""

@@ -10,10 +10,11 @@ from ..base.clock import rfc3339
 from ..base.files import is_nearly_full
 from ..base.formatting import format_age, format_size
 from .alert import AlertProblem, ProblemsBySubject
-from .facts import DAY_MS, AlertFacts
+from .facts import DAY_MS, HOUR_MS, AlertFacts
 
 READ_ONLY_MS: Final = 60_000  # An election takes about a second.
 SILENT_S: Final = 300.0  # This is longer than a reboot.
+NEW_MEMBER_MS: Final = HOUR_MS
 CERTIFICATE_WARNING_MS: Final = 14 * DAY_MS
 CLOCK_SKEW_MAX_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
 STATE_AHEAD_S: Final = 180.0  # A brief clock jump causes a smaller offset.
@@ -43,6 +44,15 @@ def _describe_unresponsive_member(name: str, now_ms: int, seconds: float) -> Ale
         return AlertProblem(f"{name} has not responded")
     message = f"{name} has not responded for {format_age(int(seconds))}"
     return AlertProblem(message, since_ms=now_ms - int(seconds * 1000))
+
+
+def find_new_members(facts: AlertFacts) -> ProblemsBySubject:
+    """Report the members that have joined within NEW_MEMBER_MS."""
+    return {
+        name: AlertProblem(f"{name} has joined the cluster and has all its data", since_ms=at_ms)
+        for name, at_ms in facts.joined.items()
+        if abs(facts.now_ms - at_ms) < NEW_MEMBER_MS
+    }
 
 
 def find_wrong_clocks(facts: AlertFacts) -> ProblemsBySubject:

@@ -15,7 +15,7 @@ from ..base.clock import is_future_dated
 from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.isolation import Isolation
 from ..catalogue.backup_records import filter_copies, list_active_locations
-from ..catalogue.backups import CONFLICT, PROBLEM_PREFIX
+from ..catalogue.backups import CONFLICT, MEMBERS, PROBLEM_PREFIX
 from ..catalogue.backups import Backups as Records
 from ..catalogue.missed_writes import read_missed_writes
 from ..catalogue.tasks import Tasks
@@ -52,6 +52,7 @@ class Observer:
     scheduled: Tasks
     job_statuses: Callable[[], Mapping[str, JobStatus]] = dict
     count_refusals: Callable[[], int] = int
+    key_problem: Callable[[], str | None] = lambda: None  # See `facts.BackupFacts`.
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
     # The uptime at which each task was first seen without a holder.
@@ -92,6 +93,7 @@ class Observer:
             state_ahead_s=status.state_ahead_s,
             clocks={m.name: m.clock_ahead_s for m in status.members if m.clock_ahead_s is not None},
             silent=status.silent_s(now_ms),
+            joined=(self.records.record(MEMBERS) or {}).get("joined_ms", {}),
             certificates=read_fact_or_last_value("certificates", self.certificates, {}),
             disk=read_fact_or_last_value("disk", self._measure_free_and_total_disk_bytes, (1, 1)),
             data_dir=str(self.data_dir),
@@ -149,6 +151,7 @@ class Observer:
             has_key=bool(config.encryption_key_file or config.encryption_recipients),
             unconfirmed_ms=self._find_restore_unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),
+            key_problem=self.key_problem(),
             runs=tuple(records.runs()),
             archives=tuple(filter_copies(archives, locations)),
             lag_s=self.lag_s(),

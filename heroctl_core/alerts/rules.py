@@ -196,6 +196,14 @@ RULES: Final = (
         ("heroctl key generate FILE",),
     ),
     AlertRule(
+        "key_outdated",
+        _CRITICAL,
+        backups.check_key_outdated,
+        "install the newest recovery kit on that node",
+        ("heroctl key install KIT",),
+        is_local=True,
+    ),
+    AlertRule(
         "key_not_copied",
         _WARNING,
         backups.check_key_not_copied,
@@ -280,6 +288,13 @@ RULES: Final = (
         nodes.find_unresponsive_members,
         "start the node; if its machine is permanently lost, remove the node and add a new one",
         (_START_WITH_SYSTEMD, "heroctl cluster remove {}"),
+    ),
+    AlertRule(
+        "member_joined",
+        _WARNING,
+        nodes.find_new_members,
+        "if you did not add it, the key has leaked: remove the member and change the key",
+        ("heroctl cluster remove {}", "heroctl key change KIT"),
     ),
     AlertRule(
         "clock_wrong",

@@ -25,7 +25,16 @@ from ..catalogue.writes import CommandWriter
 from ..config.retention_policy import RetentionPolicy
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
-from ..errors import ArchiveError, Damaged, HeroctlError, NoKey, NotApplied, ReadOnly, UsageError
+from ..errors import (
+    ArchiveError,
+    Damaged,
+    HeroctlError,
+    NoKey,
+    NotApplied,
+    ReadOnly,
+    UsageError,
+    WrongKey,
+)
 from ..interpreter import AdaptivePause, yield_gil
 from ..raft.interface import RaftStatus, Replicator
 from ..snapshot.archive import KeyWrapper, Pause, SavedArchive, Section, no_pause, write_archive
@@ -78,7 +87,7 @@ class SnapshotSaver:
         replicator: Replicator,
         writer: CommandWriter,
         keyring_at: Callable[[View], Keyring | None],
-        wrappers: Sequence[KeyWrapper],
+        wrappers: Callable[[], Sequence[KeyWrapper]],
         spool_dir: Path,
         *,
         cluster: str,
@@ -88,7 +97,8 @@ class SnapshotSaver:
     ) -> None:
         """Set up the writer.
 
-        `wrappers` are the backup keys to encrypt for. `retention` returns the retention policy.
+        `wrappers` returns the keys to encrypt for, or raises WrongKey if the node lacks the current
+        one. `retention` returns the retention policy.
         """
         self._retention = retention
         self._extensions = extensions
@@ -103,7 +113,10 @@ class SnapshotSaver:
     @property
     def key_ids(self) -> str:
         """The ids of the keys that decrypt a new snapshot, in the form of `Run.key_ids`."""
-        return ",".join(sorted({wrapper.key_id for wrapper in self._wrappers}))
+        try:
+            return ",".join(sorted({wrapper.key_id for wrapper in self._wrappers()}))
+        except WrongKey:  # The run must begin, so that it records this error.
+            return ""
 
     def save(
         self,
@@ -123,7 +136,7 @@ class SnapshotSaver:
             raise UsageError(f"cannot save: target is {target!r}, neither a path nor a file")
         if not encrypted:  # Anyone who obtains the file can read every row.
             check_permission(actor, "read", "snapshot", "*")
-        if encrypted and not self._wrappers:
+        if encrypted and not self._wrappers():
             raise NoKey(
                 "this node was started without a backup key",
                 hint="create a key with heroctl key generate FILE, set backup.encryption_key_file, "
@@ -157,7 +170,7 @@ class SnapshotSaver:
             replace(
                 header, retention=self._retention(), replaces=_find_replaced_timelines(view, header)
             ),
-            self._wrappers if encrypted else (),
+            self._wrappers() if encrypted else (),
             keyring,
             self._spool_dir,
             audit.head(),
@@ -201,7 +214,7 @@ class SnapshotSaver:
             target,
             view,
             replace(header, retention=self._retention(), replaces=replaces),
-            self._wrappers,
+            self._wrappers(),
             self._keyring_at(view),
             self._spool_dir,
             audit_head,

@@ -46,9 +46,9 @@ class KeyringSource:
     """
 
     def __init__(
-        self, replicator: Replicator, writer: CommandWriter, keys: Sequence[BackupKey]
+        self, replicator: Replicator, writer: CommandWriter, keys: Callable[[], Sequence[BackupKey]]
     ) -> None:
-        """Use the first of `keys` to wrap the keyring, and any of them to unwrap it."""
+        """Use the first of the current `keys` to wrap the keyring, and any to unwrap it."""
         self._replicator = replicator
         self._writer = writer
         self._keys = keys
@@ -68,7 +68,7 @@ class KeyringSource:
 
     def wrap(self, keyring: Keyring) -> bytes:
         """Encrypt the keyring for storage in its row."""
-        return keyring.wrap(self._keys[0])
+        return keyring.wrap(self._keys()[0])
 
     def unwrap_row(self, row: bytes | None) -> Keyring | None:
         """Unwrap the keyring in `row`, or return None if there is no row.
@@ -81,7 +81,7 @@ class KeyringSource:
         last = self._cached
         if last is not None and last[0] == row:
             return last[1]
-        keyring = Keyring.unwrap(unpack(row)["wrapped"], self._keys)
+        keyring = Keyring.unwrap(unpack(row)["wrapped"], self._keys())
         self._cached = (row, keyring)
         return keyring
 
@@ -202,6 +202,14 @@ class Rotation(Service):
         keyring, row = self._read_keyring(view)
         if keyring.has_old_keys and not self._reencrypt_secrets(view, keyring):
             self._retire_old_keys(keyring, row)
+
+    def _replace_data_key(self) -> None:
+        """Rotate to a new data key even during a rotation, whose key the old key may have seen."""
+        view = self._reader.view("linearizable")
+        if self._keyring.get_from_view(view) is not None:
+            keyring, row = self._read_keyring(view)
+            wrapped = self._keyring.wrap(keyring.with_new_key())
+            self._writer.write(PutKeyring(wrapped, row["revision"]), OPERATOR)
 
     def look(self) -> None:
         """Call `advance`. This name is deprecated."""

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from pathlib import Path
+from time import monotonic
+from typing import TYPE_CHECKING, Final
 
-from ..errors import HeroctlError, UsageError
+from ..crypto.pem import TRUSTED_KEYS_HEADER, list_derived_key_ids
+from ..errors import ConfigError, HeroctlError, UsageError
 from .dialing import NodeAddress, convert_connect_error
 from .discovery import ConnectionSettings, read_token_file
 from .local_socket import LOGIN_HEADER, get_login_name
 
 if TYPE_CHECKING:
     from ssl import SSLContext
+
+_CA_CHECK_INTERVAL_S: Final = 1.0
 
 
 class ClientCredentials:
@@ -27,9 +33,14 @@ class ClientCredentials:
         if self._token_file is not None:
             self._reload_token()
         self._context: SSLContext | None = None
+        self._trust_header = ""
+        self._ca_version: tuple[int, ...] = ()
+        self._next_ca_check_s = 0.0
 
     def build_headers(self, node: NodeAddress) -> str:
         """Return the header lines that every request to `node` carries."""
+        if self._tls.ca_file is not None and monotonic() >= self._next_ca_check_s:
+            self._follow_ca_file(self._tls.ca_file)
         cache = self._header_cache  # Read this first, because a new token replaces the dict.
         if (lines := cache.get(node)) is None:
             if node.is_local:
@@ -37,8 +48,20 @@ class ClientCredentials:
             else:
                 lines = f"Host: {node.url.authority}\r\n"
                 lines += f"Authorization: Bearer {self.token}\r\n" if self.token else ""
+                lines += self._trust_header
             cache[node] = lines = f"{lines}Accept: application/json\r\n"
         return lines
+
+    def _follow_ca_file(self, path: Path) -> None:
+        """Reload a changed CA file, and name its derived CAs so that a key change can finish."""
+        self._next_ca_check_s = monotonic() + _CA_CHECK_INTERVAL_S
+        with suppress(OSError, ConfigError):  # The next connection that needs the file reports it.
+            status = path.stat()
+            if (version := (status.st_ino, status.st_mtime_ns, status.st_size)) != self._ca_version:
+                context = self._context = self._tls.build_context()
+                key_ids = ",".join(filter(str.isalnum, list_derived_key_ids(context)))
+                self._trust_header = f"{TRUSTED_KEYS_HEADER}: {key_ids}\r\n" if key_ids else ""
+                self._ca_version, self._header_cache = version, {}
 
     def refresh_token(self, token: str | None) -> bool:
         """Reload the token file after `token` was rejected, and return whether the token changed.

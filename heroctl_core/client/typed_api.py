@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         AuditRecordJson,
         ChannelTestJson,
         JoiningJson,
+        KeyChangeJson,
         MemberJson,
         MemberListJson,
         SharedConfigJson,
@@ -280,6 +281,13 @@ class TypedApi:
 
     def restore_backup(self, name: str, query: Query) -> PlanJson:
         return self._send("POST", build_path("backup", "restore", name), {}, query=query)
+
+    def get_key_change(self) -> KeyChangeJson:
+        return self._send("GET", "/v1/cluster/key")
+
+    def advance_key_change(self, key_ids: list[str], *, cut_off_clients: bool) -> KeyChangeJson:
+        body = {"key_ids": key_ids, "cut_off_clients": cut_off_clients}
+        return self._send("POST", "/v1/cluster/key/finish", body)
 
     def confirm_backup_key(self, key_id: str) -> KeyIdJson:
         return self._send("POST", "/v1/backup/key-copies", {"key_id": key_id})

@@ -1,4 +1,4 @@
-"""Explain why OpenSSL cannot load a certificate or key file, which it does not report itself."""
+"""Read the names in certificates, and explain why OpenSSL cannot load a certificate or key file."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ import codecs
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 CERTIFICATE: Final = "CERTIFICATE"
 PRIVATE_KEY: Final = "PRIVATE KEY"
@@ -18,8 +21,21 @@ CERTIFICATE_SCHEME: Final = "heroctl://"
 # The name of a derived CA is this prefix and the key id. No cluster name contains a space, so it
 # differs from the name of every CA that `heroctl tls init` creates.
 DERIVED_CA_PREFIX: Final = "HeroCtl key "
+# Clients list the key ids of the derived CAs in their CA file, separated by commas.
+TRUSTED_KEYS_HEADER: Final = "X-Heroctl-Trusted-Keys"
 # Certificates are backdated by this much, so that a clock that is slightly behind accepts them.
 CERTIFICATE_SLACK_S: Final = 300
+
+
+def find_derived_key_id(name: Any) -> str | None:
+    """Return the key id in a subject or issuer, as ssl decodes it, if that is a derived CA."""
+    values = (value for part in name for _, value in part if value.startswith(DERIVED_CA_PREFIX))
+    return next((value.removeprefix(DERIVED_CA_PREFIX) for value in values), None)
+
+
+def list_derived_key_ids(context: SSLContext) -> list[str]:
+    """Return the ids of the keys whose derived CAs `context` trusts."""
+    return list(filter(None, (find_derived_key_id(ca["subject"]) for ca in context.get_ca_certs())))
 
 
 def diagnose_pem_files(files: Iterable[tuple[str, Path, str]]) -> str | None:

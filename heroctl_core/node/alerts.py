@@ -51,6 +51,7 @@ def open_alerts(node: NodeParts, config: Callable[[], Config]) -> Alerts:
         node.catalogue.tasks,
         node.catalogue.jobs.list_managed_statuses,
         count_refusals=node.catalogue.refusals.count_recent,
+        key_problem=node.backups.find_key_problem,
     )
     return Alerts(
         node.runtime,

@@ -123,7 +123,7 @@ def open_scheduler(
             ObjectReader(keys, data_dir.spool, closing.is_set),
             location,
             [other for other in repaired if other is not location],
-            key_ids=snapshots.key_ids.split(","),
+            key_ids=lambda: snapshots.key_ids.split(","),
             unsent_dir=data_dir.backups / _UNSENT_DIR,
         )
         # A repair has its own thread, so that it delays no upload. A conflict must be known first.
@@ -161,7 +161,7 @@ def open_continuous_backup_service(
         replicator,
         backups,
         keyring,
-        keys.wrappers,
+        keys.list_wrappers,
         spool,
         senders,
         clock,

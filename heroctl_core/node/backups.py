@@ -15,6 +15,7 @@ from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
 from ..config.values import compute_config_digest
+from ..crypto.key_state import KeyStage
 from ..errors import NotApplied
 from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
@@ -85,7 +86,8 @@ class NodeBackups:
     @property
     def _is_continuous_enabled(self) -> bool:
         block = self._config.backup
-        return bool(block.enabled and block.continuous and block.storage and self._keys.wrappers)
+        has_key = self._keys.backup or self._keys.recipients
+        return bool(block.enabled and block.continuous and block.storage and has_key)
 
     def start(self) -> None:
         """Start scheduled and continuous backup, if they are enabled."""
@@ -210,16 +212,28 @@ class NodeBackups:
         self._config_check.publish_digest()
 
     def find_config_warnings(self) -> tuple[str, ...]:
-        """Return a warning if other nodes have different backup settings."""
-        return self._config_check.find_warnings()
+        """Warn if other nodes have different backup settings, or a key change is unfinished."""
+        return (*self._config_check.find_warnings(), *self._list_key_change_warnings())
+
+    def _list_key_change_warnings(self) -> list[str]:
+        state, newest = self._keys.state, self._keys.chain[0]
+        stage = state.get_stage(newest)
+        if stage is KeyStage.DONE or (stage is KeyStage.INSTALLED and state.backup == newest):
+            return []
+        return [f"the change to key {newest} is at stage {stage}: heroctl key finish COPY"]
+
+    def find_key_problem(self) -> str | None:
+        """Return why this node would write no backups as the leader, or None."""
+        error = self._keys.find_backup_key_error()
+        return None if error is None else error.message
 
     @property
     def uncopied_key(self) -> str | None:
         """The id of the backup key if no operator has confirmed a copy of it, else None."""
         block = self._config.backup
-        if not (block.enabled and self._keys.backup) or block.encryption_recipients:
+        key_id = self._keys.find_backup_key_id()
+        if not block.enabled or key_id is None or block.encryption_recipients:
             return None
-        key_id = self._keys.backup[0].key_id
         return key_id if self._backups.record(KEY_PREFIX + key_id) is None else None
 
     @property

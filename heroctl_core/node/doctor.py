@@ -39,7 +39,7 @@ from ..catalogue.backups import KEY_PREFIX, Backups
 from ..config.model import Backup, Config, Storage
 from ..config.s3_providers import build_lifecycle_rule
 from ..config.shared import find_overriding_blocks
-from ..crypto.keys import load_key_file
+from ..crypto.keys import list_key_ids, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
 
@@ -83,6 +83,9 @@ def examine_backup_setup(
         path = backup.encryption_key_file[0]
         text = f"{path} has key {key_ids[0]}, but the node is running with a different key"
         action = "put the old file back, or restart the node to use the new key"
+        if not set(used).isdisjoint(key_ids):
+            action += "; after heroctl key install on every node, run heroctl key finish COPY"
+            key_ids.sort(key=lambda key_id: key_id not in used)
         findings.append(Finding(Level.WARN, "key", text, action))
     if key_ids or not findings:
         findings += check_keys(
@@ -122,7 +125,7 @@ def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
     key_ids, findings = [], []
     for path in backup.encryption_key_file:
         try:
-            key_ids.append(load_key_file(path).key_id)
+            key_ids += list_key_ids([load_key_file(path)])
         except HeroctlError as error:
             findings.append(finding_from_error("key", error))
     return key_ids, findings
@@ -238,7 +241,8 @@ class Doctor(Service):
         self._clock = clock or SystemClock()
         if not callable(node := config):
             self._backups = node.backups
-            self._key_ids: Sequence[str] = [wrapper.key_id for wrapper in node._keys.wrappers]
+            self._list_key_ids: Callable[[], Sequence[str]] = node._keys.list_wrapper_ids
+            self._newest_ids = list_key_ids(node._keys.backup)[:1]
             self._observe: Callable[[], _NodeFacts] = partial(_observe_node, node)
             return
         if backups is None:
@@ -250,7 +254,8 @@ class Doctor(Service):
             check_may_write()
             return _NodeFacts(get_config(), next_ms(), failing(), cluster_id(), members())
 
-        self._backups, self._key_ids, self._observe = backups, key_ids, observe
+        self._backups, self._list_key_ids, self._observe = backups, lambda: key_ids, observe
+        self._newest_ids = []
 
     def examine(self, *, actor: Actor) -> list[Finding]:
         """Check the keys, schedule, alert channels, disk space and destinations.
@@ -275,7 +280,13 @@ class Doctor(Service):
         }
         config = node.config
         findings = examine_backup_setup(
-            config, self._clock, copied, self._key_ids, node.next_ms, node.failing, node.cluster_id
+            config,
+            self._clock,
+            copied,
+            self._list_key_ids(),
+            node.next_ms,
+            node.failing,
+            node.cluster_id,
         )
         for destination in config.backup.storage:
             if destination.type == "local":
@@ -296,7 +307,8 @@ class Doctor(Service):
             confirmed. Both are None if no copy was confirmed.
         """
         records = {
-            key_id: self._backups.record(KEY_PREFIX + key_id) or {} for key_id in self._key_ids
+            key_id: self._backups.record(KEY_PREFIX + key_id) or {}
+            for key_id in self._list_key_ids()
         }
         return [
             {"key_id": key_id, "copied_at": record.get("copied_at"), "by": record.get("by")}
@@ -317,8 +329,8 @@ class Doctor(Service):
             Denied: The caller lacks permission.
         """
         check_permission(actor, "write", "backup", "*")
-        if key_id not in self._key_ids:
-            needed = " or ".join(self._key_ids) or "no key"
+        if key_id not in (*self._list_key_ids(), *self._newest_ids):
+            needed = " or ".join(self._list_key_ids()) or "no key"
             raise WrongKey(
                 f"new backups need key {needed}, but the copy is of key {key_id}",
                 hint="find the right copy, or copy the key file from a node",

@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ..base.clock import Clock
 from ..base.codec import unpack
 from ..config.model import Config
-from ..crypto.keys import BackupKey, generate_key_file, load_key_file
+from ..crypto.key_state import KeyState
+from ..crypto.keys import BackupKey, expand_keys, generate_key_file, list_key_ids, load_key_file
 from ..crypto.recipients import Recipient
 from ..crypto.sealed import read_wrapping_key_id
-from ..errors import ConfigError, NoKey
+from ..errors import ConfigError, NoKey, WrongKey
 from ..raft.datadir.checks import CLUSTER_KEY as CLUSTER_KEY
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.stored_state import read_stored_state
 from ..raft.network.authentication import PROOF_LABEL, Certificate
 from ..raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
 from ..state.secrets import KEYRING_KEY
+from .key_cache import load_key_state
 
 if TYPE_CHECKING:
     from ..server.status import TlsStatus
@@ -89,30 +90,76 @@ def get_tls_status(credentials: TlsCredentials | None) -> TlsStatus | None:
     )
 
 
-@dataclass(frozen=True, slots=True)
 class NodeKeys:
-    """The encryption keys of one node.
+    """The encryption keys of one node, and which of them are in use. Thread-safe.
 
     Attributes:
-        backup: The backup keys. The first encrypts; all decrypt.
-        wrapping: The key that wraps the keyring of stored secrets.
+        backup: The backup keys, newest first. All of them decrypt.
+        chain: The ids of the keys in the secrets key file, newest first.
+        state: The keys in use. Only the node's `KeyFollower` replaces it.
+        read_record: Returns the cluster's record, which `state` follows with a short delay.
         recipients: Public keys whose owners can decrypt this node's archives. The node itself does
             not need their private keys.
     """
 
-    backup: Sequence[BackupKey]
-    wrapping: BackupKey
-    recipients: Sequence[Recipient] = ()
+    def __init__(
+        self, backup: Sequence[BackupKey], secrets: BackupKey, recipients: Sequence[Recipient] = ()
+    ) -> None:
+        self.backup = expand_keys(backup)
+        self.chain = list_key_ids([secrets])
+        self.recipients = recipients
+        self.state = KeyState(secrets.key_id, is_tentative=True)
+        self.read_record: Callable[[], KeyState | None] = lambda: None
+        self._by_id = {key.key_id: key for key in expand_keys([*backup, secrets])}
+
+    def get(self, key_id: str) -> BackupKey:
+        """Return one of the node's keys."""
+        return self._by_id[key_id]
+
+    def get_latest_state(self) -> KeyState:
+        """Return `state` with every change that this node has applied from the log."""
+        return self.state.merge(self.read_record(), self.chain)
 
     @property
-    def wrappers(self) -> list[BackupKey | Recipient]:
-        """The backup key and public keys with which this node's archives are encrypted."""
-        return [*self.backup[:1], *self.recipients]
+    def wrapping(self) -> BackupKey:
+        """The key that this node presents to its peers, and that wraps the keyring."""
+        return self.get(self.state.presented)
+
+    def find_backup_key_id(self) -> str | None:
+        """Return the key that encrypts backups, or None if this node does not have it."""
+        state, held = self.get_latest_state(), list_key_ids(self.backup)
+        if not held:
+            return None
+        return state.choose_backup_key(
+            held, state.presented if held[0] == self.chain[0] else held[0]
+        )
+
+    def find_backup_key_error(self) -> WrongKey | None:
+        """Return why this node must not write backups with the keys that it has, or None."""
+        if not self.backup or self.find_backup_key_id() is not None:
+            return None
+        return WrongKey(
+            f"backups need the cluster's current key {self.get_latest_state().backup}, but this "
+            f"node has only {', '.join(list_key_ids(self.backup))}",
+            hint="install the newest kit with heroctl key install KIT, or list that key in "
+            "backup.encryption_key_file",
+        )
+
+    def list_wrappers(self) -> list[BackupKey | Recipient]:
+        """Return the keys that a new archive is encrypted for, or raise WrongKey."""
+        if (error := self.find_backup_key_error()) is not None:
+            raise error
+        key_id = self.find_backup_key_id()
+        return [*([self.get(key_id)] if key_id else []), *self.recipients]
+
+    def list_wrapper_ids(self) -> list[str]:
+        """Return the ids of the keys that decrypt a new archive, if the node may write one."""
+        return list(filter(None, (self.find_backup_key_id(), *(r.key_id for r in self.recipients))))
 
     @property
     def all_keys(self) -> list[BackupKey]:
         """Every key that may decrypt a keyring or an archive, with the wrapping key first."""
-        return [self.wrapping, *(k for k in self.backup if k.key_id != self.wrapping.key_id)]
+        return list(dict.fromkeys([self.wrapping, *self._by_id.values()]))
 
 
 def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
@@ -120,6 +167,7 @@ def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
 
     Raises:
         NoKey: A key file is unusable, or stored secrets need a key that is not configured.
+        WrongKey: The key file is older than the key that the node has used.
         ConfigError: A cluster of several nodes has no key.
     """
     backup = [load_key_file(path) for path in config.backup.encryption_key_file]
@@ -128,7 +176,10 @@ def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
         # The node first ran without a configured key, so its keyring may still need this one.
         backup.append(load_key_file(generated_key_path))
     recipients = tuple(map(Recipient.parse, config.backup.encryption_recipients))
-    return NodeKeys(backup, _load_wrapping_key(config, data_dir, backup), recipients)
+    keys = NodeKeys(backup, _load_wrapping_key(config, data_dir, backup), recipients)
+    is_backup_key = config.secrets.key_file is None
+    keys.state = load_key_state(data_dir.path, keys.chain, is_backup_key=is_backup_key)
+    return keys
 
 
 def _load_wrapping_key(

@@ -19,7 +19,7 @@ from ..backup.save import Snapshot, count_objects, unwrap_keyring, write_view
 from ..base.clock import Clock, SystemClock
 from ..base.files import chown_to_match_owner
 from ..client.local_socket import get_login_name
-from ..crypto.keys import BackupKey, generate_key_file, load_key_file
+from ..crypto.keys import BackupKey, expand_keys, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import Busy, ConfigError, Damaged, NoKey, RecoveryError, UsageError, WrongKey
 from ..raft.datadir.checks import check_no_foreign_files
@@ -34,6 +34,7 @@ from ..recovery.shared_config import read_archived_shared_config
 from ..snapshot.archive import ArchiveReader, KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
 from ..state.extensions import SHARED_CONFIG
+from .key_cache import choose_offline_backup_key, read_key_cache
 from .keys import CLUSTER_KEY
 
 
@@ -71,7 +72,7 @@ class LocalSettings:
     @property
     def wrappers(self) -> list[KeyWrapper]:
         """The backup key and public keys with which this node's archives are encrypted."""
-        return [*self.keys[:1], *self.recipients]
+        return [*choose_offline_backup_key(self.data_dir, self.keys), *self.recipients]
 
     def find_cluster_name(self) -> str:
         """Return the configured cluster name, or that of the data directory if there is one."""
@@ -86,14 +87,17 @@ class LocalSettings:
         path = self.data_dir / CLUSTER_KEY
         if path.exists():
             keys.append(load_key_file(path))
-        return list(dict.fromkeys(keys))
+        return expand_keys(keys)
 
     def load_wrapping_key(self) -> BackupKey | None:
         """Return the key that the node will open its keyring with, as at node startup."""
         path = self.data_dir / CLUSTER_KEY
         if self.wrapping is None and path.exists():
             return load_key_file(path)
-        return self.wrapping
+        if self.wrapping is None or (state := read_key_cache(self.data_dir)) is None:
+            return self.wrapping
+        chain = expand_keys([self.wrapping])
+        return next((key for key in chain if key.key_id == state.presented), self.wrapping)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ import random
 import threading
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
-from typing import Final, TypeVar, cast
+from typing import Final, Protocol, TypeVar, cast
 
 from ..base.addresses import describe_loopback_alias
 from ..base.clock import Clock
@@ -50,7 +50,7 @@ from .network.credentials import PeerCredentials
 from .network.dispatch import TransportDispatcher
 from .network.transport import Transport
 from .node import RaftNode
-from .status import StatusSample, describe_status_change, sample_status
+from .status import StatusSample, compute_staleness_s, describe_status_change, sample_status
 
 __all__ = ["RaftSettings", "Runtime"]
 
@@ -58,6 +58,13 @@ T = TypeVar("T")
 _CHECK_EVERY_S: Final = 0.05
 
 log = logging.getLogger("heroctl.raft")
+
+
+class KeySource(Protocol):
+    """Decides which keys the node uses, on the engine thread. See node/key_follower.py."""
+
+    def refresh(self) -> None: ...
+    def adopt(self, key_id: str, address: str) -> None: ...
 
 
 class Runtime:
@@ -96,6 +103,7 @@ class Runtime:
         self._frozen = False  # A forced bootstrap is in progress.
         self._fault: HeroctlError | None = None
         self._check: Callable[[], object] = lambda: None
+        self._keys: KeySource | None = None
         self._listener: Callable[[], None] = lambda: None
         # Last history and revision reported to the listener.
         self._notified_version: tuple[object, int] = (None, 0)
@@ -118,13 +126,15 @@ class Runtime:
         if reason := find_exposed_key_reason(node.configuration.removed, self._settings.key_id):
             raise ConfigError(reason, hint="until then, keep tls.cert_file and tls.key_file")
 
-    def start(self, check: Callable[[], object] = lambda: None) -> None:
+    def start(
+        self, check: Callable[[], object] = lambda: None, keys: KeySource | None = None
+    ) -> None:
         """Start the engine thread.
 
         `check` is called periodically on that thread. It stops the node by raising a HeroctlError
         if the node cannot serve the state, for example because secrets use a different key.
         """
-        self._check = check
+        self._check, self._keys = check, keys
         self._transport.accept_connections()
         self._thread.start()
         pin_code()
@@ -317,6 +327,17 @@ class Runtime:
         """Close all peer connections. They are reopened with a new handshake."""
         self._transport.close_all()
 
+    def switch_keys(self, trust: PeerCredentials, key_id: str, voter_key_id: str) -> None:
+        """Present and accept other keys, and close the connections that do not use `key_id`."""
+        self.generations.switch_keys(key_id, voter_key_id)
+        self._transport.switch_keys(trust)
+
+    def adopt_key(self, key_id: str, address: str) -> None:
+        """Switch to a key that the member dialed at `address` has proved."""
+        if self._keys is not None:
+            self._keys.adopt(key_id, address)
+            self.schedule_generation_check()
+
     def _open_generation(self) -> None:
         """Open the Raft node from the data directory's current generation, if there is one."""
         settings = self._settings
@@ -442,8 +463,9 @@ class Runtime:
     def _apply_generation_rules(self, now: float) -> None:
         """Decide from the known peers whether to join, suspend or leave; publish the status."""
         node = self.node
-        if node is None or node.core.applied_index == node.core.commit_index:
-            # Skip intermediate states during log replay, because their key may no longer exist.
+        if self._keys is not None:
+            self._keys.refresh()
+        if node is None or _has_final_state(node, now):
             self._check()
         # The generation must not change while a restore writes to the directory or files are
         # missing.
@@ -508,3 +530,13 @@ class Runtime:
             hint="check raft.peers and cluster.bootstrap_expect; heroctl status shows which peers "
             "are reachable",
         )
+
+
+def _has_final_state(node: RaftNode, now_s: float) -> bool:
+    """Check that the node is past the earlier states, whose key may no longer exist.
+
+    It passes through those while it replays its log, or catches up after joining.
+    """
+    is_voter = node.member_id in node.configuration.voters
+    has_caught_up = is_voter or math.isfinite(compute_staleness_s(node, now_s))
+    return has_caught_up and node.core.applied_index == node.core.commit_index

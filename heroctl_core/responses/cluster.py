@@ -101,6 +101,22 @@ class KeyRotationJson(TypedDict):
     done: bool
 
 
+class ExposedJson(TypedDict):
+    buckets: list[str]
+    channels: list[str]
+    secrets: list[str]
+
+
+@component
+class KeyChangeJson(TypedDict):
+    stage: Literal["installed", "in_use", "retired", "done"]
+    key_ids: list[str]
+    outdated_members: list[str]
+    waiting_for: NotRequired[Literal["members", "secrets", "snapshot", "clients"]]
+    missing: NotRequired[list[str]]
+    exposed: NotRequired[ExposedJson]
+
+
 ConfigBlock: TypeAlias = Annotated[dict[str, Any], Keywords(additionalProperties={})]
 
 

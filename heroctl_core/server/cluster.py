@@ -22,6 +22,7 @@ from ..responses.cluster import (
     AuditRecordJson,
     ChannelTestJson,
     JoiningJson,
+    KeyChangeJson,
     MemberJson,
     MemberListJson,
     RevisionsJson,
@@ -186,6 +187,20 @@ def put_shared_config(
     """Replace the `backup` and `alerts` blocks that all nodes share."""
     shared = node.shared_config.share({"backup": backup, "alerts": alerts}, actor=actor)
     return {**shared.to_json(), "warnings": node.shared_config.list_warnings()}
+
+
+@operation("GET /v1/cluster/key", is_bound=True)
+def get_key_change(node: ApiNode, actor: Actor) -> KeyChangeJson:
+    """Return the ids of this node's keys, newest first, and the stage of the change to that one."""
+    return node._key_change.describe(actor)
+
+
+@operation("POST /v1/cluster/key/finish", body="key change")
+def advance_key_change(
+    node: ApiNode, actor: Actor, *, key_ids: list[str], cut_off_clients: bool = False
+) -> KeyChangeJson:
+    """Begin the next stage of the change to the kit with `key_ids`, or report what it waits for."""
+    return node._key_change.advance(key_ids, actor, cut_off_clients=cut_off_clients)
 
 
 @operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED)

@@ -28,6 +28,7 @@ from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
 from ..catalogue.writes import CommandWriter
 from ..responses.backups import BackupKeyJson
+from ..responses.cluster import KeyChangeJson
 from ..state.commands import Command
 from ..state.machine import View
 from ..state.outcome import Outcome
@@ -164,6 +165,19 @@ class SharedConfigInterface(Protocol):
         """Return the reasons why the shared configuration does not fully apply on this node."""
 
 
+class KeyChangeInterface(Protocol):
+    """Moves the cluster to the newest key of this node's key file."""
+
+    def describe(self, actor: Actor) -> KeyChangeJson:
+        """Return this node's keys and the stage of the change, without needing a quorum."""
+
+    def advance(self, key_ids: list[str], actor: Actor, *, cut_off_clients: bool) -> KeyChangeJson:
+        """Begin the next stage if the cluster is ready for it, or report what is missing."""
+
+    def note_client(self, actor: Actor, key_ids: list[str]) -> None:
+        """Remember that a token's client trusts the CAs of these keys. Never blocks."""
+
+
 class ApiNode(Protocol):
     """A running node as the API server sees it. All members are thread-safe.
 
@@ -219,6 +233,8 @@ class ApiNode(Protocol):
     def shared_config(self) -> SharedConfigInterface: ...
     @property
     def spool_dir(self) -> Path: ...
+    @property
+    def _key_change(self) -> KeyChangeInterface: ...
     @property
     def _command_writer(self) -> CommandWriter: ...
     @property

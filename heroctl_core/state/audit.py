@@ -31,6 +31,9 @@ from .rows import StateRows, require_text
 
 HEAD_BYTES: Final = 72
 RESTORE: Final = 0  # used instead of a command kind in the record of an offline restore
+# A new member receives the whole state, so it is recorded as a saved snapshot with this subject
+# prefix. Unlike a command of its own, every release can apply that.
+NEW_MEMBER_PREFIX: Final = "for new member "
 RECORDS_PER_BLOCK: Final = 50
 BYTES_MAX: Final = 3 * limits.AUDIT_BYTES  # two trails and their pending records
 
@@ -180,6 +183,8 @@ def describe_action(kind: int, subject: object) -> list[str]:
     """Describe an audited command, such as `put job web`, with one item per operation."""
     if isinstance(subject, list | tuple):
         return [words for pair in subject for words in describe_action(*pair)]
+    if kind == cluster.SaveSnapshot.kind and str(subject).startswith(NEW_MEMBER_PREFIX):
+        return [f"add member {str(subject).removeprefix(NEW_MEMBER_PREFIX)}"]
     # After a downgrade, the log may contain records of commands that this release does not know.
     command = "Restore" if kind == RESTORE else getattr(KINDS.get(kind), "__name__", "Command")
     name_parts = re.findall("[A-Z][a-z]+", command)

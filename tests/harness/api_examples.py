@@ -70,6 +70,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/backup/runs": {"accept_older": False},
         "/v1/backup/retention": {"delete": ["archive"], "changes": "base", "versions": False},
         "/v1/backup/findings": {"found": [_FINDING], "disproved": [_FINDING]},
+        "/v1/cluster/key/finish": {"key_ids": ["0" * 16], "cut_off_clients": False},
         "/v1/backup/key-copies": {"key_id": "0" * 16},
         "/v1/task-pause": {"paused": True},
         "/v1/task-claim": {**_PLAN, "fence": fence},

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -37,6 +38,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
 from heroctl_core.node.doctor import Doctor
+from heroctl_core.node.key_change import KeyChange
 from heroctl_core.node.keys import NodeKeys
 from heroctl_core.node.shared_config import SharedConfigReplica, SharedConfigService
 from heroctl_core.recovery.facts import RestoreOptions
@@ -134,13 +136,13 @@ class MemoryNode(CatalogueParts):
         self.replicator.machine.register(extensions)
         catalogue = Catalogue(self.replicator, self._get_keyring, extensions=extensions)
         super().__init__(catalogue)
-        self._keyring = KeyringSource(self.replicator, catalogue.writer, [KEY])
+        self._keyring = KeyringSource(self.replicator, catalogue.writer, lambda: [KEY])
         self.rotation = Rotation(self.replicator, catalogue.writer, catalogue.reader, self._keyring)
         self.snapshot = SnapshotSaver(
             self.replicator,
             catalogue.writer,
             self._keyring.get_from_view,
-            [KEY],
+            lambda: [KEY],
             spool_dir,
             cluster=CLUSTER,
             node=CLUSTER,
@@ -151,6 +153,9 @@ class MemoryNode(CatalogueParts):
         self.config = config = Config(node=Node(data_dir=spool_dir.parent), backup=block)
         self.planned = Planned(
             self.replicator, self.backups, block, node=CLUSTER, local=lambda: own
+        )
+        self._key_change = KeyChange(
+            self.replicator, catalogue, self._keys, self.rotation, lambda: config, Future
         )
         self.doctor = Doctor(self, clock=clock)
         self.alerts = Alerts(

@@ -69,7 +69,9 @@ class UpkeepCluster:
         vars(replicator)["status"] = lambda: replace(read_status(), lineage=lineage)
         self.catalogue = Catalogue(replicator, lambda: self._keyring.get_or_create())
         self.backups = self.catalogue.backups
-        self._keyring: KeyringSource = KeyringSource(replicator, self.catalogue.writer, [KEY])
+        self._keyring: KeyringSource = KeyringSource(
+            replicator, self.catalogue.writer, lambda: [KEY]
+        )
         (directory / "backups").mkdir(parents=True)
 
     def start(self) -> None:
@@ -85,7 +87,15 @@ class UpkeepCluster:
             if each.segments
         ]
         self._writer = SegmentWriter(
-            replicator, backups, self._keyring, [KEY], spool, senders, clock, node=_NODE, every_s=10
+            replicator,
+            backups,
+            self._keyring,
+            lambda: [KEY],
+            spool,
+            senders,
+            clock,
+            node=_NODE,
+            every_s=10,
         )
         uploaders = [
             SnapshotUploader(
@@ -146,7 +156,7 @@ class UpkeepCluster:
 
     def _open_planner(self, own: Location, counters: BackupCounters) -> RunPlanner:
         saver = SnapshotSaver(
-            *(self.replicator, self.catalogue.writer, self._keyring.get_from_view, [KEY]),
+            *(self.replicator, self.catalogue.writer, self._keyring.get_from_view, lambda: [KEY]),
             self._directory,
             cluster=self.name,
             node=_NODE,
@@ -185,7 +195,7 @@ class UpkeepCluster:
                 ObjectReader([KEY], self._directory),
                 location,
                 [other for other in locations if other is not location],
-                key_ids=[KEY.key_id],
+                key_ids=lambda: [KEY.key_id],
                 unsent_dir=self._directory / "unsent",
             )
             for location in locations[:-1]

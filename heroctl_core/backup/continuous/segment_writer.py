@@ -74,7 +74,7 @@ class SegmentWriter:
         replicator: Replicator,
         backups: Backups,
         keyring: KeyringSource,
-        wrappers: Sequence[KeyWrapper],
+        wrappers: Callable[[], Sequence[KeyWrapper]],
         spool: Spool,
         senders: Sequence[SegmentSender],
         clock: Clock,
@@ -230,7 +230,7 @@ class SegmentWriter:
     def _write_segment(self, captured: CapturedChanges) -> None:
         segment, unwrap_keyring = build_segment(captured), self._keyring.unwrap_row
         data = encode_segment(
-            segment, unwrap_keyring(captured.keyring), self._wrappers, unwrap_keyring
+            segment, unwrap_keyring(captured.keyring), self._wrappers(), unwrap_keyring
         )
         name = build_segment_name(segment.head, sha256(data).hexdigest())
         first_ms = captured.journal_events.times[0]

@@ -48,7 +48,7 @@ class Replacer:
         others: Sequence[Location],
         reader: ObjectReader,
         read_facts: Callable[[], RepairFacts],
-        key_ids: Sequence[str],
+        key_ids: Callable[[], Sequence[str]],
         unsent_dir: Path,
     ) -> None:
         """Set up repairs of `location` from `others`. The node encrypts for `key_ids`."""
@@ -149,7 +149,7 @@ class Replacer:
         # A missing snapshot may have been rewrapped, and then lost under its new name.
         may_upload = (is_identical and not fault.is_missing) or (
             (is_identical or download.is_authenticated)
-            and rules.has_current_keys(summary.key_ids, self._key_ids)
+            and rules.has_current_keys(summary.key_ids, self._key_ids())
         )
         if not may_upload:
             return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -67,7 +67,7 @@ class SelfRepair:
         location: Location,
         others: Sequence[Location],
         *,
-        key_ids: Sequence[str],
+        key_ids: Callable[[], Sequence[str]],
         unsent_dir: Path,
     ) -> None:
         """Set up repairs of `location` from `others`. The node encrypts for `key_ids`."""

@@ -16,6 +16,7 @@ from .header import Header, parse_header
 from .identity import IDENTITY_FILE, read_json
 
 CLUSTER_KEY: Final = "cluster.key"
+KEY_STATE_FILE: Final = "keys.json"
 RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
@@ -23,7 +24,7 @@ _MARKERS: Final = (
     *("join", "removed", "capabilities", "locks"),
 )
 _KNOWN_NAMES: Final = {
-    *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, "token"),
+    *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found", "workers"),
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),

@@ -11,6 +11,7 @@ import logging
 import math
 import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, Protocol
 
 from ...errors import Damaged, WrongKey
@@ -134,7 +135,9 @@ class GenerationActions:
             node.locks.grants_from_s = markers.compute_lock_grant_time_s(
                 self.directory, now_s, node.time_ms()
             )
-        node.candidates = self.neighbours.get_membership_candidates(node)
+        node.candidates = self.neighbours.get_membership_candidates(
+            node, self.settings.voter_key_id
+        )
         if self._address:
             address = self._address if self.reachability.reaches_itself else ""
             own = Candidate(self.settings.node_name, address, __version__, is_process_shared())
@@ -191,6 +194,18 @@ class GenerationActions:
                 f"but this node has {self.settings.key_id}",
                 hint="give this node the cluster's key file (secrets.key_file)",
             )
+
+    def switch_keys(self, key_id: str, voter_key_id: str) -> None:
+        """Present `key_id` in future hellos, and promote only learners that have `voter_key_id`."""
+        self.settings = replace(self.settings, key_id=key_id, voter_key_id=voter_key_id)
+        if self.host.node is not None:
+            self.host.node.key_id = key_id
+
+    def list_connected_peers(self) -> list[Hello]:
+        """Return the hellos of this node and of the peers that it is connected to."""
+        connected = self.host.node.connected if self.host.node is not None else set()
+        peers = self.neighbours.get_hellos_by_relation(Relation.PEER)
+        return [self.build_hello(), *(peer for peer in peers if peer.member_id in connected)]
 
     def get_peer_addresses(self) -> set[str]:
         """Return the addresses of all nodes that this node should stay connected to."""

@@ -89,6 +89,7 @@ class RaftSettings:
     old_backups: str = ""  # Warning to show on bootstrap if another cluster's backups exist.
     election_timeout_s: float = 1.0
     extensions: tuple[Extension, ...] = ()
+    voter_key_id: str = ""  # The key that a learner must have proved before it is promoted.
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +240,9 @@ class PeerTracker:
         """Return the last hello of each node with the given relation to this one."""
         return [record.hello for record in self._hellos.values() if record.relation is relation]
 
-    def get_membership_candidates(self, node: RaftNode) -> dict[str, Candidate]:
+    def get_membership_candidates(
+        self, node: RaftNode, voter_key_id: str = ""
+    ) -> dict[str, Candidate]:
         """Return the connected peers, members or not, as they describe themselves."""
         return {
             m.hello.member_id: Candidate(
@@ -247,6 +250,7 @@ class PeerTracker:
                 m.hello.address if m.reached else "",
                 m.hello.release,
                 m.hello.embedded,
+                not voter_key_id or m.hello.has_key(voter_key_id),
             )
             for m in self._hellos.values()
             if m.relation is Relation.PEER and m.hello.member_id in node.connected

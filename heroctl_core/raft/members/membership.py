@@ -160,6 +160,7 @@ class Candidate:
     address: str  # Empty until the node has been reached at its advertised address.
     version: str = ""
     is_embedded: bool = False
+    may_vote: bool = True  # False if it lacks the key to which the cluster is changing.
 
 
 def plan_next_membership_change(
@@ -204,7 +205,8 @@ def _iter_desired_membership_changes(
     A removed member never returns.
     """
     for member_id, spec in sorted(current.members.items()):
-        if not spec.voter and member_id in ready_members:
+        may_vote = member_id not in candidates or candidates[member_id].may_vote
+        if not spec.voter and member_id in ready_members and may_vote:
             yield current.with_member(member_id, replace(spec, voter=True))
     by_name = {spec.name: m for m, spec in current.members.items()}
     for member_id, candidate in sorted(candidates.items()):

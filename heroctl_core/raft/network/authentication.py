@@ -9,13 +9,16 @@ A proof is an HMAC over the sender's role, both nonces and the hello, with a key
 cluster's secrets key. It proves possession of that key, authenticates the hello, is bound to this
 connection and cannot be reflected. A greeting is unauthenticated: at most it causes the connection
 to be closed with a reason (docs/explanation/raft.md). This module is pure.
+
+During a key change the two sides may present different keys, and each proves its own. A hello also
+carries proofs of newer keys that its sender has installed. They are only evidence for the change.
 """
 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from ...base import codec
@@ -44,7 +47,7 @@ class Certificate:
     cluster: str
     node: str
     issued_s: int = field(default=0, compare=False)  # Unix time.
-    is_derived: bool = field(default=False, compare=False)  # Its CA is derived from a key.
+    key_id: str | None = field(default=None, compare=False)  # The key that derives its CA, if any.
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +100,8 @@ class PeerHandshake:
         dialed: bool,
         certificate: Certificate | None,
         nonce: bytes,
+        also_accepted: Mapping[str, bytes] | None = None,
+        newer_ids: Collection[str] = (),
     ) -> None:
         """Prepare the handshake for a new connection.
 
@@ -106,9 +111,13 @@ class PeerHandshake:
             dialed: Whether this node opened the connection.
             certificate: The peer's certificate, or None without TLS.
             nonce: Fresh random bytes.
+            also_accepted: The other keys that the peer may prove instead, by id.
+            newer_ids: Those of them that this node proves to have, too.
         """
         self._get_local_hello = get_local_hello
-        self._key = key
+        self._key = self._remote_key = key
+        self._also_accepted = also_accepted or {}
+        self._newer_ids = newer_ids
         self._dialed = dialed
         self._certificate = certificate
         self._nonce = nonce
@@ -118,6 +127,13 @@ class PeerHandshake:
     def name(self) -> str | None:
         """The name that the peer claims, or None before its greeting."""
         return self._remote_greeting.name if self._remote_greeting else None
+
+    @property
+    def claimed_key_id(self) -> str | None:
+        """The key that the peer's greeting or certificate names, or None if neither has yet."""
+        if self._remote_greeting is not None:
+            return self._remote_greeting.key_id
+        return self._certificate.key_id if self._certificate else None
 
     def build_greeting_frame(self) -> list[object]:
         """Return this node's greeting frame."""
@@ -157,7 +173,9 @@ class PeerHandshake:
         local = self._get_local_hello()
         greeting: tuple[list[object], ...] = () if self._dialed else (self.build_greeting_frame(),)
         reason = find_greeting_refusal(local, remote, self._certificate)
-        other_key = remote if not reason and remote.key_id != local.key_id else None
+        is_accepted = remote.key_id == local.key_id or remote.key_id in self._also_accepted
+        self._remote_key = self._also_accepted.get(remote.key_id, self._key)
+        other_key = None if reason or is_accepted else remote
         if other_key is not None:
             reason = describe_key_mismatch(remote.key_id, local.key_id)
         if reason:
@@ -181,18 +199,39 @@ class PeerHandshake:
         return HandshakeResult(refusal=f"it refused this node: {sanitized}")
 
     def _build_hello_frame(self) -> list[object]:
-        body = codec.pack_frame(self._get_local_hello().to_value())
+        local = self._get_local_hello()
+        value = local.to_value()
+        if self._newer_ids:
+            value["key_proofs"] = {
+                key_id: self._compute_key_proof(key_id, local, by_dialer=self._dialed)
+                for key_id in self._newer_ids
+            }
+        body = codec.pack_frame(value)
         return ["hello", body, self.compute_hello_hmac(body)]
+
+    def _compute_key_proof(self, key_id: str, sender: Hello, *, by_dialer: bool) -> bytes:
+        purpose = "dialer holds" if by_dialer else "acceptor holds"
+        key = self._also_accepted.get(key_id, self._key)
+        return self._compute_session_hmac(key, purpose, sender.member_id.encode())
+
+    def _verify_key_proofs(self, proofs: object, sender: Hello) -> tuple[str, ...]:
+        """Return the ids of the keys that `proofs` prove, among those that this node accepts."""
+        return tuple(
+            key_id
+            for key_id in (self._get_local_hello().key_id, *self._also_accepted)
+            if isinstance(proofs, dict)
+            and isinstance(proof := proofs.get(key_id), bytes)
+            and hmac.compare_digest(
+                proof, self._compute_key_proof(key_id, sender, by_dialer=not self._dialed)
+            )
+        )
 
     def compute_hello_hmac(self, body: bytes) -> bytes:
         """Return the HMAC that authenticates this node's encoded hello message `body`.
 
         The HMAC covers the peer's nonce, so the peer's greeting must have been received.
         """
-        assert self._remote_greeting is not None
-        return self._compute_hello_hmac_for_role(
-            self._remote_greeting, body, by_dialer=self._dialed
-        )
+        return self._compute_session_hmac(self._key, "dialer" if self._dialed else "acceptor", body)
 
     def derive_frame_key(self, remote: Hello) -> bytes | None:
         """Return the key that encrypts this connection's frames after the handshake.
@@ -201,31 +240,28 @@ class PeerHandshake:
         """
         if self._certificate is not None or not (remote.seals and self._get_local_hello().seals):
             return None
-        assert self._remote_greeting is not None
-        return self._compute_session_hmac(self._remote_greeting, "frames", b"")
+        keys = (self._key, self._remote_key) if self._dialed else (self._remote_key, self._key)
+        return self._compute_session_hmac(b"".join(dict.fromkeys(keys)), "frames", b"")
 
     def _verify_hello(self, remote: Greeting, body: object, proof: object) -> Hello:
         if not isinstance(body, bytes) or not isinstance(proof, bytes):
             raise ValueError("malformed hello: the body and proof must be bytes")
-        if not hmac.compare_digest(
-            proof, self._compute_hello_hmac_for_role(remote, body, by_dialer=not self._dialed)
-        ):
+        role = "acceptor" if self._dialed else "dialer"
+        if not hmac.compare_digest(proof, self._compute_session_hmac(self._remote_key, role, body)):
             raise ValueError(f"it does not have the secrets key {remote.key_id}")
-        hello = parse_hello(codec.unpack(body))
+        value = codec.unpack(body)
+        hello = parse_hello(value)
         claimed = (hello.cluster_name, hello.name, hello.key_id)
         if claimed != (remote.cluster_name, remote.name, remote.key_id):
             raise ValueError("malformed hello: it does not match the greeting")
-        return hello
+        return replace(hello, proven_keys=self._verify_key_proofs(value.get("key_proofs"), hello))
 
-    def _compute_hello_hmac_for_role(
-        self, remote: Greeting, body: bytes, *, by_dialer: bool
-    ) -> bytes:
-        return self._compute_session_hmac(remote, "dialer" if by_dialer else "acceptor", body)
-
-    def _compute_session_hmac(self, remote: Greeting, purpose: str, body: bytes) -> bytes:
+    def _compute_session_hmac(self, key: bytes, purpose: str, body: bytes) -> bytes:
+        remote = self._remote_greeting
+        assert remote is not None
         nonces = (self._nonce, remote.nonce) if self._dialed else (remote.nonce, self._nonce)
         message = codec.pack_frame([purpose, *nonces, body])
-        return hmac.digest(self._key, message, "sha256")
+        return hmac.digest(key, message, "sha256")
 
 
 def parse_greeting(value: object) -> Greeting:
@@ -249,6 +285,9 @@ def find_greeting_refusal(local: Hello, remote: Greeting, certificate: Certifica
         return (
             f"its certificate is for node {certificate.node!r}, but it claims to be {remote.name!r}"
         )
+    # Otherwise a holder of the old key could end TLS in the middle and relay a new key's handshake.
+    if certificate is not None and certificate.key_id not in (None, remote.key_id):
+        return f"its certificate is from key {certificate.key_id}, but it presents {remote.key_id}"
     if remote.cluster_name != local.cluster_name:
         return f"it belongs to cluster {remote.cluster_name!r}, not {local.cluster_name!r}"
     # An empty node is not a member, removed or otherwise. It must not receive this node's hello, or
@@ -267,8 +306,8 @@ def find_revoked_certificate_reason(
     removed = dict(local.removed)
     if certificate is None or member_id in removed:
         return ""
-    if certificate.is_derived:  # It has no date of issue, so only a key change can revoke it.
-        return find_exposed_key_reason(removed, local.key_id)
+    if certificate.key_id is not None:  # It has no date of issue, so only a key change revokes it.
+        return find_exposed_key_reason(removed, certificate.key_id)
     until_s = removed.get(CERTIFICATE_PREFIX + certificate.node, -1)
     if certificate.issued_s > until_s:
         return ""

@@ -141,6 +141,10 @@ class PeerChannel:
     member_id: str | None = None  # Set once both sides are peers.
     boot_nonce: str = ""  # Identifies the remote process.
     tag: bytes = NO_TAG  # The lineage tag that its frames must carry.
+    redial_key_id: str | None = None  # Set if this node presents another key than its usual one.
+    proven_key_ids: frozenset[str] = (
+        frozenset()
+    )  # The keys of both sides, once they have proved them.
     closing: bool = False  # Close once the outbox is empty.
     wants_write: bool = False
     is_open: bool = True

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import ssl
+import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,7 +23,7 @@ from ...base.portable import open_memory_file
 from ...base.secret_files import resolve_credential_path
 from ...crypto import pem
 from ...crypto.keys import BackupKey
-from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S, DERIVED_CA_PREFIX
+from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S
 from ...errors import ConfigError, FileFault
 from .authentication import Certificate
 
@@ -50,12 +51,15 @@ class DerivedTls:
     """The inputs of a certificate that is derived from the secrets key, for `tls.auto`.
 
     `hosts` are the names and addresses in the certificate. `ca_file` has more CAs to trust.
+    During a key change, peers may have the CAs of `also_trusted`, and the API that of `api_key`.
     """
 
     key: BackupKey
     owner: Certificate
     hosts: tuple[str, ...] = ()
     ca_file: Path | None = None
+    also_trusted: tuple[BackupKey, ...] = ()
+    api_key: BackupKey | None = None
 
 
 TlsSource = TlsFiles | DerivedTls
@@ -76,38 +80,41 @@ class TlsContexts:
 
 
 class TlsCredentials:
-    """The TLS certificates currently in use.
-
-    Call `refresh` from only one thread. Everything else is thread-safe.
-    """
+    """The TLS certificates currently in use. Thread-safe."""
 
     def __init__(self, files: TlsSource, clock: Clock) -> None:
         """Load `files`, or raise a ConfigError that names the unusable file."""
         self._files = files
         self._clock = clock
         self._problem: str | None = None
-        self._loaded_signature = _stat_tls_files(files)
+        self._lock = threading.Lock()  # A slow reload must not bring back a retired key.
+        self._loaded_signature: tuple[object, ...] | None = _stat_tls_files(files)
         self.contexts = _load_ssl_contexts(files)
 
     def switch_files(self, files: TlsSource) -> None:
         """Switch to other TLS files.
-
-        If a concurrent `refresh` overwrites the change, the next one corrects it.
 
         Raises:
             ConfigError: The files are unusable. Nothing was changed.
         """
         signature = _stat_tls_files(files)
         contexts = _load_ssl_contexts(files)
-        self._files, self.contexts, self._loaded_signature, self._problem = (
-            files,
-            contexts,
-            signature,
-            None,
-        )
+        with self._lock:
+            self._files, self.contexts = files, contexts
+            self._loaded_signature, self._problem = signature, None
+
+    def switch_files_eventually(self, files: TlsSource) -> None:
+        """Switch to other TLS files now, or with the first `refresh` that finds them usable."""
+        with self._lock:
+            self._files, self._loaded_signature = files, None
+        self.refresh()
 
     def refresh(self) -> None:
         """Reload the TLS files if they have changed. Invalid files are reported and ignored."""
+        with self._lock:
+            self._reload_if_changed()
+
+    def _reload_if_changed(self) -> None:
         signature = _stat_tls_files(self._files)
         if signature == self._loaded_signature:
             return
@@ -131,7 +138,7 @@ class TlsCredentials:
     @property
     def trusts_derived_ca(self) -> bool:
         """Whether this node accepts certificates that holders of a key can issue to themselves."""
-        return any(_is_derived_ca(ca["subject"]) for ca in self.contexts.server.get_ca_certs())
+        return bool(pem.list_derived_key_ids(self.contexts.server))
 
     @property
     def expiries_s(self) -> dict[str, float]:
@@ -167,10 +174,17 @@ class PeerCredentials:
     Both ends of a connection prove that they have `key`, which is derived from the key that
     encrypts the cluster's secrets. If `credentials` is None, TLS is off and the node listens only
     on loopback.
+
+    During a key change, peers may prove one of `also_accepted` instead, which are by key id. The
+    node also proves that it has the `newer_ids` among them. `alternatives` has the credentials with
+    which it dials a node again that claims another key.
     """
 
     key: bytes = field(repr=False)
     credentials: TlsCredentials | None = None
+    also_accepted: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    newer_ids: tuple[str, ...] = ()
+    alternatives: Mapping[str, PeerCredentials] = field(default_factory=dict)
 
 
 def parse_certificate_subject(fields: Mapping[str, Any]) -> Certificate:
@@ -189,13 +203,8 @@ def parse_certificate_subject(fields: Mapping[str, Any]) -> Certificate:
         raise ValueError(f"its certificate has no name {CERTIFICATE_SCHEME}CLUSTER/NODE")
     cluster, node = subjects[0]
     not_before_s = ssl.cert_time_to_seconds(fields["notBefore"])
-    is_derived = _is_derived_ca(fields.get("issuer", ()))
-    return Certificate(cluster, node, not_before_s + CERTIFICATE_SLACK_S, is_derived)
-
-
-def _is_derived_ca(name: Any) -> bool:
-    """Check whether a subject or issuer, as the ssl module decodes it, is a derived CA."""
-    return any(value.startswith(DERIVED_CA_PREFIX) for part in name for _, value in part)
+    key_id = pem.find_derived_key_id(fields.get("issuer", ()))
+    return Certificate(cluster, node, not_before_s + CERTIFICATE_SLACK_S, key_id)
 
 
 def _stat_tls_files(files: TlsSource) -> tuple[object, ...]:
@@ -222,7 +231,8 @@ def _load_ssl_contexts(files: TlsSource) -> TlsContexts:
     server.num_tickets = 0  # Disable resumption, so that every connection presents a certificate.
     api.verify_mode = ssl.CERT_NONE
     if isinstance(files, DerivedTls):
-        node_expiry = _load_derived_certificate(files, (server, client, api))
+        node_expiry = _load_derived_certificate(files, files.key, (server, client))
+        _load_derived_certificate(files, files.api_key or files.key, (api,))
     else:
         for context in (server, client, api):
             _load_files(files, context)
@@ -231,12 +241,14 @@ def _load_ssl_contexts(files: TlsSource) -> TlsContexts:
     return TlsContexts(server, client, api, node_expiry, min(ca_expiries))
 
 
-def _load_derived_certificate(source: DerivedTls, contexts: Sequence[ssl.SSLContext]) -> float:
+def _load_derived_certificate(
+    source: DerivedTls, key: BackupKey, contexts: Sequence[ssl.SSLContext]
+) -> float:
     """Issue a certificate, load it and the trusted CAs into `contexts`, and return its expiry."""
     from ...crypto import derived_ca  # The X.509 code is slow to import.
 
-    key, owner = source.key, source.owner
-    ca = derived_ca.export_ca_certificate(key, owner.cluster).decode()
+    owner, trusted = source.owner, (key, *source.also_trusted)
+    ca = "".join(derived_ca.export_ca_certificate(each, owner.cluster).decode() for each in trusted)
     own = derived_ca.issue_derived_certificate(key, owner.cluster, owner.node, source.hosts)
     for context in contexts:
         if source.ca_file is not None:

@@ -22,6 +22,7 @@ class DispatchTarget(Protocol):
     node: RaftNode | None
 
     def schedule_generation_check(self) -> None: ...
+    def adopt_key(self, key_id: str, address: str) -> None: ...
 
 
 class TransportDispatcher:
@@ -86,6 +87,10 @@ class TransportDispatcher:
     def on_peer_accepted(self, source: str) -> None:
         """Record a successful handshake from `source`, which may have been refused before."""
         self._runtime.generations.neighbours.record_accepted(source, self._clock.monotonic_s())
+
+    def on_key_proven(self, key_id: str, address: str) -> None:
+        """Handle a member that this node dialed with another key, and that has proved it too."""
+        self._runtime.adopt_key(key_id, address)
 
     def on_key_mismatch(self, remote: Greeting) -> None:
         """Handle a dialed node's unauthenticated claim to use a different secrets key."""

@@ -28,6 +28,7 @@ _OPTIONAL_FIELD_DEFAULTS: Final = {
     "embedded": False,
     "extensions": (),
     "members": (),
+    "proven_keys": (),
     "oldest_protocol": OLDEST_PROTOCOL,
     "removed": (),
     "schema": 1,
@@ -70,6 +71,11 @@ class Hello:
     seals: bool = True  # The node encrypts its frames when there is no TLS.
     extensions: tuple[tuple[str, int], ...] = ()  # (name, version) of registered extensions.
     embedded: bool = False  # The node shares its process with a service; see raft/stalls.py.
+    proven_keys: tuple[str, ...] = ()  # The newer keys that it proved. The receiver sets this.
+
+    def has_key(self, key_id: str) -> bool:
+        """Check whether the node has proved that it has a key, presented or not."""
+        return key_id == self.key_id or key_id in self.proven_keys
 
     def to_value(self) -> dict[str, Any]:
         return asdict(self)
@@ -233,9 +239,13 @@ def _find_refusal_reason(local: Hello, remote: Hello) -> str:
             "stop it, move its data directory aside, and run heroctl cluster join HOST:PORT there "
             "with the other node's address"
         )
-    if remote.key_id != local.key_id:
-        return describe_key_mismatch(remote.key_id, local.key_id)
     return ""
+
+
+def may_adopt_key(local: Hello, remote: Hello, judgement: PeerClassification) -> bool:
+    """Check whether a node keeps the other key with which it has dialed `remote`."""
+    is_member = bool(remote.cluster_id) and judgement.relation is not Relation.REFUSED
+    return is_member and remote.key_id == local.key_id
 
 
 def describe_key_mismatch(remote_key_id: str, local_key_id: str) -> str:

@@ -17,6 +17,8 @@ import math
 import os
 import socket
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ...base import codec
@@ -25,10 +27,10 @@ from ...base.portable import FAILED, READABLE, WRITABLE, create_poller
 from ..calls import Wakeup
 from ..datadir.header import validate_hello_header
 from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
-from .authentication import NONCE_BYTES, PeerHandshake, find_greeting_refusal
+from .authentication import NONCE_BYTES, Greeting, PeerHandshake, find_greeting_refusal
 from .channel import InspectionStream, PeerChannel, PeerStream, TlsStream, UntrustedCertificate
 from .credentials import PeerCredentials
-from .handshake import Hello, Relation, classify_peer, describe_key_mismatch
+from .handshake import Hello, Relation, classify_peer, describe_key_mismatch, may_adopt_key
 from .inspection import set_inspection_response
 
 if TYPE_CHECKING:
@@ -74,6 +76,7 @@ class Transport:
         self._outgoing: dict[str, PeerChannel] = {}
         self._dials = DialScheduler()
         self._to_inspect: dict[str, str] = {}  # The last verification failure, by address.
+        self._to_redial: dict[str, str] = {}  # The key for the next dial, by address.
         self._unflushed: set[PeerChannel] = set()
         self._next_maintenance_s = 0.0  # When dials and timeouts must be processed next.
         self.cut_off = 0  # Number of connections closed because of invalid input.
@@ -147,6 +150,13 @@ class Transport:
         self._dials.reset_all_backoff()
         self._next_maintenance_s = 0.0
 
+    def switch_keys(self, trust: PeerCredentials) -> None:
+        """Use other keys, and keep only the connections on which both sides proved the new one."""
+        self._trust, key_id = trust, self._listener.build_local_hello().key_id
+        for channel in [c for c in self._channels.values() if c.proven_key_ids != {key_id}]:
+            self._close_channel(channel)
+        self._dials.reset_all_backoff()
+
     def disconnect_member(self, member_id: str) -> None:
         """Close the connections to one member. It may reconnect with a new handshake."""
         for channel in [c for c in self._channels.values() if c.member_id == member_id]:
@@ -213,6 +223,8 @@ class Transport:
             self._listener.on_dial_failed(address, OSError(problem, os.strerror(problem)))
             return
         channel = PeerChannel(stream, address, now, address, connecting=True, wants_write=True)
+        if (key_id := self._to_redial.pop(address, None)) in self._trust.alternatives:
+            channel.redial_key_id = key_id
         dial.channel = channel
         self._channels[stream.fileno()] = channel
         self._poller.register(stream.fileno(), READABLE | WRITABLE)
@@ -258,8 +270,22 @@ class Transport:
             self._receive_frames(channel)
             self._flush_channel(channel)
 
+    def _get_trust(self, channel: PeerChannel) -> PeerCredentials:
+        return self._trust.alternatives.get(channel.redial_key_id or "", self._trust)
+
+    def _build_local_hello(self, channel: PeerChannel) -> Hello:
+        local = self._listener.build_local_hello()
+        return replace(local, key_id=channel.redial_key_id) if channel.redial_key_id else local
+
+    def _handle_other_key(self, address: str, remote: Greeting) -> None:
+        """Handle a dialed node's unauthenticated claim to a key that this node does not accept."""
+        if remote.key_id in self._trust.alternatives:
+            self._to_redial[address] = remote.key_id
+        else:
+            self._listener.on_key_mismatch(remote)
+
     def _begin_tls(self, channel: PeerChannel) -> None:
-        if (credentials := self._trust.credentials) is None:
+        if (credentials := self._get_trust(channel).credentials) is None:
             return
         contexts, server_side = credentials.contexts, channel.address is None
         context = contexts.server if server_side else contexts.client
@@ -300,12 +326,15 @@ class Transport:
         if isinstance(channel.stream, InspectionStream):
             self._finish_inspection(channel, channel.stream)
             return
+        trust = self._get_trust(channel)
         channel.handshake = PeerHandshake(
-            self._listener.build_local_hello,
-            self._trust.key,
+            partial(self._build_local_hello, channel),
+            trust.key,
             dialed=channel.address is not None,
             certificate=channel.stream.certificate,
             nonce=os.urandom(NONCE_BYTES),
+            also_accepted=trust.also_accepted,
+            newer_ids=trust.newer_ids,
         )
         if channel.address is not None:
             self._queue_frame(channel, channel.handshake.build_greeting_frame())
@@ -325,7 +354,7 @@ class Transport:
         local, remote = self._listener.build_local_hello(), stream.greeting
         reason = find_greeting_refusal(local, remote, None) if remote else ""
         if remote and not reason and remote.key_id != local.key_id:
-            self._listener.on_key_mismatch(remote)
+            self._handle_other_key(channel.address or "", remote)
             reason = describe_key_mismatch(remote.key_id, local.key_id)
         self._disconnect_for_invalid_input(channel, reason or stream.failure)
 
@@ -365,13 +394,13 @@ class Transport:
     def _handle_handshake_frame(self, channel: PeerChannel, frame: list[Any]) -> None:
         """Process a handshake frame. Raise ValueError if the peer must be disconnected."""
         assert channel.handshake is not None
-        local = self._listener.build_local_hello()
+        local = self._build_local_hello(channel)
         result = channel.handshake.handle_frame(frame)
         for reply in result.replies:
             self._queue_frame(channel, reply)
         if result.refusal:
             if result.other_key is not None and channel.address is not None:
-                self._listener.on_key_mismatch(result.other_key)
+                self._handle_other_key(channel.address, result.other_key)
             self._listener.on_peer_refused(
                 channel.handshake.name or channel.remote_label, result.refusal
             )
@@ -385,6 +414,12 @@ class Transport:
         """Determine the relation to an authenticated node, and keep or close the connection."""
         validate_hello_header(remote)
         initial_judgement = classify_peer(local, remote)
+        channel.proven_key_ids = frozenset((local.key_id, remote.key_id))
+        if channel.address is not None and channel.redial_key_id is not None:
+            if may_adopt_key(local, remote, initial_judgement):
+                self._listener.on_key_proven(channel.redial_key_id, channel.address)
+            self._close_channel(channel)
+            return
         judgement = self._listener.on_hello(channel.address, remote, initial_judgement)
         if judgement.relation is not Relation.REFUSED:
             self._listener.on_peer_accepted(channel.remote_label)
@@ -478,6 +513,11 @@ class Transport:
             if member_id is not None:
                 self._listener.on_incoming_closed(member_id)
             return
+        # A node that has retired this node's key names its own before it refuses.
+        claimed = channel.handshake.claimed_key_id if channel.handshake else None
+        is_refused = not (channel.proven_key_ids or channel.redial_key_id)
+        if is_refused and claimed in self._trust.newer_ids:
+            self._to_redial[channel.address] = claimed
         self._dials.on_connection_closed(channel)
         self._next_maintenance_s = 0.0
         if member_id is not None and self._outgoing.get(member_id) is channel:

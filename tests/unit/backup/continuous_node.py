@@ -53,7 +53,7 @@ class ContinuousNode(BackedUp):
             replicator,
             self.backups,
             self.node._keyring,
-            [KEY],
+            lambda: [KEY],
             self.spool,
             [*self.senders.values()],
             self.clock,

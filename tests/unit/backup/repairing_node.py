@@ -63,7 +63,7 @@ class RepairingNode(ContinuousNode):
                 ObjectReader(keys, self.root),
                 location,
                 [other for other in locations if other is not location],
-                key_ids=[(keys or [KEY])[0].key_id],
+                key_ids=lambda: [(keys or [KEY])[0].key_id],
                 unsent_dir=self.folder / "unsent",
             )
             for location in locations

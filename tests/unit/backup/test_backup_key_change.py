@@ -28,7 +28,7 @@ def node(tmp_path: Path) -> ContinuousNode:
 
 
 def change_key(node: ContinuousNode) -> None:
-    node.node.snapshot._wrappers = node.segment_writer._wrappers = [NEW_KEY]
+    node.node.snapshot._wrappers = node.segment_writer._wrappers = lambda: [NEW_KEY]
     node.clock.advance(60)
 
 
@@ -74,7 +74,7 @@ def test_doctor_says_how_long_segments_need_the_former_key(node: ContinuousNode)
 def test_doctor_names_every_former_key(node: ContinuousNode) -> None:
     newest_key = BackupKey(b"3" * 32)
     for name, key in (("c", NEW_KEY), ("d", newest_key)):
-        node.node.snapshot._wrappers = node.segment_writer._wrappers = [key]
+        node.node.snapshot._wrappers = node.segment_writer._wrappers = lambda key=key: [key]
         node.clock.advance(60)
         node.advance(60)
         assert node.save()

@@ -33,7 +33,7 @@ OTHER = replace(ME, member_id="m2", boot_nonce="boot-2", name="node-2")
         (replace(OTHER, lineage=((1, "r1"), (2, "x"), (3, "y"))), Relation.FORK),
         (replace(OTHER, cluster_name="drill"), Relation.REFUSED),
         (replace(OTHER, cluster_id="c2"), Relation.REFUSED),
-        (replace(OTHER, key_id="other"), Relation.REFUSED),
+        (replace(OTHER, key_id="other"), Relation.PEER),  # The handshake has accepted that key.
         (replace(OTHER, member_id="m1"), Relation.REFUSED),
         (ME, Relation.REFUSED),
         (replace(OTHER, removed=(("m1", 7),)), Relation.REMOVED),
@@ -41,7 +41,7 @@ OTHER = replace(ME, member_id="m2", boot_nonce="boot-2", name="node-2")
         (replace(OTHER, lineage=((1, "r1"),), removed=(("m1", 7),)), Relation.OLDER),
     ],
 )
-def test_relation_follows_from_cluster_key_and_lineage(theirs: Hello, relation: Relation) -> None:
+def test_relation_follows_from_cluster_and_lineage(theirs: Hello, relation: Relation) -> None:
     assert classify_peer(ME, theirs).relation is relation
 
 
@@ -62,7 +62,6 @@ def test_removed_member_is_refused_and_learns_of_it() -> None:
     ("theirs", "words"),
     [
         (replace(OTHER, cluster_name="drill"), "belongs to cluster 'drill', not 'shop'"),
-        (replace(OTHER, key_id="k9"), "its secrets key is k9, but this node's is key"),
         (replace(OTHER, lineage=((1, "r1"), (2, "x"))), "fork: node-2 has restore x"),
         (replace(OTHER, member_id="m1"), "a data directory was copied"),
     ],
@@ -92,7 +91,7 @@ def test_lineage_extends_its_prefixes(longer: Any, shorter: Any, contained: bool
 
 
 NEWER = {"confirmed", "contested", "extensions", "members", "oldest_protocol", "removed", "schema",
-         "release", "seals", "embedded"}  # fmt: skip
+         "release", "seals", "embedded", "proven_keys"}  # fmt: skip
 
 
 def to_wire(hello: Hello) -> dict[str, Any]:

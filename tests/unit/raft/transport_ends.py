@@ -87,6 +87,7 @@ class End:
         self.judge: Callable[[Hello, PeerClassification], PeerClassification] = (
             lambda _, judgement: judgement
         )
+        self.adopted: list[str] = []
         self.other_keys: list[Greeting] = []
         self.transport = Transport(listen, self, clock or SystemClock(), trust)
         self.transport.accept_connections()
@@ -128,6 +129,9 @@ class End:
 
     def on_peer_accepted(self, what: str) -> None:
         self.accepted_from.append(what)
+
+    def on_key_proven(self, key_id: str, address: str) -> None:
+        self.adopted.append(key_id)
 
     def on_key_mismatch(self, theirs: Greeting) -> None:
         self.other_keys.append(theirs)

@@ -64,6 +64,7 @@ BODIES: dict[str, Any] = {
     "/v1/extensions/NAME": {"payload": ""},
     "/v1/metrics": {"series": "x", "samples": []},
     "/v1/backup/findings/NAME": {"found": [], "disproved": []},
+    "/v1/cluster/key/finish": {"key_ids": ["x"]},
     "/v1/backup/key-copies": {"key_id": "x"},
     "/v1/alerts/acknowledge": {"name": "x"},
     "/v1/values": {"secrets": ["x"]},

@@ -1,0 +1,133 @@
+"""Replace a node's key file with a newer kit, and restart the node without losing the quorum."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from heroctl_core.base.files import AtomicFile, has_systemd_unit, wrap_os_errors
+from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.config.model import DEFAULT_CONFIG_FILE, Config
+from heroctl_core.crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file
+from heroctl_core.errors import Busy, NodeFault, NotApplied, NotFound, Unreachable, WrongKey
+from heroctl_core.node.key_cache import read_key_cache
+from heroctl_core.node.offline import read_cluster_id
+
+from ..cluster import connection
+from ..terminal import output
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import KeyChangeJson, StatusJson
+
+_UNIT: Final = "heroctl-server"
+_WAIT_S: Final = 60.0
+_POLL_S: Final = 0.25
+_UPGRADE_HINT: Final = "upgrade and restart every member first"
+
+
+def install_key(config: Config, kit: BackupKey) -> bool:
+    """Install `kit`, restart the node if systemd runs it, and return whether the node has the key.
+
+    Raises:
+        NotApplied: A member runs an older release. Nothing was changed.
+        WrongKey: The kit lacks a key that was ever current. Nothing was changed.
+        Busy, NodeFault: The file was replaced, but the node could not be restarted.
+    """
+    before = _ask_node(config)
+    if before and _has_quorum(before[0]) and (outdated := before[1]["outdated_members"]):
+        message = f"not known to run this release: {', '.join(outdated)}; nothing was changed"
+        raise NotApplied(message, hint=_UPGRADE_HINT)
+    path = config.backup.encryption_key_file[0]
+    installed = list_key_ids([load_key_file(path)]) if path.exists() else []
+    _check_no_key_is_lost(config, installed, list_key_ids([kit]))
+    if installed != list_key_ids([kit]):
+        _replace_key_file(path.resolve(), kit)
+    if before is None or before[1]["key_ids"] == list_key_ids([kit]):
+        return before is not None
+    if not _is_service():
+        return False
+    _wait(
+        config, "the other members cannot keep a quorum, so this node was not restarted", _may_stop
+    )
+    output.print_notice(f"restarting {_UNIT}")
+    if subprocess.run(("systemctl", "restart", _UNIT), check=False).returncode != 0:
+        raise NodeFault("the service did not start again", hint=f"see: journalctl --unit {_UNIT}")
+    _wait(
+        config,
+        f"the node has not rejoined its cluster with key {kit.key_id}",
+        lambda status, keys: (
+            keys["key_ids"][0] == kit.key_id and (_has_quorum(status) or not _has_quorum(before[0]))
+        ),
+    )
+    return True
+
+
+def _check_no_key_is_lost(config: Config, installed: list[str], kit: list[str]) -> None:
+    """Refuse a kit that drops a used key. A key that is only installed so far may be dropped."""
+    state, needed = read_key_cache(config.node.data_dir), installed
+    if state is None and read_cluster_id(config.node.data_dir) is not None:
+        raise NotApplied("this node has not run this release yet", hint=_UPGRADE_HINT)
+    if state is not None:
+        used = installed[installed.index(state.presented) :] if state.presented in installed else []
+        needed = [state.presented, *used, *{state.backup, *state.retired}.intersection(installed)]
+    hint = "use the newest kit, or write one on a member: heroctl key change KIT"
+    if missing := [key_id for key_id in needed if key_id not in kit]:
+        message = f"the kit lacks key {missing[0]}, which this node has used: nothing was changed"
+        raise WrongKey(message, hint=hint)
+    if state is not None and kit[0] in state.retired:
+        raise WrongKey(f"key {kit[0]} is retired: nothing was changed", hint=hint)
+
+
+def _replace_key_file(path: Path, kit: BackupKey) -> None:
+    with AtomicFile(path) as file, wrap_os_errors(path):
+        file.write(format_key_file(kit))
+        if path.exists() and os.geteuid() == 0:  # The node's user may be the one who reads it.
+            os.fchown(file.fd, path.stat().st_uid, path.stat().st_gid)
+
+
+def _ask_node(config: Config) -> tuple[StatusJson, KeyChangeJson] | None:
+    """Return the status and keys of the local node, or None if it is not running."""
+    try:
+        with connection.connect_to_local_node(config.node.data_dir) as client:
+            return TypedApi(client).get_status(), TypedApi(client).get_key_change()
+    except Unreachable:
+        return None
+    except NotFound as error:
+        raise NotApplied("this node runs an older release", hint=_UPGRADE_HINT) from error
+
+
+def _has_quorum(status: StatusJson) -> bool:
+    return status["mode"] in ("NORMAL", "DEGRADED")
+
+
+def _may_stop(status: StatusJson, _: KeyChangeJson) -> bool:
+    """Check whether stopping the node costs no quorum, or only that of one or two voters."""
+    voters = [member for member in status["members"] if member["voter"]]
+    others = [member for member in voters if member["name"] != status["node"]]
+    connected = sum(member["is_connected"] for member in others)
+    return not _has_quorum(status) or connected >= min(len(voters) // 2 + 1, len(others))
+
+
+def _is_service() -> bool:
+    """Check whether systemd runs the node of the selected server.yaml."""
+    selected = Path(os.environ.get("HEROCTL_CONFIG") or DEFAULT_CONFIG_FILE).absolute()
+    if selected != DEFAULT_CONFIG_FILE or not has_systemd_unit():
+        return False
+    with suppress(FileNotFoundError):
+        return not subprocess.run(("systemctl", "is-active", "-q", _UNIT), check=False).returncode
+    return False
+
+
+def _wait(
+    config: Config, problem: str, is_ready: Callable[[StatusJson, KeyChangeJson], bool]
+) -> None:
+    deadline_s = time.monotonic() + _WAIT_S
+    while (answer := _ask_node(config)) is None or not is_ready(*answer):
+        if time.monotonic() > deadline_s:
+            raise Busy(problem, hint="see heroctl status, then run the same command again")
+        time.sleep(_POLL_S)

@@ -1,0 +1,237 @@
+"""Move a cluster through the stages of a key change, each only when there is evidence for it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from ..base.clock import rfc3339
+from ..base.periodic import PeriodicTask
+from ..catalogue.access_control.authorization import Actor, check_permission
+from ..catalogue.backup_records import CopyState, Run, RunState
+from ..catalogue.backups import KEY_PREFIX, KEY_STATE, RESEALED
+from ..catalogue.catalogue import Catalogue
+from ..catalogue.client_trust import ClientTrust
+from ..catalogue.rotation import Rotation
+from ..config.model import Config
+from ..crypto.key_state import KeyStage, KeyState
+from ..crypto.keys import list_key_ids
+from ..errors import Busy, UsageError, WrongKey
+from ..raft.interface import READ_TIMEOUT_S, Member, Replicator
+from ..raft.network.handshake import Hello
+from .key_cache import parse_key_state
+from .keys import NodeKeys
+
+if TYPE_CHECKING:
+    from ..responses.cluster import ExposedJson, KeyChangeJson
+
+_RUN_AUTHOR: Final = "key change"
+
+
+def find_unready_members(
+    members: Sequence[Member], hellos: Sequence[Hello], key_id: str, stage: KeyStage
+) -> list[str]:
+    """Return the members that have not shown what the stage after `stage` needs of them.
+
+    The first of `hellos` is that of this node, which has the key without proving it to itself.
+    """
+    own, *peers = hellos
+    ready = {
+        hello.member_id
+        for hello in (replace(own, proven_keys=(key_id,)), *peers)
+        if hello.key_id == key_id or (stage is KeyStage.INSTALLED and hello.has_key(key_id))
+    }
+    return sorted(m.name for m in members if not (m.connected and m.member_id in ready))
+
+
+class KeyChange:
+    """The change to the newest key in a node's key file. Thread-safe."""
+
+    def __init__(
+        self,
+        replicator: Replicator,
+        catalogue: Catalogue,
+        keys: NodeKeys,
+        rotation: Rotation,
+        get_config: Callable[[], Config],
+        list_hellos: Callable[[], Future[list[Hello]]],
+    ) -> None:
+        """`list_hellos` returns the hellos of this node and of its connected peers."""
+        self._replicator = replicator
+        self._catalogue = catalogue
+        self._backups = catalogue.backups
+        self._keys = keys
+        self._rotation = rotation
+        self._get_config = get_config
+        self._list_hellos = list_hellos
+        self._newest = keys.chain[0]
+        self._clients = ClientTrust(catalogue.backups, self._newest)
+
+    def list_periodic_tasks(self) -> list[PeriodicTask]:
+        """Return the work that needs no operator, for one background thread."""
+        return [self._record_keys, self._reseal, self._clients.record]
+
+    def note_client(self, actor: Actor, key_ids: list[str]) -> None:
+        """Remember that a token's client trusts the CAs of these keys. Never blocks."""
+        if self._newest in key_ids and self._keys.state.get_stage(self._newest) != KeyStage.DONE:
+            self._clients.note(actor.name)
+
+    def describe(self, actor: Actor) -> KeyChangeJson:
+        """Return this node's keys and the stage of the change, without needing a quorum."""
+        check_permission(actor, "read", "operator", "*")
+        return {
+            "stage": self._keys.state.get_stage(self._newest).value,
+            "key_ids": self._keys.chain,
+            "outdated_members": sorted(self._replicator.status().outdated_members),
+        }
+
+    def advance(self, key_ids: list[str], actor: Actor, *, cut_off_clients: bool) -> KeyChangeJson:
+        """Begin the next stage if the cluster is ready for it, or report what is missing.
+
+        `key_ids` are the keys in the operator's copy of the kit. Only a result with `exposed` means
+        that the change is complete.
+        """
+        check_permission(actor, "write", "operator", "*")
+        self._confirm_copy(key_ids, actor)
+        # The hellos come first. A leader that has the new key promotes no learner without it, and
+        # every earlier promotion is in the list of members that is read afterwards.
+        try:
+            hellos = self._list_hellos().result(READ_TIMEOUT_S)
+        except TimeoutError as error:
+            raise Busy("the Raft engine did not respond", hint="run it again") from error
+        self._catalogue.view()
+        stage = self._keys.get_latest_state().get_stage(self._newest)
+        result: KeyChangeJson = {**self.describe(actor), "stage": stage.value}
+        if stage is not KeyStage.DONE and (missing := self._list_unready_members(hellos, stage)):
+            return {**result, "waiting_for": "members", "missing": missing}
+        if stage in (KeyStage.RETIRED, KeyStage.DONE):
+            resealed = self._backups.record(RESEALED) or {}
+            if resealed.get("key_id") != self._newest or not self._rotation.progress().is_done:
+                return {**result, "waiting_for": "secrets"}
+            if self._makes_backups and not self._has_snapshot_since(resealed["revision"]):
+                return {**result, "waiting_for": "snapshot"}
+        if stage is KeyStage.DONE:
+            is_applied = self._keys.state.get_stage(self._newest) is stage
+            return {**result, "exposed": self._list_exposed(actor)} if is_applied else result
+        changes_ca = stage is KeyStage.RETIRED and self._get_config().tls.auto
+        if changes_ca and not cut_off_clients and (missing := self._list_unready_tokens(actor)):
+            return {**result, "waiting_for": "clients", "missing": missing}
+        self._backups.change(KEY_STATE, lambda stored: self._leave_stage(stored, stage))
+        return result
+
+    def _confirm_copy(self, key_ids: list[str], actor: Actor) -> None:
+        """Check that the operator's copy is the installed kit, and record that it exists."""
+        chain = self._keys.chain
+        if self._get_config().secrets.key_file is not None:
+            raise UsageError("a cluster with a separate secrets.key_file changes its keys manually")
+        if key_ids[:1] != chain[:1]:
+            raise WrongKey(
+                f"the newest key of this node is {chain[0]}, but that of the copy is "
+                f"{''.join(key_ids[:1])}",
+                hint="give the new kit, after heroctl key install KIT has restarted every node",
+            )
+        if len(chain) == 1:
+            raise UsageError(f"key {chain[0]} replaces no other", hint="run heroctl key change KIT")
+        if missing := [key_id for key_id in chain if key_id not in key_ids]:
+            raise WrongKey(
+                f"the copy lacks the earlier key {missing[0]}, which older backups need",
+                hint="store and give the whole kit, including its comment lines",
+            )
+        if self._backups.record(KEY_PREFIX + chain[0]) is None:
+            record = {"copied_at": rfc3339(self._replicator.clock_ms()), "by": actor.name}
+            self._backups.change(KEY_PREFIX + chain[0], lambda _: record)
+
+    def _list_unready_members(self, hellos: Sequence[Hello], stage: KeyStage) -> list[str]:
+        unready = find_unready_members(self._catalogue.members.list(), hellos, self._newest, stage)
+        return sorted({*unready, *self._replicator.status().outdated_members})
+
+    def _list_unready_tokens(self, actor: Actor) -> list[str]:
+        now_ms = self._replicator.time_ms()
+        return [
+            token.name if actor.may_see("token", token.name) else "(hidden)"
+            for token in self._catalogue.acl.tokens.list()
+            if (token.expires_ms or math.inf) > now_ms and not self._clients.is_ready(token.name)
+        ]
+
+    def _list_exposed(self, actor: Actor) -> ExposedJson:
+        """Return what a holder of the old key could read, as far as `actor` may see it."""
+        config = self._get_config()
+        buckets = [entry.name for entry in config.backup.storage if entry.type == "s3"]
+        secrets = (name for name, _ in self._catalogue.view().items("secrets"))
+        return {
+            "buckets": [name for name in buckets if actor.may_see("backup", name)],
+            "channels": [channel.name for channel in config.alerts],
+            "secrets": sorted(name for name in secrets if actor.may_see("secret", name)),
+        }
+
+    def _merge(self, stored: dict[str, Any] | None) -> KeyState:
+        state = self._keys.state.merge(
+            None if stored is None else parse_key_state(stored), self._keys.chain
+        )
+        return replace(state, is_tentative=False)
+
+    def _leave_stage(self, stored: dict[str, Any] | None, stage: KeyStage) -> KeyState:
+        """Return the record of the stage after `stage`, unless another caller was faster."""
+        state = self._merge(stored)
+        is_current = state.get_stage(self._newest) is stage
+        return state.with_next_stage(self._keys.chain) if is_current else state
+
+    @property
+    def _makes_backups(self) -> bool:
+        return self._get_config().backup.enabled and not self._replicator.machine.is_rehearsal
+
+    @property
+    def _leads(self) -> bool:
+        status = self._replicator.status()
+        return status.role == "leader" and math.isfinite(status.last_contact_s)
+
+    def _has_snapshot_since(self, revision: int) -> bool:
+        destinations = {entry.name for entry in self._get_config().backup.storage}
+        return any(
+            copy.state is CopyState.OK and (name in destinations or not destinations)
+            for archive in self._backups.archives()
+            if archive.revision >= revision
+            for name, copy in archive.copies.items()
+        )
+
+    def _record_keys(self) -> None:
+        """As the leader, update a record that a restore or a manual key change has left behind."""
+        if not self._leads:
+            return
+        stored, held = self._backups.record(KEY_STATE), list_key_ids(self._keys.backup)
+        if stored is None and not (self._keys.chain[1:] or (held[1:] and self._makes_backups)):
+            return
+        if stored is None or self._build_record(stored) != parse_key_state(stored):
+            self._backups.change(KEY_STATE, self._build_record)
+
+    def _build_record(self, stored: dict[str, Any] | None) -> KeyState:
+        state, key_id = self._merge(stored), self._keys.find_backup_key_id()
+        if key_id is None or key_id in (state.backup, *state.retired) or not self._makes_backups:
+            return state
+        # A key that was never used may be listed last only because it is the next one.
+        used = {state.backup, *self._keys.chain}
+        used.update(each for run in self._backups.runs() for each in run.key_ids.split(","))
+        held = list_key_ids(self._keys.backup)
+        return state.with_backup_key(key_id, used.intersection(held[held.index(key_id) + 1 :]))
+
+    def _reseal(self) -> None:
+        """As the leader, replace what the retired key could open, and request a snapshot."""
+        state, machine = self._keys.state, self._replicator.machine
+        is_retired = state.presented != self._keys.chain[-1] and not state.also_accepted
+        if not (is_retired and self._leads) or machine.is_paused:
+            return
+        if state != self._keys.read_record():  # Only the record proves the stage.
+            return
+        if (self._backups.record(RESEALED) or {}).get("key_id") == state.presented:
+            return
+        self._rotation._replace_data_key()
+        self._rotation._reseal_shared_config()
+        record = {"key_id": state.presented, "revision": machine.revision}
+        if self._makes_backups:
+            now_ms = self._replicator.clock_ms()
+            run = Run(now_ms, now_ms, "", "", by_hand=True, by=_RUN_AUTHOR)
+            self._backups.put_run(replace(run, state=RunState.REQUESTED))
+        self._backups.change(RESEALED, lambda _: record)

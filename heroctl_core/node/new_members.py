@@ -1,0 +1,43 @@
+"""Record each new member in the audit log, and for the alert `member_joined`."""
+
+from __future__ import annotations
+
+import math
+
+from ..alerts.node_rules import NEW_MEMBER_MS
+from ..catalogue.access_control.authorization import LEADER
+from ..catalogue.backups import MEMBERS
+from ..catalogue.catalogue import Catalogue
+from ..raft.interface import Replicator
+from ..state.audit import NEW_MEMBER_PREFIX
+from ..state.cluster_commands import SaveSnapshot
+
+
+class NewMemberRecorder:
+    """Compares the members with the record of the known ones. Use it from one thread.
+
+    Until the first join there is no record, and the members that this node first saw are known.
+    """
+
+    def __init__(self, replicator: Replicator, catalogue: Catalogue) -> None:
+        self._replicator = replicator
+        self._catalogue = catalogue
+        self._first_ids = [member.member_id for member in replicator.status().members]
+
+    def record(self) -> None:
+        """Record the members that have joined since the last record, if this node leads."""
+        status, backups = self._replicator.status(), self._catalogue.backups
+        if status.role != "leader" or math.isinf(status.last_contact_s):
+            return
+        known = backups.record(MEMBERS) or {"ids": self._first_ids, "joined_ms": {}}
+        new = [member for member in status.members if member.member_id not in known["ids"]]
+        if not new:
+            return
+        for member in new:  # After a crash, a second audit record is better than none.
+            subject = f"{NEW_MEMBER_PREFIX}{member.name} at {member.address}"
+            self._catalogue.writer.write(SaveSnapshot(subject), LEADER)
+        now_ms = self._replicator.clock_ms()
+        joined_ms = {n: at for n, at in known["joined_ms"].items() if now_ms - at < NEW_MEMBER_MS}
+        joined_ms |= {member.name: now_ms for member in new}
+        ids = [member.member_id for member in status.members]
+        backups.change(MEMBERS, lambda _: {"ids": ids, "joined_ms": joined_ms})

@@ -1,0 +1,71 @@
+"""A recovery does not trust what a retired key wrote after a newer one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core.crypto.keys import BackupKey, combine_keys
+from heroctl_core.errors import RecoveryError
+from heroctl_core.recovery.replay import load_snapshot_for_replay
+from heroctl_core.recovery.repository import BackupRepository
+from heroctl_core.recovery.request import RecoveryRequest
+from heroctl_core.state.commands import PutNode
+from tests.harness.bucket import Bucket
+from tests.harness.changing_cluster import KEY, ChangingCluster
+
+KIT = combine_keys(BackupKey(b"n" * 32), [KEY])
+
+
+class History:
+    """A cluster that has stored one snapshot with the old key, and then one with the new key."""
+
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._bucket, self._cluster, self._patch = (
+            Bucket(directory, "far"),
+            ChangingCluster(),
+            monkeypatch,
+        )
+        self.store("old", KEY)
+        self.old_revision = self._cluster.machine.revision
+        self.snapshot = self.store("new", KIT)
+
+    def store(self, row: str, key: BackupKey, *, is_segment: bool = False) -> str:
+        self._patch.setattr("tests.harness.changing_cluster.KEY", key)
+        self._cluster.key = key
+        if not is_segment:
+            self._cluster.time_ms += 1000
+        assert self._cluster.apply_command(PutNode(row, "10.0.0.1", {}, {}))
+        store = self._bucket.store_segment if is_segment else self._bucket.store_snapshot
+        return store(self._cluster)
+
+    def recover(self, **request: Any) -> set[str]:
+        repository = BackupRepository([self._bucket.location], "shop", [KIT], is_continuous=True)
+        with repository.recover(RecoveryRequest(**request)) as state:
+            rows = load_snapshot_for_replay(state.path, [KIT]).tables["nodes"].view()
+        return {name for name, _ in rows.items()}
+
+
+@pytest.fixture
+def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> History:
+    return History(tmp_path, monkeypatch)
+
+
+def test_newest_kit_recovers_the_states_of_both_keys(history: History) -> None:
+    history.store("later", KIT, is_segment=True)
+    assert history.recover() == {"old", "new", "later"}
+    assert history.recover(before=history.old_revision + 1) == {"old"}
+
+
+@pytest.mark.parametrize("is_segment", [False, True])
+def test_later_backup_with_the_old_key_needs_a_decision(history: History, is_segment: bool) -> None:
+    forged = history.store("forged", KEY, is_segment=is_segment)
+    with pytest.raises(RecoveryError, match="has a retired key") as refusal:
+        history.recover()
+    assert forged in refusal.value.message
+    assert history.recover(allow_older=True) == {"old", "new"}
+    named = history.snapshot if is_segment else forged
+    assert named in str(refusal.value.hint)
+    assert history.recover(timeline=named) == {"old", "new", "forged"}
