@@ -6,14 +6,15 @@ Python's startup. The directory holds jobs, and a tenth as many secrets and rout
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import random
-import shutil
 import subprocess
 import sys
 import tempfile
 import time
+from dataclasses import replace
 from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final
@@ -27,6 +28,9 @@ from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.config.model import Backup
 from heroctl_core.config.yaml_text import dump
+from heroctl_core.snapshot.manifest import SECTIONS
+from heroctl_core.snapshot.reader import peek_manifest
+from heroctl_core.snapshot.writer import Section, write_archive
 
 SERIES: Final = 900
 COPIES: Final = 4286
@@ -138,15 +142,20 @@ def _store_samples(address: str) -> None:
 
 
 def _add_old_copies(folder: Path) -> None:
-    """Add copies of the existing backup, dated hourly and ending a year ago."""
-    newest = max(folder.glob("*.tar.gz"))  # the names sort by time
+    """Add intact, empty backups of the same cluster, dated hourly and ending a year ago."""
+    newest = max(folder.glob("*.tar.gz"))  # The names sort by time.
     parsed, metadata_dir = parse_archive_name(newest.name), folder / "metadata"
     assert parsed is not None
     facts = json.loads((metadata_dir / f"{newest.name}.json").read_text())
+    header = peek_manifest(lambda size: newest.read_bytes()[:size], newest.name).header
+    sections = [Section(name, 1, []) for name in SECTIONS if name != "digests"]
     for hours in range(COPIES):
         created_ms = parsed.created_ms - 365 * DAY_MS - hours * DAY_MS // 24
+        data, dated = io.BytesIO(), replace(header, created_ms=created_ms)
+        saved = write_archive(data, sections, dated, [], folder.parent, unencrypted=True)
         where = parsed.cluster, parsed.cluster_id, parsed.generation, parsed.revision
-        name = build_archive_name(*where, created_ms, parsed.sha256)
-        metadata = json.dumps({**facts, "created-at": rfc3339(created_ms)})
-        (metadata_dir / f"{name}.json").write_text(metadata)
-        shutil.copy(newest, folder / name)
+        name = build_archive_name(*where, created_ms, saved.sha256)
+        metadata = {**facts, "created-at": rfc3339(created_ms), "sha256": saved.sha256}
+        metadata["size"] = str(saved.size_bytes)
+        (metadata_dir / f"{name}.json").write_text(json.dumps(metadata))
+        (folder / name).write_bytes(data.getvalue())
