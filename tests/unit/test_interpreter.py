@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import gc
 import sys
 
@@ -53,3 +54,20 @@ def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> Non
         assert sys.getswitchinterval() == pytest.approx(0.002)
     finally:
         sys.setswitchinterval(original_s)
+
+
+def test_deferred_dataclass_methods_behave_like_compiled_ones() -> None:
+    before = vars(dataclasses).get("_create_fn")
+    with interpreter.defer_dataclass_methods():
+
+        @dataclasses.dataclass(frozen=True, slots=True, order=True)
+        class Point:
+            x: int
+            secret: str = dataclasses.field(default="", repr=False)
+
+    assert vars(dataclasses).get("_create_fn") is before
+    assert Point(1) == Point(x=1) != Point(2) > Point(1)
+    assert len({Point(1), Point(1), Point(2)}) == 2
+    assert repr(Point(1, "hunter2")).endswith("Point(x=1)")
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        Point(1).x = 2  # type: ignore[misc]
