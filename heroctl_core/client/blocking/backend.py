@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 _READ_BYTES: Final = 65536
+_TIMEOUT_SLACK_S: Final = 0.005
 _WORKER_IDLE_S: Final = 1.0
 
 sleep = time.sleep
@@ -42,14 +43,19 @@ class SocketStream:
 
     def send(self, data: bytes, timeout_s: float) -> None:
         """Send `data`, blocking until the kernel has accepted all of it."""
-        self._socket.settimeout(timeout_s)
+        self._set_timeout(timeout_s)
         self._socket.sendall(data)
 
     def receive(self, timeout_s: float) -> bytes:
         """Return the next bytes, or empty bytes if the peer has closed the connection."""
         # A timeout of 0 would make the socket non-blocking, which raises a different error.
-        self._socket.settimeout(max(timeout_s, 0.001))
+        self._set_timeout(max(timeout_s, 0.001))
         return self._socket.recv(_READ_BYTES)
+
+    def _set_timeout(self, timeout_s: float) -> None:
+        """Set the timeout unless it is only slightly longer, since that is a system call."""
+        if not timeout_s <= (self._socket.gettimeout() or -1) <= timeout_s + _TIMEOUT_SLACK_S:
+            self._socket.settimeout(timeout_s)
 
     def __del__(self) -> None:
         self._socket.close()  # Do not shut it down: after a fork, the parent still uses it.
