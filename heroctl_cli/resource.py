@@ -227,10 +227,9 @@ def _build_put_command(kind: str) -> click.Command:
         with connection.connect(addr) as client:
             if inline_document and kind == "secret":
                 preserve_secret_metadata(client, inline_document)
-            is_single_secret = kind == "secret" and not inline_document and len(documents) == 1
-            warning = describe_dropped_jobs(client, documents[0]) if is_single_secret else None
+            warnings = [] if inline_document else describe_dropped_jobs(client, documents)
             put_documents(client, documents, _print_written_resources, expect=expect)
-        if warning:
+        for warning in warnings:
             output.warn(warning)
 
     if kind in ("secret", "setting"):

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core import Client, limits, released_messages
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
+from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 from heroctl_core.toolkit.kinds import TRANSACTIONAL_KINDS
 
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
@@ -87,7 +88,10 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
     if document.kind == "metrics":
         return PlanStep("create", *key, document=document, reason="samples are added")
     try:
-        return plan_step(document, rows.get(key))
+        step = plan_step(document, current := rows.get(key))
+        if step.action == "unchanged" and current and _has_failed_rollout(current):
+            return replace(step, action="change", reason="its failed rollout is tried again")
+        return step
     except ArchiveError:
         return PlanStep(
             "change", *key, document=document, reason="its stored value cannot be decrypted"
@@ -98,6 +102,13 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
         return PlanStep(
             "change", *key, document=document, reason="no read permission, so it is always written"
         )
+
+
+def _has_failed_rollout(row: Mapping[str, Any]) -> bool:
+    if row["kind"] != "job" or not is_run_by_heroctl(row["spec"]):
+        return False
+    status, revision = JobStatus.from_json(row["meta"].get("status")), row["meta"]["revision"]
+    return status is not None and (status.state, status.job_revision) == ("failed", revision)
 
 
 def select_write_steps(steps: Sequence[PlanStep]) -> list[PlanStep]:

@@ -7,7 +7,7 @@ import os
 import re
 import sys
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +16,7 @@ import click
 from heroctl_core import Client, limits
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.toolkit.files import check_is_path_not_secret, wrap_os_errors
-from heroctl_core.toolkit.jobs import is_shared_with_job
+from heroctl_core.toolkit.jobs import describe_unsharing, is_shared_with_job
 from heroctl_core.toolkit.text import shell_quote
 from heroctl_core.toolkit.values import TextParseError, load_json, looks_like_json
 
@@ -204,17 +204,15 @@ def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> bool:
     return True
 
 
-def describe_dropped_jobs(client: Client, secret: ResourceDocument) -> str | None:
-    """Return a warning if writing the document would remove the secret's `metadata.jobs`."""
-    metadata = secret.body.get("metadata")
-    if isinstance(metadata, dict) and "jobs" in metadata:
-        return None
-    if not (jobs := (_fetch_secret_metadata(client, secret.name) or {}).get("jobs")):
-        return None
-    return (
-        f"secret {secret.name} no longer has metadata.jobs (it was {jobs}), so no job gets the new "
-        "value; if they should, put it again with that metadata"
-    )
+def describe_dropped_jobs(client: Client, documents: Iterable[ResourceDocument]) -> list[str]:
+    """Return a warning for each document that would remove a secret's `metadata.jobs`."""
+    warnings = [
+        describe_unsharing(each.name, _fetch_secret_metadata(client, each.name) or {})
+        for each in documents
+        if each.kind == "secret"
+        and not (isinstance(metadata := each.body.get("metadata"), dict) and "jobs" in metadata)
+    ]
+    return [warning for warning in warnings if warning]
 
 
 def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str] | None:

@@ -12,7 +12,7 @@ from ..values.allocation import (
     SecretStamp,
     parse_order,
 )
-from ..values.job_secrets import is_shared_with_job
+from ..values.job_secrets import describe_unsharing, is_shared_with_job
 from ..values.job_spec import SPEC_KEYS, HealthCheck, JobSpec, is_run_by_heroctl, parse_job_spec
 from ..values.job_status import HELD_MESSAGE, JobState, JobStatus, derive_status
 from ..values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
@@ -37,6 +37,7 @@ __all__ = [
     "RouteFailure",
     "SecretStamp",
     "derive_status",
+    "describe_unsharing",
     "is_run_by_heroctl",
     "is_shared_with_job",
     "parse_job_spec",

@@ -5,6 +5,7 @@ The log, the network and archives carry only ciphertext.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -16,6 +17,7 @@ from ...base.quoting import as_text
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, CommandRejected, Denied
 from ...state.commands import Command, DeleteSecret, PutSecret, RevertSecret
+from ...values.job_secrets import describe_unsharing
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
@@ -29,6 +31,8 @@ from ..values import (
 )
 from ..writes import CommandWriter, document_write
 from .versions import Versioned, find_version
+
+log = logging.getLogger("heroctl.secrets")
 
 
 class Secrets(Versioned[Secret], kind="secret"):
@@ -104,6 +108,8 @@ class Secrets(Versioned[Secret], kind="secret"):
     ) -> Written:
         """Encrypt and store a secret, replacing its value and its metadata.
 
+        A warning is logged if this removes `jobs` from the metadata.
+
         Args:
             name: The name of the secret.
             value: The secret value. Text is encoded as UTF-8.
@@ -116,7 +122,11 @@ class Secrets(Versioned[Secret], kind="secret"):
             The revision of the write.
         """
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
-        return self._write(command, actor, request_id)
+        old = None if "jobs" in (metadata or {}) else self._reader.find(self.table, name, "stale")
+        written = self._write(command, actor, request_id)
+        if old and (warning := describe_unsharing(name, old["metadata"])):
+            log.warning("%s", warning)
+        return written
 
     def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor

@@ -4,15 +4,21 @@
 from __future__ import annotations
 
 import base64
+import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from ...base.quoting import as_text
 from ...catalogue.values import check_name, invalid_input, validate_labels, validate_text_map
+from ...errors import Denied
+from ...values.job_secrets import describe_unsharing
 from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written
 from ..documents import Part, to_plain_json
 from ..wire import build_path
 from .resources import RemoteResource, RemoteVersionedResource
+
+log = logging.getLogger("heroctl.secrets")
 
 
 class Jobs(RemoteVersionedResource[Job]):
@@ -121,6 +127,8 @@ class Secrets(RemoteVersionedResource[Secret]):
     ) -> Written:
         """Store a secret, replacing its value and its metadata.
 
+        A warning is logged if this removes `jobs` from the metadata, and the caller may list it.
+
         Args:
             name: The name of the secret.
             value: The secret value. Text is encoded as UTF-8.
@@ -138,9 +146,15 @@ class Secrets(RemoteVersionedResource[Secret]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        return self._write(
-            self.put_command(name, value, metadata=metadata, expect=expect), request_id
-        )
+        part, listed = self.put_command(name, value, metadata=metadata, expect=expect), []
+        if "jobs" not in (metadata or {}) and expect != 0:
+            with suppress(Denied):
+                listed = self.list(name, limit=1, consistency="stale")
+        written = self._write(part, request_id)
+        for old in listed:
+            if old.name == name and (warning := describe_unsharing(name, old.metadata)):
+                log.warning("%s", warning)
+        return written
 
     def put_command(
         self,

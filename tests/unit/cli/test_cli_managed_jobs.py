@@ -195,3 +195,48 @@ def test_secret_put_warns_when_it_drops_the_jobs(cli: Cli, fleet: SimulatedFleet
     assert put(metadata={"jobs": "web"}) == put(metadata={"jobs": "web,db"}) == ""
     assert "secret key no longer has metadata.jobs (it was web,db)" in put()
     assert put() == ""
+
+
+def test_apply_and_python_warn_when_they_drop_the_jobs_of_a_secret(
+    cli: Cli, fleet: SimulatedFleet, caplog: pytest.LogCaptureFixture
+) -> None:
+    warning = "secret key no longer has metadata.jobs (it was web)"
+    with Client(f"unix:{fleet.cp.config.socket_path()}") as client:
+        for cp in (client, fleet.cp):
+            caplog.clear()
+            cp.secrets.put("key", "one", metadata={"jobs": "web"})
+            cp.secrets.put("key", "two")
+            cp.secrets.put("key", "three")
+            assert caplog.text.count(warning) == 1
+    fleet.cp.secrets.put("key", "one", metadata={"jobs": "web"})
+    document = json.dumps({"kind": "secret", "name": "key", "value": "two"})
+    assert warning in cli("apply", "-f", "-", stdin=document).err
+
+
+def test_apply_puts_an_unchanged_job_only_if_its_rollout_has_failed(
+    cli: Cli, fleet: SimulatedFleet
+) -> None:
+    for image, is_retried in (("v1", False), ("crash", True)):
+        fleet.put("web", image)
+        fleet.settle()
+        job = fleet.cp.jobs.get("web")
+        cli("apply", "-f", "-", stdin=json.dumps({"kind": "job", "name": "web", "spec": job.spec}))
+        assert (fleet.cp.jobs.get("web").revision != job.revision) is is_retried
+
+
+def test_status_warns_if_a_rollout_would_not_wait_for_the_proxy(
+    cli: Cli, fleet: SimulatedFleet
+) -> None:
+    fleet.put("web")
+    fleet.settle()
+    assert "warning" not in cli("job", "status", "web").out
+    fleet.cp.ingress.put("web", host="web.test", job="web", port=80)
+    fleet.settle()
+    assert "warning: no proxy is registered" in cli("job", "status", "web").out
+    fleet.cp.settings.put("heroctl/proxies/edge", {"revision": 999, "error": None, "routes": {}})
+    fleet.settle()
+    assert "warning: the agent on a runs release 0.6.0" in cli("job", "status", "web").out
+    status = dict(fleet.cp.jobs.get("web").status or {})
+    del status["warnings"]
+    fleet.cp.jobs.put_status("web", status)
+    assert "warning: the scheduler runs release 0.6.0" in cli("job", "status", "web").out
