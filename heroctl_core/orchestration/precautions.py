@@ -32,10 +32,8 @@ def find_shortage(
     usable = [name for name in wanted if seen.is_available(name) and name not in lacks]
     drained = [] if spec.machines else [n for n, m in seen.machines.items() if m.is_drained]
     staying = [name for name in placed if name not in drained]
-    if all(
-        name in wanted and name not in lacks and seen.find_digest(name) == target.digest
-        for name in staying
-    ):
+    is_same = all(seen.find_digest(name) == target.digest for name in placed)
+    if is_same and all(name in wanted and name not in lacks for name in staying):
         return None  # Nothing would be replaced.
     # Maintenance does not block a change, unless that change would cost a replica.
     spare = [name for name in drained if seen.is_available(name) and name not in lacks]

@@ -1,0 +1,104 @@
+"""Changes that cannot work, and silent proxies, with the real scheduler and simulated agents."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core.recovery.objects import ObjectSelector
+from heroctl_core.values.allocation import DRAINS_PREFIX
+from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
+from tests.harness.node_kinds import real_node_only
+from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+
+
+@pytest.fixture
+def fleet(node_kind: str, tmp_path: Path) -> Iterator[SimulatedFleet]:
+    with open_fleet(node_kind, tmp_path) as fleet:
+        yield fleet
+
+
+def deploy(fleet: SimulatedFleet, job: str, image: str = "v1", **keys: Any) -> list[str]:
+    fleet.put(job, image, **keys)
+    return fleet.settle()
+
+
+def confirm(fleet: SimulatedFleet, **routes: RouteFailure) -> None:
+    record = ProxyRecord(fleet.cp.revision, None, routes)
+    fleet.cp.settings.put(PROXIES_PREFIX + "edge", record.to_json())
+    fleet.settle()
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        ({"machines": ["typo"]}, "its machine typo is not enrolled"),
+        ({"replicas": 4}, "it needs 1 more machine"),
+        ({"health": {"port": "http", "path": "/", "host": "x"}}, "for the key health.host"),
+    ],
+)
+def test_change_without_enough_machines_replaces_nothing_but_drains_continue(
+    fleet: SimulatedFleet, keys: dict[str, Any], reason: str
+) -> None:
+    deploy(fleet, "web")
+    assert deploy(fleet, "web", "v2", **keys) == []
+    assert reason in fleet.read_status("web").message
+    fleet.cp.settings.put(DRAINS_PREFIX + "a", True)
+    assert fleet.settle() == ["start web v1 on b", "stop web v1 on a"]
+
+
+def test_drained_machine_does_not_block_an_update(fleet: SimulatedFleet) -> None:
+    fleet.cp.settings.put(DRAINS_PREFIX + "a", True)
+    deploy(fleet, "web", replicas=3)
+    deploy(fleet, "web", "v2", replicas=3)
+    assert fleet.find_images("web") == {"b": "v2", "c": "v2"}
+
+
+def test_job_waits_until_another_has_freed_its_host_port(fleet: SimulatedFleet) -> None:
+    deploy(fleet, "shop", machines=["a"], host_ports={"http": 80})
+    fleet.replace_scheduler()
+    assert deploy(fleet, "blog", machines=["a"], host_ports={"http": 80}) == []
+    assert fleet.read_status("blog").message == "its machine a gives port 80 to another job"
+    fleet.cp.jobs.delete("shop")
+    assert fleet.settle() == ["stop shop v1 on a", "start blog v1 on a"]
+
+
+@real_node_only
+def test_missing_secret_blocks_starts_but_not_stops(fleet: SimulatedFleet) -> None:
+    fleet.cp.secrets.put("key", "leaked", metadata={"jobs": "web"})
+    deploy(fleet, "web", replicas=2, secrets={"KEY": "key"})
+    fleet.cp.secrets.delete("key")
+    events = [deploy(fleet, "web", replicas=n, secrets={"KEY": "key"}) for n in (3, 1, 0, 1)]
+    assert events == [[], ["stop web v1 on b"], ["stop web v1 on a"], []]
+
+
+def test_silent_proxy_fails_a_rollout_and_postpones_the_next(fleet: SimulatedFleet) -> None:
+    deploy(fleet, "web")
+    fleet.cp.ingress.put("web", host="web.test", job="web", port=80)
+    confirm(fleet)
+    assert deploy(fleet, "unrouted") and fleet.read_status("unrouted").state == "stable"
+    deploy(fleet, "web", "hang")
+    fleet.now_s += 300
+    fleet.settle()
+    assert "proxy edge has not confirmed" in fleet.read_status("web").message
+    assert deploy(fleet, "web", "v2") == [] and fleet.read_status("web").state == "waiting"
+    fleet.cp.settings.delete(PROXIES_PREFIX + "edge")
+    assert fleet.settle() == ["stop web v1 on a", "start web v2 on a"]
+
+
+def test_rejected_route_makes_only_its_job_wait(fleet: SimulatedFleet) -> None:
+    for job in ("shop", "web"):
+        deploy(fleet, job)
+        fleet.cp.ingress.put(job, host=f"{job}.test", job=job, port=80)
+    confirm(fleet, shop=RouteFailure("shop", "no certificate"))
+    assert [fleet.read_status(job).state for job in ("shop", "web")] == ["waiting", "stable"]
+    assert fleet.read_status("shop").message == "proxy edge: route shop: no certificate"
+
+
+def test_only_its_exact_name_restores_a_setting_of_the_orchestrator() -> None:
+    names = ["color", drain := DRAINS_PREFIX + "a"]
+    selected = [ObjectSelector("setting", name).select(names) for name in (None, "*", drain)]
+    assert selected == [["color"], ["color"], [drain]]
