@@ -165,10 +165,11 @@ class ControlPlane(NodeCoordination):
             lambda: self._runtime.call(self._runtime.generations.list_connected_peers),
         )
         self._periodic_tasks = self._build_periodic_tasks()
+        member_ids = list(self._runtime.node.configuration.members) if self._runtime.node else []
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
         # tasks.
         self._reseal_task = PeriodicRunner(
-            NewMemberRecorder(self._runtime, catalogue).record,
+            NewMemberRecorder(self._runtime, catalogue, member_ids).record,
             *self._key_change.list_periodic_tasks(),
             self.rotation.advance,
             every_s=INTERVAL_S / 5,

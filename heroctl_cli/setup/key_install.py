@@ -56,7 +56,8 @@ def install_key(config: Config, kit: BackupKey) -> bool:
     )
     output.print_notice(f"restarting {_UNIT}")
     if subprocess.run(("systemctl", "restart", _UNIT), check=False).returncode != 0:
-        raise NodeFault("the service did not start again", hint=f"see: journalctl --unit {_UNIT}")
+        hint = "see: journalctl --unit heroctl-server"
+        raise NodeFault("the service did not start again", hint=hint)
     _wait(
         config,
         f"the node has not rejoined its cluster with key {kit.key_id}",

@@ -19,15 +19,20 @@ class NewMemberRecorder:
     Until the first join there is no record, and the members that this node first saw are known.
     """
 
-    def __init__(self, replicator: Replicator, catalogue: Catalogue) -> None:
+    def __init__(self, replicator: Replicator, catalogue: Catalogue, stored_ids: list[str]) -> None:
+        """`stored_ids` are the members in the data directory, of which an empty one has none."""
         self._replicator = replicator
         self._catalogue = catalogue
-        self._first_ids = [member.member_id for member in replicator.status().members]
+        self._first_ids = stored_ids
 
     def record(self) -> None:
         """Record the members that have joined since the last record, if this node leads."""
         status, backups = self._replicator.status(), self._catalogue.backups
-        if status.role != "leader" or math.isinf(status.last_contact_s):
+        if math.isinf(status.last_contact_s):
+            return
+        ids = [member.member_id for member in status.members]
+        self._first_ids = self._first_ids or ids
+        if status.role != "leader":
             return
         known = backups.record(MEMBERS) or {"ids": self._first_ids, "joined_ms": {}}
         new = [member for member in status.members if member.member_id not in known["ids"]]
@@ -39,5 +44,4 @@ class NewMemberRecorder:
         now_ms = self._replicator.clock_ms()
         joined_ms = {n: at for n, at in known["joined_ms"].items() if now_ms - at < NEW_MEMBER_MS}
         joined_ms |= {member.name: now_ms for member in new}
-        ids = [member.member_id for member in status.members]
         backups.change(MEMBERS, lambda _: {"ids": ids, "joined_ms": joined_ms})

@@ -166,7 +166,7 @@ def _check_old_key_is_locked_out(change: Change) -> None:
         actions = str([record.to_json() for record in client.audit.list(rights=True)])
     assert "add member b at" in actions and "add member c at" in actions
     alerts = {(a["name"], a["subject"]) for a in change.site.status("a")["alerts"]}
-    assert ("member_joined", "c") in alerts
+    assert ("member_joined", "c") in alerts and ("member_joined", "a") not in alerts
 
 
 def _check_recovery(change: Change, name: str, secrets: list[str]) -> None:

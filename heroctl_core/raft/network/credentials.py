@@ -128,7 +128,8 @@ class TlsCredentials:
         if _stat_tls_files(self._files) != signature:
             return  # The files are being replaced right now.
         self.contexts, self._loaded_signature, self._problem = contexts, signature, None
-        log.info("new TLS files are used for new connections: %s", ", ".join(self.expiries_s))
+        if self.expiries_s:  # A derived certificate has no file.
+            log.info("new TLS files are used for new connections: %s", ", ".join(self.expiries_s))
 
     @property
     def is_derived(self) -> bool:
