@@ -133,7 +133,7 @@ if TYPE_CHECKING:
     from .snapshot.archive import Outline, outline
     from .snapshot.manifest import MadeOf, Manifest, ManifestHeader
     from .state.commands import Command, Expectation
-    from .state.extensions import CallStamp, Extension, Refusal
+    from .state.extensions import CallStamp, Extension, Refusal, Reply
     from .state.machine import View
     from .state.outcome import Applied, Outcome, Rejected
     from .state.points import Sample
@@ -143,6 +143,7 @@ if TYPE_CHECKING:
     from .values.job_status import JobStatus
     from .values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
     from .values.rows import (
+        CallResult,
         Change,
         ExtensionRow,
         HeldLock,
@@ -250,7 +251,7 @@ _MODULE_BY_NAME: Final = {
         "snapshot.archive": "Outline outline",
         "snapshot.manifest": "MadeOf Manifest ManifestHeader",
         "state.commands": "Command Expectation",
-        "state.extensions": "CallStamp Extension Refusal",
+        "state.extensions": "CallStamp Extension Refusal Reply",
         "state.machine": "View",
         "state.outcome": "Applied Outcome Rejected",
         "state.points": "Sample",
@@ -261,7 +262,7 @@ _MODULE_BY_NAME: Final = {
         "values.permissions": "Decision Policy Role Rule Token TokenWritten",
         "values.rows": (
             "Change ExtensionRow HeldLock IngressRoute Job MetricSeries Node NodeStatus Secret "
-            "Setting Written"
+            "CallResult Setting Written"
         ),
         "values.tasks": "Task TaskRun TaskRunState",
         "version": "__version__",
@@ -317,7 +318,7 @@ __all__ = [
     "BackupRunState",
     "Backups",
     "Busy",
-    "CallStamp",
+    "CallResult", "CallStamp",
     "Change",
     "Check",
     "Client",
@@ -407,7 +408,7 @@ __all__ = [
     "RecoveryRequest",
     "Refusal",
     "Rejected",
-    "RemoteRestoreReport",
+    "RemoteRestoreReport", "Reply",
     "RestoreOptions",
     "RestorePlan",
     "RestoreRefusal",

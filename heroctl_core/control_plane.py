@@ -174,7 +174,7 @@ class ControlPlane(NodeCoordination):
             self.rotation.advance,
             every_s=INTERVAL_S / 5,
         )
-        self._hooks = ExtensionHooks(self._runtime, extensions)
+        self._hooks = ExtensionHooks(self._runtime, extensions, catalogue.calls)
         attach_services(catalogue, self)
         attach_services(self, self)
 

@@ -1,53 +1,71 @@
 """Extensions whose commands and rows are Python values, as a layer over `Extension`.
 
-Version 1 stores exactly the bytes that `serialize` returns. Later versions prefix each command and
-row with their number, because one table holds rows of several versions.
+Version 1 stores exactly the bytes that `serialize` returns. Later versions prefix each command, row
+and result with their number, because one table holds rows of several versions.
 """
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
+from functools import partial
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypedDict, Unpack, cast, overload
 
 from .base.codec import pack_canonical, unpack
 from .base.plain_values import Converter, build_converter
 from .errors import Invalid, UnsupportedVersion, UsageError
-from .state.extensions import CallStamp, Extension, Refusal
+from .state.extensions import Apply, CallStamp, Extension, Refusal, Reply
 from .state.table_view import TableView
+from .typed_table import AsyncTypedTable as AsyncTypedTable
+from .typed_table import C, R, T
+from .typed_table import TypedTable as TypedTable
 
 if TYPE_CHECKING:
-    from .catalogue.reads import Consistency
+    from typing_extensions import TypeForm
+
     from .client.aio.client import AsyncClient
     from .cluster import Cluster
-    from .values.rows import Written
-
-C = TypeVar("C")  # The type of the commands.
-R = TypeVar("R")  # The type of the rows.
 
 _VERSION_MARK: Final = b"\xc1hv"  # Neither msgpack nor UTF-8 can start with the byte 0xC1.
 _HEADER_BYTES: Final = len(_VERSION_MARK) + 2
+_ANY: Final[Any] = Any
 
 
-class TypedExtension(Extension, Generic[C, R]):
+class _Hooks(TypedDict, total=False):
+    before_save: Callable[[], object]
+    after_save: Callable[[int], object]
+    after_restore: Callable[[], object]
+    on_mode_change: Callable[[Any], object]
+
+
+class _Converters(NamedTuple):
+    command: Converter
+    row: Converter
+    result: Converter
+
+
+class TypedExtension(Extension, Generic[C, R, T]):
     """An extension whose commands and rows are Python values. See docs/how-to/extensions.md.
 
-    Register it with `ControlPlane.open(extensions=[...])`, and use it through `bind`. Every node
-    runs `apply`, `serialize`, `deserialize` and `upgrade`, so all four must be deterministic.
+    Register it with `ControlPlane.open(extensions=[...])`, and use it through `bind`. `apply` runs
+    on the node that receives a call, possibly several times, so it must have no side effects.
 
     Args:
         name: The name of the extension. Its table is called ext-NAME.
         apply: A function of the rows (a read-only mapping), the command and a CallStamp. It
-            returns the new value of each changed key (None deletes the row), or a Refusal.
+            returns the new value of each changed key (None deletes the row), a Reply or a
+            Refusal. It may change a row in place, and must then return it.
         command_type: The type of the commands, such as a dataclass, a pydantic model or a union.
             By default, commands are passed to `serialize` as they are.
         row_type: The type of the rows, with the same choices.
-        serialize: The function that converts a command or row to bytes. It receives dataclasses
-            and models of the declared types as dicts. The default writes msgpack.
+        result_type: The type of the result in a Reply, with the same choices.
+        serialize: The function that converts a command, row or result to bytes. It receives
+            dataclasses and models of the declared types as dicts. The default writes msgpack.
         deserialize: The inverse of `serialize`.
         version: The version of `apply` and of the stored format, starting at 1.
         previous: The definition of the preceding version, which is required after version 1. It
-            applies that version's commands during a rolling upgrade and when the log is replayed.
+            decodes that version's rows, and applies the commands of older clients.
         upgrade: A function of a row from an older version and that version's number, which
             returns the row as this version's type. It is required after version 1.
         hooks: `before_save`, `after_save`, `after_restore` and `on_mode_change`, as for Extension.
@@ -59,18 +77,21 @@ class TypedExtension(Extension, Generic[C, R]):
     def __init__(
         self,
         name: str,
-        apply: Callable[[Mapping[str, R], C, CallStamp], Mapping[str, R | None] | Refusal],
+        apply: Callable[
+            [Mapping[str, R], C, CallStamp], Mapping[str, R | None] | Reply[R, T] | Refusal
+        ],
         *,
-        command_type: object = Any,
-        row_type: object = Any,
+        command_type: TypeForm[C] = _ANY,
+        row_type: TypeForm[R] = _ANY,
+        result_type: TypeForm[T] = _ANY,
         serialize: Callable[[Any], bytes] = pack_canonical,
         deserialize: Callable[[bytes], Any] = unpack,
         version: int = 1,
-        previous: TypedExtension[Any, Any] | None = None,
+        previous: TypedExtension[Any, Any, Any] | None = None,
         upgrade: Callable[[Any, int], R] | None = None,
-        **hooks: Any,
+        **hooks: Unpack[_Hooks],
     ) -> None:
-        super().__init__(name, self._apply_encoded_command, version, **hooks)
+        super().__init__(name, self._apply_encoded_command, version, **cast("Any", hooks))
         functions: dict[str, object] = {
             "apply": apply,
             "serialize": serialize,
@@ -93,26 +114,33 @@ class TypedExtension(Extension, Generic[C, R]):
         if (serialize is pack_canonical) != (deserialize is unpack):
             raise ValueError(f"extension {name}: pass both serialize and deserialize, or neither")
         try:
-            commands, rows = build_converter(command_type), build_converter(row_type)
+            types = (command_type, row_type, result_type)
+            converters = _Converters(*map(build_converter, types))
+            old = _Converters(*(build_converter(each, is_init_only=True) for each in types))
         except (TypeError, NameError, RecursionError) as error:
             raise ValueError(f"extension {name}: unsupported type: {error}") from None
         versions = {**(previous._versions if previous else {}), version: self}
         # Extension is frozen, so attributes cannot be assigned.
-        vars(self).update(_functions=functions, _commands=commands, _rows=rows, _versions=versions)
+        vars(self).update(
+            _functions=functions, _converters=converters, _old_converters=old, _versions=versions
+        )
 
     _functions: dict[str, Any]
-    _commands: Converter
-    _rows: Converter
-    _versions: dict[int, TypedExtension[Any, Any]]  # This definition and all earlier ones.
+    _converters: _Converters
+    _old_converters: _Converters  # They store values exactly as release 0.6.0 does.
+    _versions: dict[int, TypedExtension[Any, Any, Any]]  # This definition and all earlier ones.
+
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)  # The type of the results is optional.
 
     def __repr__(self) -> str:
         return f"<TypedExtension {self.name}, version {self.version}>"
 
     @overload
-    def bind(self, cp: Cluster) -> TypedTable[C, R]: ...
+    def bind(self, cp: Cluster) -> TypedTable[C, R, T]: ...
     @overload
-    def bind(self, cp: AsyncClient) -> AsyncTypedTable[C, R]: ...
-    def bind(self, cp: Cluster | AsyncClient) -> TypedTable[C, R] | AsyncTypedTable[C, R]:
+    def bind(self, cp: AsyncClient) -> AsyncTypedTable[C, R, T]: ...
+    def bind(self, cp: Cluster | AsyncClient) -> TypedTable[C, R, T] | AsyncTypedTable[C, R, T]:
         """Return this extension's table, with commands and rows as Python values.
 
         Args:
@@ -139,7 +167,7 @@ class TypedExtension(Extension, Generic[C, R]):
             Invalid: The command has the wrong type or cannot be serialized.
         """
         try:
-            return self._encode_with_version_prefix(self._commands, command)
+            return self._encode_with_version_prefix(self._converters.command, command)
         except (TypeError, ValueError, AttributeError) as error:
             raise Invalid(f"extension {self.name} cannot store this command: {error}") from error
 
@@ -152,14 +180,29 @@ class TypedExtension(Extension, Generic[C, R]):
         Raises:
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
-        version, data = _split_version_prefix(row)
+        return self._decode_row(row, is_old=False)
+
+    def _decode_row(self, row: bytes, *, is_old: bool) -> R:
+        writer, plain = self._deserialize(row, "row")
+        value: R = writer._get_converters(is_old=is_old).row.load(plain)
+        return value if writer is self else self._functions["upgrade"](value, writer.version)
+
+    def _decode_result(self, result: bytes) -> Any:
+        writer, plain = self._deserialize(result, "result")
+        return writer._converters.result.load(plain)
+
+    def _deserialize(self, data: bytes, noun: str) -> tuple[TypedExtension[Any, Any, Any], Any]:
+        """Return the definition that wrote a row or a result, and the plain value."""
+        version, data = _split_version_prefix(data)
         if (writer := self._versions.get(version)) is None:
             raise UnsupportedVersion(
-                f"version {version} of extension {self.name} wrote this row, not {self.version}",
+                f"version {version} of extension {self.name} wrote this {noun}, not {self.version}",
                 hint="upgrade this program",
             )
-        value: R = writer._rows.load(writer._functions["deserialize"](data))
-        return value if writer is self else self._functions["upgrade"](value, version)
+        return writer, writer._functions["deserialize"](data)
+
+    def _get_converters(self, *, is_old: bool) -> _Converters:
+        return self._old_converters if is_old else self._converters
 
     def _encode_with_version_prefix(self, converter: Converter, value: object) -> bytes:
         data = self._functions["serialize"](converter.dump(value))
@@ -169,36 +212,55 @@ class TypedExtension(Extension, Generic[C, R]):
             return data
         return _VERSION_MARK + self.version.to_bytes(2) + data
 
-    def _encode_row(self, key: str, value: R) -> bytes:
-        """Encode a row and read it back, so that a faulty codec fails before a row is stored."""
-        row = self._encode_with_version_prefix(self._rows, value)
+    def _encode_readably(self, converter: Converter, value: object, noun: str) -> bytes | None:
+        """Encode a row or a result and read it back, so that a faulty codec stores nothing."""
+        if value is None:
+            return None
+        data = self._encode_with_version_prefix(converter, value)
         try:
-            self.decode_row(row)
+            converter.load(self._deserialize(data, noun)[1])
         except (TypeError, ValueError, LookupError, AttributeError) as error:
-            raise ValueError(f"row {key} cannot be read back: {error}") from error
-        return row
+            raise ValueError(f"{noun} cannot be read back: {error}") from error
+        return data
+
+    @property
+    def _apply_old_call(self) -> Apply:
+        return partial(self._apply_encoded_command, is_old=True)
 
     def _apply_encoded_command(
-        self, rows: TableView, payload: bytes, stamp: CallStamp
-    ) -> dict[str, bytes | None] | Refusal:
-        """Apply a command with the extension version that encoded it, so all nodes agree."""
+        self, rows: TableView, payload: bytes, stamp: CallStamp, *, is_old: bool = False
+    ) -> dict[str, bytes | None] | Reply[bytes, bytes | None] | Refusal:
+        """Apply a command with the extension version that encoded it. See `run_extension`."""
         version, data = _split_version_prefix(payload)
         if not 1 <= version <= stamp.version:  # Only `stamp.version` is known to be on every voter.
             return Refusal(
                 "invalid", f"the node does not have version {version} of extension {self.name}"
             )
         writer = self._versions[version]
-        command = writer._commands.load(writer._functions["deserialize"](data))
+        converters = writer._get_converters(is_old=is_old)
+        command = converters.command.load(writer._functions["deserialize"](data))
+        decoded = _DecodedRows(writer, rows, is_old=is_old)
         try:
-            changes = writer._functions["apply"](_DecodedRows(writer, rows), command, stamp)
+            returned = writer._functions["apply"](decoded, command, stamp)
         except UnsupportedVersion as error:
             return Refusal("conflict", error.message)
-        if isinstance(changes, Refusal):
-            return changes
-        return {
-            key: None if value is None else writer._encode_row(key, value)
-            for key, value in changes.items()
+        if isinstance(returned, Refusal):
+            return returned
+        changes = {
+            key: writer._encode_readably(converters.row, value, f"row {key}")
+            for key, value in (
+                returned.changes if isinstance(returned, Reply) else returned
+            ).items()
         }
+        if (lost := decoded.find_lost_change(changes)) is not None:
+            return Refusal(
+                "invalid", f"extension {self.name} changed row {lost} but did not return it"
+            )
+        if not isinstance(returned, Reply):
+            return changes
+        return Reply(
+            changes, writer._encode_readably(converters.result, returned.result, "the result")
+        )
 
 
 def _split_version_prefix(data: bytes) -> tuple[int, bytes]:
@@ -208,145 +270,37 @@ def _split_version_prefix(data: bytes) -> tuple[int, bytes]:
 
 
 class _DecodedRows(Mapping[str, R]):
-    """The rows that `apply` receives. Each access decodes a new value, which it may modify."""
+    """The rows that `apply` receives. Each is decoded once, so it can be changed in place.
 
-    def __init__(self, extension: TypedExtension[Any, R], rows: TableView) -> None:
-        self._extension, self._rows = extension, rows
+    With `is_old`, each access decodes a new value, as in release 0.6.0.
+    """
+
+    def __init__(
+        self, extension: TypedExtension[Any, R, Any], rows: TableView, *, is_old: bool
+    ) -> None:
+        self._extension, self._rows, self._is_old = extension, rows, is_old
+        self._values: dict[str, tuple[R, str]] = {}  # Each value and its original `repr`.
 
     def __getitem__(self, key: str) -> R:
+        if key in self._values:
+            return self._values[key][0]
         if (row := self._rows.get(key)) is None:
             raise KeyError(key)
         try:
-            return self._extension.decode_row(row)
+            value = self._extension._decode_row(row, is_old=self._is_old)
         except KeyError as error:  # Otherwise `get` would report that the row does not exist.
             raise ValueError(f"row {key} cannot be decoded: {error!r}") from error
+        if not self._is_old:
+            self._values[key] = value, repr(value)
+        return value
+
+    def find_lost_change(self, changes: Mapping[str, object]) -> str | None:
+        """Return the key of a row that was changed in place but is not among `changes`."""
+        values = self._values.items()
+        return next((k for k, (v, old) in values if k not in changes and repr(v) != old), None)
 
     def __iter__(self) -> Iterator[str]:
         return (key for key, _ in self._rows.by_name())
 
     def __len__(self) -> int:
         return self._rows.count
-
-
-class _BoundTable(Generic[C, R]):
-    def __init__(self, extension: TypedExtension[C, R], table: Any) -> None:
-        self._extension, self._table = extension, table
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._extension.name}>"
-
-
-class TypedTable(_BoundTable[C, R]):
-    """The table of a TypedExtension. Its calls block and fail as those of ExtensionTable do."""
-
-    def call(self, command: C, *, request_id: bytes | str | None = None) -> Written:
-        """Replicate a command, which `apply` handles on every node.
-
-        Args:
-            command: The command to pass to `apply`.
-            request_id: An idempotency key. Reuse it when you retry the write.
-
-        Returns:
-            The revision of the write.
-
-        Raises:
-            Invalid: The command cannot be serialized, or `apply` fails on it or refuses it as
-                `invalid`.
-            Conflict, NotFound: `apply` returned a Refusal with that reason.
-            Denied: The caller lacks permission.
-            NotApplied: The write had no effect. It is safe to retry.
-            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
-        """
-        payload = self._extension.encode_command(command)
-        written: Written = self._table.call(payload, request_id=request_id)
-        return written
-
-    def get(self, key: str, *, consistency: Consistency = "linearizable") -> R | None:
-        """Return the value of one row, or None if it does not exist.
-
-        Args:
-            key: The key of the row.
-            consistency: "linearizable", or "stale" to read the node's local state.
-
-        Raises:
-            Denied: The caller lacks permission.
-            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
-            UnsupportedVersion: A newer version of the extension wrote the row.
-        """
-        row = self._table.get(key, consistency=consistency)
-        return None if row is None else self._extension.decode_row(row)
-
-    def to_dict(
-        self, prefix: str = "", *, consistency: Consistency = "linearizable"
-    ) -> dict[str, R]:
-        """Return the values of the rows whose keys start with `prefix`, sorted by key.
-
-        Args:
-            prefix: The start of the keys. The default selects all rows.
-            consistency: "linearizable", or "stale" to read the node's local state.
-
-        Raises:
-            Denied: The caller lacks permission.
-            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
-            UnsupportedVersion: A newer version of the extension wrote one of the rows.
-        """
-        rows = self._table.list(prefix, consistency=consistency)
-        return {row.name: self._extension.decode_row(row.row) for row in rows}
-
-
-class AsyncTypedTable(_BoundTable[C, R]):
-    """The table of a TypedExtension for an AsyncClient."""
-
-    async def call(self, command: C, *, request_id: bytes | str | None = None) -> Written:
-        """Replicate a command, which `apply` handles on every node.
-
-        Args:
-            command: The command to pass to `apply`.
-            request_id: An idempotency key. Reuse it when you retry the write.
-
-        Returns:
-            The revision of the write.
-
-        Raises:
-            Invalid: The command cannot be serialized, or `apply` fails on it or refuses it as
-                `invalid`.
-            Conflict, NotFound: `apply` returned a Refusal with that reason.
-            Denied: The caller lacks permission.
-            NotApplied: The write had no effect. It is safe to retry.
-            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
-        """
-        payload = self._extension.encode_command(command)
-        written: Written = await self._table.call(payload, request_id=request_id)
-        return written
-
-    async def get(self, key: str, *, consistency: Consistency = "linearizable") -> R | None:
-        """Return the value of one row, or None if it does not exist.
-
-        Args:
-            key: The key of the row.
-            consistency: "linearizable", or "stale" to read the node's local state.
-
-        Raises:
-            Denied: The caller lacks permission.
-            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
-            UnsupportedVersion: A newer version of the extension wrote the row.
-        """
-        row = await self._table.get(key, consistency=consistency)
-        return None if row is None else self._extension.decode_row(row)
-
-    async def to_dict(
-        self, prefix: str = "", *, consistency: Consistency = "linearizable"
-    ) -> dict[str, R]:
-        """Return the values of the rows whose keys start with `prefix`, sorted by key.
-
-        Args:
-            prefix: The start of the keys. The default selects all rows.
-            consistency: "linearizable", or "stale" to read the node's local state.
-
-        Raises:
-            Denied: The caller lacks permission.
-            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
-            UnsupportedVersion: A newer version of the extension wrote one of the rows.
-        """
-        rows = await self._table.list(prefix, consistency=consistency)
-        return {row.name: self._extension.decode_row(row.row) for row in rows}

@@ -41,6 +41,7 @@ TOP = {
     "node_process",
     "scratch_process",
     "typed_extension",
+    "typed_table",
 }
 TOP |= {"settings_source"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
@@ -104,6 +105,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "pydantic_settings": ("settings_source",),
     "pysyncobj": ("raft.pysyncobj_adapter",),
     "pytest": ("testing.fixtures",),
+    "typing_extensions": ("typed_extension", "typed_table"),  # Only type checkers import it.
     "yaml": ("config.yaml_text", "config.yaml_foreign"),
     "zstandard": ("snapshot.sections",),
 }

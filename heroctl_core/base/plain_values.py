@@ -6,10 +6,15 @@ Pydantic models are recognized by their methods, so pydantic is not imported.
 from __future__ import annotations
 
 from collections.abc import Callable, Set
-from dataclasses import fields, is_dataclass
+from dataclasses import MISSING, fields, is_dataclass
+from datetime import date, datetime
+from decimal import Decimal
 from enum import Enum, EnumType
+from functools import partial
 from types import NoneType, UnionType
-from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from uuid import UUID
+from zoneinfo import ZoneInfo
 
 
 class Converter(NamedTuple):
@@ -22,15 +27,39 @@ class Converter(NamedTuple):
     load: Callable[[Any], Any]
 
 
-def build_converter(annotation: Any) -> Converter:
-    """Build the converter for `annotation`, or raise TypeError if it is not supported."""
+def _dump_datetime(value: datetime) -> str:
+    """Return the time in ISO 8601, followed by the name of its zone as in RFC 9557."""
+    zone = value.tzinfo.key if isinstance(value.tzinfo, ZoneInfo) else None
+    return value.isoformat() + (f"[{zone}]" if zone else "")
+
+
+def _load_datetime(text: str) -> datetime:
+    time, _, zone = text.removesuffix("]").partition("[")
+    value = datetime.fromisoformat(time)
+    return value.astimezone(ZoneInfo(zone)) if zone else value
+
+
+_TEXT_TYPES: Final[dict[type, Converter]] = {
+    datetime: Converter(_dump_datetime, _load_datetime),
+    date: Converter(date.isoformat, date.fromisoformat),
+    UUID: Converter(str, UUID),
+    Decimal: Converter(str, Decimal),
+}
+
+
+def build_converter(annotation: Any, *, is_init_only: bool = False) -> Converter:
+    """Build the converter for `annotation`, or raise TypeError if it is not supported.
+
+    With `is_init_only`, the fields of a dataclass that have `init=False` are dropped.
+    """
+    build = partial(build_converter, is_init_only=is_init_only)
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if kind is Any:
         return Converter(lambda value: value, lambda value: value)
     if kind is Literal:
         return Converter(*[lambda value: arguments[arguments.index(value)]] * 2)
     if kind in (Union, UnionType):
-        inner = _build_union_converter([item for item in arguments if item is not NoneType])
+        inner = _build_union_converter([item for item in arguments if item is not NoneType], build)
         return (
             inner
             if NoneType not in arguments
@@ -45,16 +74,22 @@ def build_converter(annotation: Any) -> Converter:
             *[lambda value: kind(_unwrap_enum(_require_instance(value, accepted, kind)))] * 2
         )
     if kind is list or (kind is tuple and arguments[1:] == (...,)):
-        item = build_converter(arguments[0] if arguments else Any)
+        item = build(arguments[0] if arguments else Any)
         return Converter(
             lambda value: list(map(item.dump, _require_instance(value, list | tuple, kind))),
             lambda plain: kind(map(item.load, _require_instance(plain, list, kind))),
         )
     if kind is dict and arguments[:1] in ((), (str,)):
-        item = build_converter(arguments[1] if arguments else Any)
+        item = build(arguments[1] if arguments else Any)
         return Converter(
             lambda value: {key: item.dump(each) for key, each in value.items()},
             lambda plain: {key: item.load(each) for key, each in plain.items()},
+        )
+    if kind in _TEXT_TYPES:
+        dump, load = _TEXT_TYPES[kind]
+        return Converter(
+            lambda value: dump(_require_exact_class(value, kind)),
+            lambda plain: load(_require_instance(plain, str, kind)),
         )
     if isinstance(kind, EnumType):
         return Converter(lambda value: _require_instance(value, kind, kind).value, kind)
@@ -65,18 +100,46 @@ def build_converter(annotation: Any) -> Converter:
             kind.model_validate,
         )
     if isinstance(kind, type) and is_dataclass(kind):
-        hints = get_type_hints(kind)
-        parts = {item.name: build_converter(hints[item.name]) for item in fields(kind) if item.init}
-
-        def dump(value: Any) -> Any:
-            _require_exact_class(value, kind)
-            return {name: part.dump(getattr(value, name)) for name, part in parts.items()}
-
-        return Converter(
-            dump,
-            lambda plain: kind(**{name: parts[name].load(each) for name, each in plain.items()}),
-        )
+        return _build_dataclass_converter(kind, is_init_only=is_init_only)
     raise TypeError(f"{annotation!r} cannot be stored")
+
+
+def _build_dataclass_converter(kind: type, *, is_init_only: bool) -> Converter:
+    """Build the converter for a dataclass.
+
+    A field with `init=False` is stored only if loading would not give it its value anyway. Release
+    0.6.0 can therefore still load a value whose other fields determine it.
+    """
+    hints = get_type_hints(kind)
+    parts = {
+        item.name: build_converter(hints[item.name], is_init_only=is_init_only)
+        for item in fields(kind)
+        if item.init
+    }
+    assigned = {item.name: item for item in fields(kind) if not (item.init or is_init_only)}
+
+    def load(plain: Any) -> Any:
+        value = kind(**{n: parts[n].load(each) for n, each in plain.items() if n not in assigned})
+        for name in assigned.keys() & plain.keys():
+            object.__setattr__(value, name, build_converter(hints[name]).load(plain[name]))
+        return value
+
+    def dump(value: Any) -> Any:
+        _require_exact_class(value, kind)
+        plain = {name: part.dump(getattr(value, name)) for name, part in parts.items()}
+        loaded = load(plain) if assigned else None
+        for name, item in assigned.items():
+            each = getattr(value, name, MISSING)
+            is_generated = item.default_factory is not MISSING and bool(each)  # It may not repeat.
+            if each is not MISSING and (is_generated or each != getattr(loaded, name, MISSING)):
+                try:
+                    plain[name] = build_converter(hints[name]).dump(each)
+                except TypeError:
+                    if item.compare:  # Otherwise it is no part of the value, such as a lock.
+                        raise
+        return plain
+
+    return Converter(dump, load)
 
 
 def _check_model_serializes_losslessly(annotation: Any, path: str, seen: set[type]) -> None:
@@ -100,14 +163,14 @@ def _check_model_serializes_losslessly(annotation: Any, path: str, seen: set[typ
             _check_model_serializes_losslessly(hint, f"{kind.__name__}.{name}", seen)
 
 
-def _build_union_converter(members: list[Any]) -> Converter:
+def _build_union_converter(members: list[Any], build: Callable[[Any], Converter]) -> Converter:
     """Build the converter for a union type.
 
     If the union has several member classes, each value is stored with its class name.
     """
     if len(members) == 1:
-        return build_converter(members[0])
-    named = {member.__name__: build_converter(member) for member in members}
+        return build(members[0])
+    named = {member.__name__: build(member) for member in members}
     if len(named) < len(members):
         raise TypeError(f"the classes in a union must have distinct names, got {members!r}")
 

@@ -11,7 +11,14 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from ..base.forks import detect_fork, register_fork_cleanup
 from ..base.portable import seconds_since_boot
-from ..errors import CommandRejected, HeroctlError, NodeFault, NotApplied, UsageError
+from ..errors import (
+    CommandRejected,
+    HeroctlError,
+    NodeFault,
+    NotApplied,
+    UnsupportedVersion,
+    UsageError,
+)
 from .contents import CacheContents, OnChange
 
 T = TypeVar("T")
@@ -194,7 +201,7 @@ class CacheUpdater(Generic[T]):
         if error.reason == "denied":  # The permission may be restored.
             self._contents.deny_reads(error)
             self._updated.set()
-        elif isinstance(error, CommandRejected | UsageError):
+        elif isinstance(error, CommandRejected | UsageError | UnsupportedVersion):
             self.end(error)
         else:
             log.info("the %s cache will reconnect: %s", self._noun, error)

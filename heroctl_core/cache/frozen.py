@@ -49,8 +49,8 @@ def freeze(value: Any) -> Any:
         return _ReadOnlyList(map(freeze, value))
     if kind is tuple:
         return tuple(map(freeze, value))
-    if not hasattr(kind, "__dataclass_fields__"):
-        return value
+    if not hasattr(kind, "__dataclass_fields__") or not kind.__module__.startswith("heroctl_core."):
+        return value  # The classes of an extension's rows may have any layout.
     frozen = object.__new__(kind)  # The constructor takes three times as long.
     for name in kind.__slots__:
         object.__setattr__(frozen, name, freeze(getattr(value, name)))

@@ -14,7 +14,7 @@ from ..locks.lock import FencedLock, Lock
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.backups import RESTORED, UPGRADED
 from ..state.command_kinds import to_operation
-from ..state.commands import AppendMetrics, Command, CommitEffects, Transaction
+from ..state.commands import AppendMetrics, CallExtension, Command, CommitEffects, Transaction
 from ..state.extensions import Extension
 from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome
@@ -24,6 +24,7 @@ from .access_control.authorization import OPERATOR, Actor, check_actor_type
 from .access_control.grants import ACL_COMMANDS
 from .audit import AuditLog
 from .backups import Backups
+from .call_queue import CallQueue
 from .extensions import ExtensionTable
 from .lock_shares import LockShares
 from .locks import Leases, Locks
@@ -104,10 +105,14 @@ class Catalogue(ResourceServices):
         self.backups = Backups(self.writer, self.reader)
         self.restores = Restores(replicator, self.writer)
         self.audit = AuditLog(self.reader)
+        extensions = tuple(extensions)
+        self.calls = CallQueue(extensions, replicator, self.writer, self.reader)
         self.extensions: Mapping[str, ExtensionTable] = {
             extension.name: ExtensionTable(extension, replicator, self.writer, self.reader)
             for extension in extensions
         }
+        for table in self.extensions.values():
+            table._calls, self.writer.defer = self.calls, self.calls.defer
         kinds: list[CacheableResource] = [
             *(self.jobs, self.secrets, self.settings, self.ingress, self.nodes),
             *(self.acl.policies, self.acl.roles, self.acl.tokens, self.locks, self.tasks),
@@ -197,6 +202,8 @@ class Catalogue(ResourceServices):
         check_actor_type(actor)
         if isinstance(command, CommitEffects):
             raise invalid_input("only the `apply` function of an extension can change its rows")
+        if isinstance(command, CallExtension):
+            return self.calls.submit(command, actor, request_id)
         if not actor.operator and isinstance(command, ACL_COMMANDS):
             self.reader.wait_for_barrier(
                 "linearizable"

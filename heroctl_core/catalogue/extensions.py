@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 import builtins
-import operator
 from collections.abc import Callable
-from typing import Final
+from typing import TypeVar
 
 from ..base.deprecation import DeprecatedAlias
 from ..base.quoting import quote
 from ..cache.blocking_cache import LocalCopy
-from ..errors import UsageError
+from ..cache.contents import OnChange
+from ..errors import CommandRejected, UnsupportedVersion, UsageError
 from ..raft.interface import Replicator
 from ..state.commands import CallExtension, Command
-from ..state.extensions import CallStamp, Extension, run_extension
-from ..state.table_view import TableView
+from ..state.extensions import Extension
+from ..state.outcome import Rejected
+from ..values.rows import CallResult
 from ..values.rows import ExtensionRow as ExtensionRow
-from ..values.rows import Written
 from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
+from .call_queue import CallQueue
 from .reads import Consistency, StateReader, document_read, validate_page_arguments
 from .values import invalid_input
 from .watching.cache_source import LocalCacheFactory
 from .writes import CommandWriter, document_write
 
-_FAILURE_CHARACTERS: Final = 200
-_RESERVED_FRAMES: Final = 50  # More than the engine has on its stack when it applies a command.
+T = TypeVar("T")
 
 
 class ExtensionTable:
@@ -34,6 +34,7 @@ class ExtensionTable:
     prefix = ""
     keyed_by_name = True
     followers: LocalCacheFactory  # Set by the catalogue.
+    _calls: CallQueue  # Set by the catalogue.
 
     def __init__(
         self,
@@ -51,57 +52,52 @@ class ExtensionTable:
     @document_write
     def call(
         self, payload: bytes, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
-    ) -> Written:
-        """Replicate a payload, which the extension's `apply` function handles on every node.
+    ) -> CallResult[bytes | None]:
+        """Pass a payload to the extension's `apply` function, and replicate its changes.
 
         Args:
-            payload: The bytes to pass to `apply`.
+            payload: The bytes to pass to `apply`, which runs on this node.
             request_id: An idempotency key. Reuse it when you retry the write.
             actor: The caller whose permissions are checked.
 
         Returns:
-            The revision of the write.
+            The revision of the write, and the result if `apply` returned a Reply.
 
         Raises:
-            Invalid: `apply` fails on the payload or refuses it as `invalid`.
+            Invalid: `apply` raised an exception or refused the payload as `invalid`.
             Conflict, NotFound: `apply` returned a Refusal with that reason.
-            NotApplied: A voter has not registered the extension.
+            NotApplied: A voter has an older version of the extension.
         """
-        check_permission(
-            actor, "write", self.right, self._extension.name
-        )  # Before `apply` is tried.
-        return self._writer.write(self.call_command(payload), actor, request_id)
+        check_permission(actor, "write", self.right, self._extension.name)
+        self._calls.check_may_wait()
+        queued = self._calls.enqueue(self._build_call(payload), actor, request_id)
+        outcome = self._writer.wait_for_outcome(queued.write, queued.future)
+        if isinstance(outcome, Rejected):
+            cause = queued.run.failure if queued.run and queued.may_read else None
+            raise CommandRejected(outcome.reason, outcome.message) from cause
+        is_evicted = outcome._result is False
+        return CallResult(outcome.revision, None if is_evicted else outcome.result, is_evicted)
 
     def call_command(self, payload: bytes) -> Command:
-        """Build the command that `call` writes, for use with `submit`.
+        """Build the command that makes `submit` run a call.
 
-        The payload is tried locally first. If `apply` failed on a committed entry, it would stop
-        every node, and again at each restart.
+        The calls of one thread keep their order, and its later writes wait behind them.
 
         Args:
             payload: The bytes to pass to `apply`.
 
         Returns:
-            The command. Nothing has been written yet.
+            The command. `apply` has not run yet.
 
         Raises:
-            Invalid: `apply` fails on the payload.
-            NotApplied: `apply` fails on the local rows, and there is no quorum to confirm that they
-                are current.
+            Invalid: The payload is not bytes.
         """
-        extension = self._extension
+        return self._build_call(payload)
+
+    def _build_call(self, payload: bytes) -> CallExtension:
         if type(payload) is not bytes:
-            raise invalid_input(f"a payload of extension {extension.name} must be bytes")
-        if self._dry_run_payload(self._rows, payload) is not None:
-            # This node may be behind, and concurrent writes may change the rows. Only a failure on
-            # a consistent, current view counts.
-            current_rows = self._reader.view("linearizable").tables[self.table]
-            if (failure := self._dry_run_payload(current_rows, payload)) is not None:
-                cause = quote(failure, _FAILURE_CHARACTERS)
-                raise invalid_input(
-                    f"extension {extension.name} cannot apply this payload: {cause}"
-                ) from failure
-        return CallExtension(extension.name, extension.version, payload)
+            raise invalid_input(f"a payload of extension {self._extension.name} must be bytes")
+        return CallExtension(self._extension.name, self._extension.version, payload)
 
     @document_read
     def get(
@@ -120,7 +116,7 @@ class ExtensionTable:
         check_permission(actor, "read", self.right, self._extension.name)
         self._reader.wait_for_barrier(consistency)
         try:
-            return self._replicator.machine.get(self.table, key)
+            return self._check_version(self._replicator.machine.get(self.table, key))
         except (AttributeError, UnicodeEncodeError) as error:
             raise UsageError(f"key is {quote(key)}, not text") from error
 
@@ -147,8 +143,8 @@ class ExtensionTable:
         if not actor.may_see(self.right, self._extension.name):
             raise actor.build_denial(f"list {self.right} {self._extension.name}")
         validate_page_arguments(prefix, after, limit)
-        return self._reader.read_page(
-            self.table, prefix, after, limit, consistency, self.decode_row
+        return self._check_version(
+            self._reader.read_page(self.table, prefix, after, limit, consistency, self.decode_row)
         )
 
     def follow(
@@ -163,7 +159,14 @@ class ExtensionTable:
             on_change: A function that receives the key and the new value, or None for a deletion,
                 of each later change. It runs on the cache's thread and delays further updates.
         """
-        return self.followers.follow(self, lambda row: row.row, prefix, on_change)
+        return self._follow_decoded(bytes, prefix, on_change)
+
+    def _follow_decoded(
+        self, decode: Callable[[bytes], T], prefix: str, on_change: OnChange[T] | None
+    ) -> LocalCopy[T]:
+        return self.followers.follow(
+            self, lambda row: decode(self._check_version(row.row)), prefix, on_change
+        )
 
     def __repr__(self) -> str:
         return f"<ExtensionTable {self.table}>"
@@ -176,33 +179,14 @@ class ExtensionTable:
         """Wrap the stored `row` and its `key` in the value that watchers receive."""
         return ExtensionRow(self.table, key, row)
 
-    @property
-    def _rows(self) -> TableView:
-        return self._replicator.machine.current_rows(self.table)
-
-    def _dry_run_payload(self, rows: TableView, payload: bytes) -> Exception | None:
-        """Dry-run the extension's `apply` on `rows`, and return its exception or None."""
-        revision = self._replicator.machine.revision + 1
-        stamp = CallStamp(revision, self._replicator.time_ms(), self._extension.version)
-        try:
-            _call_with_deeper_stack(
-                _RESERVED_FRAMES, lambda: run_extension(self._extension, rows, payload, stamp)
+    def _check_version(self, row: T) -> T:
+        """Return a row that was just read, unless a newer version of the extension has written."""
+        name, version = self._extension.name, self._extension.version
+        if (written := self._replicator.machine.get_extension_version(self.table)) > version:
+            raise UnsupportedVersion(
+                f"version {written} of extension {name} wrote its rows, not {version}",
+                hint="upgrade this program",
             )
-        except Exception as error:  # noqa: BLE001 – user code; the caller receives the error
-            return error
-        return None
+        return row
 
     of_bytes = DeprecatedAlias("decode_row")
-
-
-def _call_with_deeper_stack(frames: int, function: Callable[[], object]) -> None:
-    """Call `function` with `frames` more levels of the stack in use.
-
-    A deeply nested payload that barely fits the caller's stack would otherwise pass the trial and
-    raise RecursionError on the engine's thread. Each level goes through a C function, because
-    Python 3.12 and 3.13 count C recursion separately.
-    """
-    if frames:
-        operator.call(_call_with_deeper_stack, frames - 1, function)
-    else:
-        function()

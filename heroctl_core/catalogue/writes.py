@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from .. import limits
 from ..base.clock import SystemClock
@@ -82,6 +82,12 @@ class PreparedWrite(NamedTuple):
     request_id: bytes
 
 
+class Deferral(Protocol):
+    """Takes over a write that must wait behind its caller's extension calls, or returns None."""
+
+    def __call__(self, write: PreparedWrite, *, will_wait: bool) -> Future[Outcome] | None: ...
+
+
 class CommandWriter:
     """Validates, authorizes and proposes commands on behalf of actors. Thread-safe."""
 
@@ -97,6 +103,7 @@ class CommandWriter:
         self._deadline_s = deadline_s
         self._handover_lock = threading.Lock()
         self._handover_count = 0  # The writes of `submit_together` that the engine has not seen.
+        self.defer: Deferral = lambda write, *, will_wait: None
 
     def new_request_id(self) -> bytes:
         """Return a new request id for one write and all its retries."""
@@ -125,8 +132,10 @@ class CommandWriter:
             CommandRejected: The command is malformed, or the actor lacks permission.
             Overloaded: Too many writes are waiting.
         """
-        envelope, scoped_id, _ = self.prepare(command, actor, request_id)
-        future = self._replicator.propose(envelope, scoped_id)
+        write = self.prepare(command, actor, request_id)
+        future = self.defer(write, will_wait=False) or self._replicator.propose(
+            write.envelope, write.scoped_id
+        )
         if actor.operator or type(command) not in MAY_NAME_OTHERS:
             return future
         return redact_future(future, actor)
@@ -211,9 +220,17 @@ class CommandWriter:
 
         This raises CommandRejected, or any error of `Replicator.propose`.
         """
-        envelope, scoped_id, request_id = self.prepare(command, actor, request_id)
+        write = self.prepare(command, actor, request_id)
+        outcome = self.wait_for_outcome(write, self.defer(write, will_wait=True))
+        return unwrap_outcome(redact_outcome(outcome, actor))
+
+    def wait_for_outcome(self, write: PreparedWrite, queued: Future[Outcome] | None) -> Outcome:
+        """Wait for a write that is `queued` on this node, or propose it if that is None."""
+        timeout_s, request_id = self._deadline_s + _GRACE_S, write.request_id
         try:
-            outcome = self._replicator.write(envelope, scoped_id, self._deadline_s + _GRACE_S)
+            if queued is None:
+                return self._replicator.write(write.envelope, write.scoped_id, timeout_s)
+            return queued.result(timeout_s)
         except TimeoutError as error:
             raise OutcomeUnknown(
                 f"no outcome within {self._deadline_s:g} s, request id {request_id.hex()}",
@@ -222,7 +239,6 @@ class CommandWriter:
         except OutcomeUnknown as error:
             error.request_id = request_id
             raise
-        return unwrap_outcome(redact_outcome(outcome, actor))
 
     def record_in_audit_log(self, command: Command, actor: Actor) -> None:
         """Record in the audit log what the actor is about to do, if the cluster accepts writes.

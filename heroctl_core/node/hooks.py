@@ -15,6 +15,7 @@ from ..raft.interface import Mode
 from ..state.extensions import Extension
 
 if TYPE_CHECKING:
+    from ..catalogue.call_queue import CallQueue
     from ..raft.runtime import Runtime
 
 _POLL_INTERVAL_S: Final = 0.1
@@ -29,10 +30,11 @@ class ExtensionHooks:
     The thread is not started if there are no extensions.
     """
 
-    def __init__(self, runtime: Runtime, extensions: Sequence[Extension]) -> None:
+    def __init__(self, runtime: Runtime, extensions: Sequence[Extension], calls: CallQueue) -> None:
         """Record the initial epoch. Call this before the runtime starts and can change it."""
         self._runtime = runtime
         self._extensions = extensions
+        self._calls = calls
         self._epoch = 0 if _is_first_start_after_restore(runtime) else runtime.machine.epoch
         self._mode: Mode | None = None
         self._stopped = threading.Event()
@@ -41,12 +43,14 @@ class ExtensionHooks:
         )
 
     def start(self) -> None:
-        """Start the polling thread if there are extensions."""
+        """Start the polling thread and the thread for calls, if there are extensions."""
         if self._extensions:
+            self._calls.start()  # No thread can be started later, in an `atexit` function.
             self._thread.start()
 
     def close(self) -> None:
-        """Stop polling and wait for any running hook. Call this before closing the runtime."""
+        """Wait for queued calls and any running hook. Call this before closing the runtime."""
+        self._calls.close()
         self._stopped.set()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
@@ -96,6 +100,7 @@ class ExtensionHooks:
 
     def _poll_until_stopped(self) -> None:
         while not self._stopped.wait(_POLL_INTERVAL_S):
+            self._calls.fail_expired()
             self.call_due_hooks()
 
 

@@ -249,6 +249,8 @@ class RaftStatus:
     _unconfirmed_warning: str | None = field(default=None, kw_only=True)  # One of `warnings`.
     # The command schema of each member by name, or 0 if it is not known.
     _schemas: tuple[tuple[str, int], ...] = field(default=(), kw_only=True)
+    # The name of an extension and of a member, for each extension that a member has registered.
+    _extensions: tuple[tuple[str, str], ...] = field(default=(), kw_only=True)
 
     @property
     def is_upgraded(self) -> bool:
@@ -276,6 +278,11 @@ class RaftStatus:
 def list_members_without_schema(status: RaftStatus, schema: int) -> list[str]:
     """Return the names of the members that are not known to support a command schema."""
     return [name for name, known in status._schemas if known < schema]
+
+
+def list_members_with_older_schema(status: RaftStatus, schema: int) -> list[str]:
+    """Return the names of the members that are known to lack a command schema."""
+    return [name for name, known in status._schemas if 0 < known < schema]
 
 
 def has_schema(status: RaftStatus, schema: int) -> bool:
@@ -310,6 +317,9 @@ class Replicator(Protocol):
         Raises:
             TimeoutError: There is no outcome after `timeout_s` seconds.
         """
+
+    def check_not_engine_thread(self) -> None:
+        """Raise UsageError on the engine thread, which must never wait for an outcome."""
 
     def time_ms(self) -> int:
         """Return the replicated state's current time in Unix milliseconds.

@@ -118,7 +118,7 @@ class RaftNode:
         self.stalls = StallDetector(self, get_ack_age_s)
         applied = log.dump.index if log.dump else log.entries[0][1]
         self.core = RaftCore(member_id, log, CoreCallbacks(self), applied_index=applied)
-        self.replication = Replication(self.core, log, send)
+        self.replication = Replication(member_id, self.core, log, send, self.extensions)
         self.sender = DumpSender(dumps, clock, send)
         self.receiver = DumpReceiver(dumps)
         self.leadership = Leadership(self)

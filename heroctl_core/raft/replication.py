@@ -10,16 +10,18 @@ from __future__ import annotations
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from .. import limits
 from ..errors import Damaged
 from .guard import Entry
+from .log.entry_log import RaftLog
 from .log.unloading import ReadPostponed, get_data_size
+from .members.compatibility import Extensions, find_unsupported_call
 from .members.membership import Configuration
-from .pysyncobj_adapter import DurableLog, RaftCore
+from .pysyncobj_adapter import RaftCore
 
 WINDOW_MESSAGES: Final = 64
 WINDOW_BYTES: Final = 8 * limits.MIB
@@ -50,6 +52,8 @@ class FollowerProgress:
     in_flight_bytes: int = 0
     is_read_postponed: bool = False  # The entries that it needs could not be read from disk.
     shortcut: SnapshotShortcut | None = None
+    # An entry that it cannot apply, and the extensions that it had when that was found.
+    withheld: tuple[int, Extensions] = (0, {})
 
     def has_window_space(self) -> bool:
         if self.probing:
@@ -70,16 +74,27 @@ class FollowerProgress:
 
 
 class Replication:
-    """Sends AppendEntries on the leader. `send(member_id, frame)` queues a frame."""
+    """Sends AppendEntries on the leader. `send(member_id, frame)` queues a frame.
+
+    A follower gets no extension call that it would have to run but cannot, according to
+    `extensions`. It gets a Raft snapshot that covers the call instead.
+    """
 
     def __init__(
-        self, core: RaftCore, log: DurableLog, send: Callable[[str, list[object]], None]
+        self,
+        member_id: str,
+        core: RaftCore,
+        log: RaftLog,
+        send: Callable[[str, list[object]], None],
+        extensions: Mapping[str, Extensions],
     ) -> None:
+        self._member_id, self._extensions = member_id, extensions
         self._core = core
         self._log = log
         self._send = send
         self.followers: dict[str, FollowerProgress] = {}
         self.seq = 0
+        self.withheld_index = 0  # The next Raft snapshot must cover this entry.
         self.needs_snapshot: set[str] = set()
         self.acknowledged_indexes: dict[
             str, int
@@ -107,9 +122,14 @@ class Replication:
         core, log = self._core, self._log
         first, last = log.entries[0][1], log.entries[-1][1]
         sent = False
+        own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
         while (next_index := core.next_index(member_id)) <= last and follower.has_window_space():
             if next_index <= first or follower.shortcut:
                 self.needs_snapshot.add(member_id)
+                return sent
+            if next_index <= follower.withheld[0] and theirs == follower.withheld[1]:
+                if log.dump is not None and log.dump.index >= follower.withheld[0]:
+                    self.needs_snapshot.add(member_id)
                 return sent
             batch, size = _build_entry_batch(log.entries, next_index - first)
             try:
@@ -122,6 +142,10 @@ class Replication:
             except Damaged:  # Compaction repairs the log, and the follower then gets a snapshot.
                 return sent
             follower.is_read_postponed = False
+            if own and (index := find_unsupported_call(batch, own, theirs)):
+                follower.withheld = index, theirs
+                self.withheld_index = max(index, self.withheld_index)
+                continue
             self._send_append_entries(member_id, log.entries[next_index - 1 - first], batch)
             follower.in_flight.append((self.seq, size))
             follower.in_flight_bytes += size

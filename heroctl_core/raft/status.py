@@ -108,6 +108,11 @@ def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStat
         members=node.list_members(),
         outdated_members=tuple(name for name, schema in schemas if schema < SCHEMA),
         _schemas=schemas,
+        _extensions=tuple(
+            (extension, spec.name)
+            for member_id, spec in node.configuration.members.items()
+            for extension in node.extensions.get(member_id, ())
+        ),
         diverged=node.divergence.warning,
         leader_changes=node.leader_changes,
         failed_installs=node.compaction.failed_installs,

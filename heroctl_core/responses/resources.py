@@ -143,6 +143,15 @@ class ExtensionRowJson(TypedDict):
 
 
 @component
+class CallResultJson(TypedDict):
+    """`result` is absent if the call had none, or if `is_result_evicted` says that it is gone."""
+
+    revision: int
+    result: NotRequired[Base64]
+    is_result_evicted: NotRequired[bool]
+
+
+@component
 class LockJson(DocumentJson[Literal["lock"]]):
     holder: str
     note: str

@@ -5,14 +5,15 @@ Binary values are base64-encoded in JSON. catalogue/extensions.py checks the per
 
 from __future__ import annotations
 
+import base64
 from typing import Final
 
 from ..base.text import from_base64
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.extensions import ExtensionTable
-from ..errors import CommandRejected, UsageError
+from ..errors import CommandRejected, NotApplied, UsageError
 from ..responses.common import Base64, PageJson
-from ..responses.resources import ExtensionRowJson
+from ..responses.resources import CallResultJson, ExtensionRowJson
 from ..values.rows import ExtensionRow
 from . import documents
 from .declaration import operation
@@ -20,7 +21,7 @@ from .node_interface import ApiNode
 from .query import CONSISTENCY, Query
 from .resource_routes import PAGE_QUERY, encode_page, read_page_limit
 from .route import Retry
-from .wire import ApiCall, ApiReply, build_write_reply
+from .wire import ApiCall, ApiReply
 
 _KEY: Final = Query("the key of a single row to return")
 
@@ -52,30 +53,40 @@ def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -
     return ApiReply(encode_page(table.table, items, limit))
 
 
-@operation("POST /v1/extensions/{name}", retry=Retry.WITH_KEY, body="call")
+@operation("POST /v1/extensions/{name}", retry=Retry.WITH_KEY, body="call", returns=CallResultJson)
 def call_extension(
     node: ApiNode, actor: Actor, name: str, call: ApiCall, *, payload: Base64
 ) -> ApiReply:
-    """Replicate a payload and have the extension apply it on every node."""
+    """Pass a payload to the extension, replicate its changes and return its result."""
     try:
         data = from_base64(payload)
     except ValueError as error:
         raise documents.make_invalid_error("call: payload is not base64") from error
     table = _get_permitted_table(node, actor, name, "write")
-    return build_write_reply(table.call(data, request_id=call.request_id, actor=actor))
+    called = table.call(data, request_id=call.request_id, actor=actor)
+    document: CallResultJson = {"revision": called.revision}
+    if called._is_evicted:
+        document["is_result_evicted"] = True
+    elif called.result is not None:
+        document["result"] = base64.b64encode(called.result).decode()
+    return ApiReply(document, revision=called.revision)
 
 
 def _get_permitted_table(node: ApiNode, actor: Actor, name: str, *actions: str) -> ExtensionTable:
     """Return the table named in the path if the actor may perform one of `actions` on it.
 
-    Permissions are checked first, so that other callers cannot learn which tables exist.
+    Permissions are checked first, so that other callers cannot learn which tables exist. If
+    only other members have the extension, NotApplied makes a client try another node.
     """
     if not any(actor.may(action, "extension", name) for action in actions):
         raise actor.build_denial(f"{actions[0]} extension {name}")
-    if name not in node.extensions:
-        raise CommandRejected(
-            "not_found",
-            f"this node has no extension {name}",
-            hint="send the request to a node embedded in the service that registers the extension",
-        )
-    return node.extensions[name]
+    if name in node.extensions:
+        return node.extensions[name]
+    message = f"this node has no extension {name}"
+    if members := [m for extension, m in node.status().raft._extensions if extension == name]:
+        raise NotApplied(message, hint=f"send the request to node {' or '.join(sorted(members))}")
+    raise CommandRejected(
+        "not_found",
+        message,
+        hint="send the request to a node embedded in the service that registers the extension",
+    )

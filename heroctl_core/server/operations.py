@@ -334,6 +334,9 @@ class _DryRunReplicator:
     def write(self, command: bytes, _request_id: bytes, _timeout_s: float) -> Outcome:
         return self.machine.apply(command, Stamp(0, self._time_ms))
 
+    def check_not_engine_thread(self) -> None:
+        pass
+
     def time_ms(self) -> int:
         return self._time_ms
 

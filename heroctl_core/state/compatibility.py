@@ -27,6 +27,7 @@ OLDEST_SCHEMA: Final[int] = _VERSIONS[1][0]  # Older nodes cannot form a cluster
 LOCKS_SCHEMA: Final[int] = TakeLock.since_schema  # These nodes also understand the lock messages.
 # Nodes with this schema protect allocations, and record the revisions of statuses and restores.
 ALLOCATIONS_SCHEMA: Final = 9
+EFFECTS_VERSION: Final = 5  # Extension calls of an older version run as in release 0.6.0.
 SCHEMA_BY_VERSION: Final = {version: needed for version, (needed, _) in _VERSIONS.items()}
 OLDEST_WRITTEN_VERSION: Final = 2
 

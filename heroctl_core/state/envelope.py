@@ -8,8 +8,9 @@ from typing import Any, Final, TypeGuard
 from ..base.codec import pack, unpack
 from .cluster_commands import CommitRestore
 from .command_kinds import FIELD_COUNTS, KINDS, from_operation, to_operation
-from .commands import EXPECT, CallExtension, Command, PutJobStatus
+from .commands import EXPECT, CallExtension, Command, CommitEffects, PutJobStatus
 from .compatibility import (
+    EFFECTS_VERSION,
     LEGACY_BODIES,
     MAY_NEED_NEWER_VERSION,
     OLDEST_WRITTEN_VERSION,
@@ -21,6 +22,7 @@ from .compatibility import LOCKS_SCHEMA as LOCKS_SCHEMA
 from .compatibility import OLDEST_SCHEMA as OLDEST_SCHEMA
 from .compatibility import SCHEMA as SCHEMA
 from .compatibility import VERSION as VERSION
+from .extensions import PREFIX
 
 REQUEST_ID_BYTES: Final = 16
 _STAMP_BYTES: Final = 6  # In a request id, 10 random bytes follow the timestamp.
@@ -98,6 +100,12 @@ def encode_parts(
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
+def replace_command(data: bytes, command: CallExtension | CommitEffects) -> bytes:
+    """Encode the request of an encoded call again, with the command that a node chose for it."""
+    kind, body = to_operation(command)
+    return pack([kind, EFFECTS_VERSION, *decode_parts(data)[2:6], body])
+
+
 _KNOWN_TO_ALL: Final = frozenset(
     kind for kind, schema in SCHEMA_BY_KIND.items() if schema <= OLDEST_SCHEMA
 )
@@ -130,11 +138,14 @@ def read_called_extension(data: bytes) -> tuple[str, int] | None:
     return (name, version) if type(name) is str and type(version) is int else None
 
 
-def read_restored_extension_versions(data: bytes) -> dict[str, int]:
-    """Return the extension version of each table that an encoded restore commit installs.
+def read_written_extension_versions(data: bytes) -> dict[str, int]:
+    """Return the extension version of each table that encoded effects or a restore commit write.
 
     The result is empty for any other command.
     """
+    if KINDS.get(data[1]) is CommitEffects:
+        name, version = decode_parts(data)[6][:2]
+        return {PREFIX + name: version}
     if KINDS.get(data[1]) is not CommitRestore:
         return {}
     # An older body ends with `paused` or with `seen`, whose values are bytes.

@@ -1,14 +1,15 @@
 """Extension tables: rows named `ext-NAME` that an embedding service writes with its own rules.
 
 The state machine stores, fingerprints, saves and loads these tables like its own, whether or not
-the extension is registered. Only applying a call requires the extension.
+the extension is registered. A call runs on the node that receives it, and the Raft log carries its
+effects (effects.py), so user code can neither stop a node nor change history.
 
-The Raft log carries the input of a call, not the resulting rows: rows computed before their
-position in the log is known would let two calls overwrite each other. Every voter must therefore
-have the extension before its first call, and a node writes a Raft snapshot when it closes. The
-version that wrote the rows is stored with the table, not in a row, so that different releases have
-the same fingerprints. A refusal is returned as a value. An exception stops the node, because it may
-have occurred on this machine only.
+CallExtension, the command of release 0.6.0, carries the payload instead, and every node runs it. It
+remains for old logs, mixed clusters and the calls that catalogue/call_rounds.py names. An exception
+then stops the node, because it may have occurred on this machine only.
+
+The version that wrote the rows is stored with the table, not in a row, so that different releases
+have the same fingerprints.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final, Generic, TypeVar
 
 from ..kinds import EXTRA_SECTIONS, KINDS
 from .table_view import TableView
@@ -32,6 +33,8 @@ TASKS: Final = KINDS["task"].table
 SHARED_CONFIG: Final = "ext-heroctl-cluster"
 _RESERVED_SECTIONS: Final = (*BUILTIN_SECTIONS, SHARED_CONFIG)
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
+_Row_co = TypeVar("_Row_co", covariant=True)
+_Result_co = TypeVar("_Result_co", covariant=True)
 
 
 def is_extension(kind: str) -> bool:
@@ -51,11 +54,12 @@ def is_extension_name(name: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class CallStamp:
-    """The deterministic context of an extension call. Use it instead of the local clock.
+    """The context of an extension call.
 
     Attributes:
-        revision: The state revision right after the call.
-        time_ms: The leader's time in Unix milliseconds. It never decreases.
+        revision: The state revision right after the call. A call that reads it runs on every node,
+            so it must be deterministic and cannot return a Reply.
+        time_ms: The cluster's time in Unix milliseconds. It never decreases from call to call.
         version: The version of the extension on the node that made the call.
     """
 
@@ -79,8 +83,22 @@ class Refusal:
     message: str
 
 
+@dataclass(frozen=True)
+class Reply(Generic[_Row_co, _Result_co]):
+    """The value that an extension returns to change rows and give the caller a result.
+
+    Attributes:
+        changes: The new row for each changed key; None deletes the row. It may be empty.
+        result: The value of `call(...).result`: bytes, or the `result_type` of a typed extension.
+            It may take 64 KiB.
+    """
+
+    changes: Mapping[str, _Row_co | None]
+    result: _Result_co
+
+
 Changes = Mapping[str, bytes | None]  # The new row for each key; None deletes the row.
-Apply = Callable[[TableView, bytes, CallStamp], Changes | Refusal]
+Apply = Callable[[TableView, bytes, CallStamp], Changes | Reply[bytes, bytes | None] | Refusal]
 
 
 def _do_nothing(*_: object) -> None:
@@ -111,21 +129,19 @@ class Extension:
         print(table.get("dark-mode"))
     ```
 
-    `apply` returns the new row of each changed key (None deletes the row), or a Refusal. Every node
-    runs it for every call, and again when replaying its log, so **it must be pure**: the same rows,
-    payload and stamp must produce the same changes in every process and release. It must not use
-    the clock, randomness, I/O or global state. `rows` is read-only and valid only during the call.
+    `apply` returns the new row of each changed key (None deletes the row), a Reply or a Refusal. It
+    runs on the node that receives the call, and an exception reaches the caller as Invalid. It runs
+    again if another call changed what it read, so **it must have no side effects**. `rows` is
+    read-only and valid only during the call.
 
-    **An exception in `apply` stops the node. It therefore stops every node, again after each
-    restart**, until they run an `apply` that can handle that call, because the intended effect is
-    unknown. Each call is tried before it is proposed, which catches most such calls but not all.
+    Every node runs a call that reads `stamp.revision` or changes more than 256 KiB, and any call
+    while a member runs release 0.6.0. Such a call must be deterministic, and an exception in it
+    stops the nodes.
 
-    Increase `version` when the effect of a payload changes. A call carries the version of the node
-    that made it, and an old call must keep its old effect (check `stamp.version`). A call waits
-    until all voters have that version of the extension or a newer one, so an ordinary call of the
-    new version can migrate the rows to a new format.
+    Increase `version` when the format of the rows changes. A call waits until all voters that
+    register the extension have its version, so it can migrate the rows.
 
-    The hooks run on this node's threads and concern only this node. See docs/how-to/embedding.md.
+    The hooks run on this node's threads and concern only this node. See docs/how-to/extensions.md.
 
     Attributes:
         name: The name of the extension. Its table is called ext-NAME.
@@ -169,14 +185,21 @@ class Extension:
         """The name of the extension's table in archives, watches and views."""
         return PREFIX + self.name
 
+    @property
+    def _apply_old_call(self) -> Apply:
+        return self.apply
+
 
 def run_extension(
-    extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp
-) -> dict[str, bytes | None] | Refusal:
-    """Call an extension's `apply` function and return its changes or its Refusal.
+    extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp, *, is_old: bool
+) -> tuple[dict[str, bytes | None] | Refusal, Reply[Any, Any] | None]:
+    """Call an extension's `apply` function, and return its changes or Refusal, and any Reply.
 
-    Exceptions from `apply` propagate. Any other return value, such as the None from a forgotten
-    `return`, raises TypeError or ValueError.
+    With `is_old`, the changes must be exactly those that release 0.6.0 computes. Exceptions from
+    `apply` propagate. Any other return value, such as the None from a forgotten `return`, raises
+    TypeError or ValueError.
     """
-    result = extension.apply(rows, payload, stamp)
-    return result if isinstance(result, Refusal) else dict(result)
+    returned = (extension._apply_old_call if is_old else extension.apply)(rows, payload, stamp)
+    if isinstance(returned, Reply):
+        return dict(returned.changes), returned
+    return returned if isinstance(returned, Refusal) else dict(returned), None

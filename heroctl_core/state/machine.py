@@ -10,20 +10,22 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import groupby
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final
 
 from .. import limits
 from ..errors import StateDefect
 from . import acl, backups, ingress, locks, metrics, staging
 from .audit import UNAUDITED_KINDS, Audit, is_restore
 from .cluster_commands import CommitRestore, PutSharedConfig
-from .commands import CloseKeyring, PutKeyring, ResealSecret
+from .commands import CallExtension, CloseKeyring, CommitEffects, PutKeyring, ResealSecret
+from .compatibility import EFFECTS_VERSION
+from .effects import Turns, are_conditions_met, parse_effects
 from .envelope import UnknownKind, decode_parts
 from .events import WatchHistory
 from .extensions import Extension, is_extension
 from .journal import Journal, compute_state_fingerprint
 from .lock_commands import BreakLock, DropLocks, TakeLock
-from .outcome import Applied, Outcome, Rejected, Stamp
+from .outcome import Applied, Outcome, Rejected, Stale, Stamp
 from .requests import RequestTable
 from .rows import BACKUPS, KINDS, NOT_ARCHIVED, Lease, RuleViolation, StateRows
 from .rules import RULES
@@ -38,6 +40,8 @@ _UNWATCHED: Final = frozenset(
     command.kind
     for command in (CloseKeyring, CommitRestore, PutKeyring, PutSharedConfig, ResealSecret)
 )
+_CALL: Final[int] = CallExtension.kind
+_EFFECTS: Final[int] = CommitEffects.kind
 _BUILTIN_TABLES: Final = frozenset({*KINDS, *NOT_ARCHIVED, staging.RESTORE})  # the built-in tables
 # Backups do not contain the effects of these commands.
 _NOT_JOURNALED: Final = frozenset(command.kind for command in (BreakLock, DropLocks, TakeLock))
@@ -197,6 +201,7 @@ class StateMachine:
         # The id of the restore for which `_replaced_view` is captured.
         self._captured_restore_id: str | None = None
         self._replaced_view: View | None = None
+        self.turns = Turns()
 
     @property
     def extensions(self) -> tuple[Extension, ...]:
@@ -259,6 +264,11 @@ class StateMachine:
         return self._rows.lock_changes
 
     @property
+    def old_calls(self) -> int:
+        """The number of calls from before schema 10 that were applied since the last load."""
+        return self._rows.old_calls
+
+    @property
     def active_restore(self) -> tuple[str, int] | None:
         """The id of the online restore in progress and the time of its latest rows, or None."""
         return staging.get_active_restore(self._rows)
@@ -311,6 +321,8 @@ class StateMachine:
                 _describe_expired_request(request_ms, rows.time_ms),
                 rows.revision,
             )
+        if kind == _EFFECTS and (unmet := self._check_conditions(body)) is not None:
+            return unmet  # It is neither remembered nor audited, so the call can run again.
         outcome: Outcome
         is_watched = kind not in _UNWATCHED
         view_before_restore = None if is_watched or kind != CommitRestore.kind else self.view()
@@ -331,11 +343,35 @@ class StateMachine:
                 if self.journal is not None and kind not in _NOT_JOURNALED:
                     self.journal.append_events(rows.time_ms, rows.events)
                 rows.events.clear()
-            outcome = Applied(rows.revision)
+            is_call = kind in (_EFFECTS, _CALL) and rows.command_version >= EFFECTS_VERSION
+            outcome = (
+                self._record_call(request_id, kind, body) if is_call else Applied(rows.revision)
+            )
         requests.record(request_id, request_ms, rows.time_ms, outcome)
         if rows.command_version >= 2 and kind not in UNAUDITED_KINDS:
-            self.audit.add(rows.time_ms, actor, source, kind, body, outcome)
+            audited_kind = _CALL if kind == _EFFECTS else kind
+            self.audit.add(rows.time_ms, actor, source, audited_kind, body, outcome)
         return outcome
+
+    def _check_conditions(self, body: list[Any]) -> Rejected | None:
+        """Return the outcome of effects that must not be committed, or None."""
+        rows, effects = self._rows, parse_effects(body)
+        if effects is None:
+            return Rejected("invalid", "the effects of a call are malformed", rows.revision)
+        is_stale = not are_conditions_met(effects, rows, self._requests)
+        self.turns.record(effects, rows.time_ms, is_stale=is_stale)
+        return Stale("conflict", "the call read outdated rows", rows.revision) if is_stale else None
+
+    def _record_call(self, request_id: bytes, kind: int, body: list[Any]) -> Applied:
+        """Store the result of an applied call and the time that it used, and return its outcome."""
+        result, used_ms = None, self._rows.time_ms
+        if kind == _EFFECTS:
+            effects = CommitEffects(*body)
+            result, used_ms = effects.result, effects.time_ms
+        if used_ms:
+            self._requests.call_times_ms[body[0]] = used_ms
+        self._requests.store_result(request_id, result)
+        return Applied(self._rows.revision, result)
 
     def ensure_journal(self) -> Journal:
         """Return the journal of recent changes for continuous backup, creating it if needed.
@@ -409,6 +445,11 @@ class StateMachine:
     def extension_versions(self) -> dict[str, int]:
         """The version of the extension that wrote each table, where it is known."""
         return _collect_extension_versions(self._rows.tables)
+
+    def get_extension_version(self, kind: str) -> int:
+        """Return the version of the extension that wrote a table, or 0. Thread-safe."""
+        table = self._rows.tables[kind]
+        return table.version if table.count else 0
 
     def view(self) -> View:
         """Return an immutable view of the current state. Only the apply thread may call this.

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Literal
+
+from ..errors import HeroctlError
+
+# The result of a call: None if it had none, or False if it is no longer stored.
+StoredResult = bytes | Literal[False] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +34,14 @@ class Applied:
     """
 
     revision: int
+    _result: StoredResult = field(default=None, repr=False)
+
+    @property
+    def result(self) -> bytes | None:
+        """The result of an extension call that returned a Reply, or None. See `CallResult`."""
+        if self._result is False:
+            raise build_evicted_result_error(self.revision)
+        return self._result
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,4 +59,17 @@ class Rejected:
     revision: int
 
 
+@dataclass(frozen=True, slots=True)
+class Stale(Rejected):
+    """The outcome of effects whose conditions failed. The node runs the call again."""
+
+
 Outcome = Applied | Rejected
+
+
+def build_evicted_result_error(revision: int) -> HeroctlError:
+    """Return the error for reading a result that made room for newer ones."""
+    return HeroctlError(
+        f"the call was applied at revision {revision}, but its result is no longer stored",
+        hint="do not repeat the call; read the extension's rows instead",
+    )

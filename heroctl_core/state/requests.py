@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import crc32, pack, pack_list, unpack
-from .outcome import Applied, Outcome, Rejected
+from .outcome import Applied, Outcome, Rejected, StoredResult
 
 _DUMP_BYTES_MAX: Final = 64 * limits.MIB
 _ENTRIES_PER_PART: Final = 500
@@ -46,6 +46,7 @@ class RequestTable:
     __slots__ = (
         *("_buckets", "_count", "_evicted_count", "_locations", "_oldest_locations", "_oldest_ms"),
         *("_oldest_stamps", "_packed_chunks", "_rejections", "_stamps", "horizon_ms"),
+        *("_evicted_results", "_results", "_results_bytes", "call_times_ms"),
     )
 
     def __init__(self) -> None:
@@ -60,6 +61,10 @@ class RequestTable:
         self._count = 0
         self._oldest_ms = 0  # the timestamp of the oldest entry
         self.horizon_ms = -1
+        self._results: dict[bytes, bytes] = {}  # of extension calls by request id, oldest first
+        self._results_bytes = 0
+        self._evicted_results: set[bytes] = set()  # the requests whose result made room
+        self.call_times_ms: dict[str, int] = {}  # the newest time that each extension has used
 
     def __len__(self) -> int:
         return self._count
@@ -67,7 +72,24 @@ class RequestTable:
     def get_outcome(self, request_id: bytes) -> Outcome | None:
         """Return the remembered outcome of a request, or None."""
         revision = self._find_revision(request_id)
-        return self._rejections.get(request_id) if revision is None else Applied(revision)
+        if revision is None:
+            return self._rejections.get(request_id)
+        return Applied(revision, self._get_result(request_id))
+
+    def _get_result(self, request_id: bytes) -> StoredResult:
+        return False if request_id in self._evicted_results else self._results.get(request_id)
+
+    def store_result(self, request_id: bytes, result: StoredResult) -> None:
+        """Store the result of a call before its outcome, and evict results beyond the limit."""
+        if result is False:
+            self._evicted_results.add(request_id)
+        elif result is not None:
+            self._results[request_id] = result
+            self._results_bytes += len(result)
+        while self._results_bytes > limits.RESULTS_BYTES:
+            oldest = next(iter(self._results))
+            self._results_bytes -= len(self._results.pop(oldest))
+            self._evicted_results.add(oldest)
 
     def _find_revision(self, request_id: bytes) -> int | None:
         """Return the revision of an applied request, or None."""
@@ -118,6 +140,10 @@ class RequestTable:
         self._advance_oldest_chunk()
         location = self._oldest_locations[self._evicted_count]
         if isinstance(location, int):
+            if self._results or self._evicted_results:
+                request_id = self._buckets[location][:_ID_BYTES]
+                self._results_bytes -= len(self._results.pop(request_id, b""))
+                self._evicted_results.discard(request_id)
             self._buckets[location] = self._buckets[location][_RECORD_BYTES:]
         else:
             self._rejections.pop(location, None)
@@ -147,6 +173,9 @@ class RequestTable:
         other._locations, other._stamps = self._locations.copy(), self._stamps.copy()
         other._evicted_count, other._count = self._evicted_count, self._count
         other._oldest_ms, other.horizon_ms = self._oldest_ms, self.horizon_ms
+        other._results, other._results_bytes = self._results.copy(), self._results_bytes
+        other._evicted_results = self._evicted_results.copy()
+        other.call_times_ms = self.call_times_ms.copy()
         return other
 
     def to_bytes(self) -> bytes:
@@ -155,7 +184,9 @@ class RequestTable:
 
     def iter_serialized_parts(self) -> Iterator[bytes]:
         """Yield the result of `to_bytes` in parts, each of which takes little time and memory."""
-        yield from pack_list(2, [self.horizon_ms])
+        # Older releases cannot read call times or results, which only schema 10 produces.
+        head = [self.horizon_ms, self.call_times_ms] if self.call_times_ms else [self.horizon_ms]
+        yield from pack_list(len(head) + 1, head)
         fragments = pack_list(len(self), self._iter_outcome_entries())
         while part := b"".join(islice(fragments, _ENTRIES_PER_PART)):
             yield part
@@ -165,10 +196,13 @@ class RequestTable:
         """Deserialize the output of `to_bytes`, or raise ValueError."""
         table = cls()
         try:
-            table.horizon_ms, entries = unpack(data, max_bytes=_DUMP_BYTES_MAX)
+            table.horizon_ms, *call_times, entries = unpack(data, max_bytes=_DUMP_BYTES_MAX)
+            table.call_times_ms = dict(*call_times)
             for request_id, stamp_ms, revision, *refusal in entries:
                 if type(request_id) is not bytes or len(request_id) != _ID_BYTES:
                     raise TypeError(f"a request id must have {_ID_BYTES} bytes")
+                if len(refusal) == 1:  # This is the result of an applied call instead.
+                    table.store_result(request_id, refusal.pop())
                 if not refusal and type(revision) is not int:
                     raise TypeError("a revision must be an integer")
                 stored = Rejected(refusal[0], refusal[1], revision) if refusal else revision
@@ -184,7 +218,9 @@ class RequestTable:
                 start = offsets[location]
                 offsets[location] = end = start + _RECORD_BYTES
                 record = self._buckets[location][start:end]
-                yield [record[:_ID_BYTES], stamp_ms, int.from_bytes(record[_ID_BYTES:])]
+                entry = [record[:_ID_BYTES], stamp_ms, int.from_bytes(record[_ID_BYTES:])]
+                result = self._get_result(record[:_ID_BYTES])
+                yield entry if result is None else [*entry, result]
             else:
                 rejected = self._rejections[location]
                 yield [location, stamp_ms, rejected.revision, rejected.reason, rejected.message]

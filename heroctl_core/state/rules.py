@@ -1,6 +1,6 @@
 """Map each kind of command to the function (its "rule") that applies it to the state.
 
-This module also defines the rules for jobs, catalog nodes, extension calls and transactions.
+This module also defines the rules for jobs, catalog nodes and transactions.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack
-from ..errors import REJECT_REASONS, CommandRejected, StateDefect
 from ..kinds import KINDS, Kind
 from . import (
     acl,
@@ -35,14 +34,7 @@ from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
 from .compatibility import is_command_kind_in_version, is_expectation_table_in_version
-from .extensions import (
-    PREFIX,
-    CallStamp,
-    Extension,
-    Refusal,
-    is_extension_name,
-    run_extension,
-)
+from .extension_rules import call_extension, commit_effects
 from .rows import (
     BACKUPS,
     RuleViolation,
@@ -54,8 +46,6 @@ from .rows import (
     require_labels,
     require_text,
 )
-from .tables import Table
-from .validation import validate_command
 
 Rule = Callable[[StateRows, list[Any]], None]
 RowAddress = tuple[str, str]  # table and key
@@ -166,98 +156,6 @@ def delete_job(rows: StateRows, body: list[Any]) -> None:
         route = min(rows.job_references.keys[name])
         raise RuleViolation("conflict", f"job {name} is used by {describe_row('ingress', route)}")
     rows.delete("jobs", name)
-
-
-def call_extension(rows: StateRows, body: list[Any]) -> None:
-    """Call an extension and write its changes. The body is [name, version, payload]."""
-    name, version, payload = body
-    if type(name) is not str or not is_extension_name(name):
-        raise RuleViolation("invalid", "a call must name an extension")
-    if type(version) is not int or version < 1 or type(payload) is not bytes:
-        raise RuleViolation("invalid", f"a call of extension {name} must be a version and bytes")
-    result = _run_extension_or_halt(
-        _require_registered_extension(rows, name, version), rows, payload, version
-    )
-    if isinstance(result, Refusal):
-        raise _convert_extension_refusal(result)
-    _write_extension_changes(rows, name, version, result)
-
-
-def commit_effects(rows: StateRows, body: list[Any]) -> None:
-    """Write the changes of a call that ran on one node. No code of the extension runs here."""
-    try:
-        validate_command(c.CommitEffects.kind, body, "", "")
-    except CommandRejected:
-        raise RuleViolation("invalid", "the effects of a call are malformed") from None
-    effects = c.CommitEffects(*body)
-    if effects.refusal is not None:
-        raise _convert_extension_refusal(Refusal(*effects.refusal))
-    _write_extension_changes(rows, effects.name, effects.version, dict(effects.changes))
-
-
-def _write_extension_changes(
-    rows: StateRows, name: str, version: int, result: Mapping[str, object]
-) -> None:
-    if len(result) > limits.TRANSACTION_OPERATIONS:
-        raise RuleViolation(
-            "too_large",
-            f"extension {name} changes {len(result)} rows at once, the limit is "
-            f"{limits.TRANSACTION_OPERATIONS}",
-        )
-    for key in result:
-        require_text(f"a key of extension {name}", key)
-    table = rows.tables.setdefault(PREFIX + name, Table(PREFIX + name))
-    newest_version = max(version, table.version) if table.count else version
-    with rows.rollback_on_error():
-        # The order of events must not depend on the extension's iteration order.
-        for key in sorted(result):
-            _apply_extension_change(rows, name, key, result[key])
-    table.version = newest_version
-
-
-def _convert_extension_refusal(refusal: Refusal) -> RuleViolation:
-    """Convert an extension's refusal to a RuleViolation that holds only plain strings."""
-    reason = next((known for known in REJECT_REASONS if known == refusal.reason), "invalid")
-    try:
-        return RuleViolation(reason, str(refusal.message))
-    except (RecursionError, ValueError):  # The message is a deep or huge value, not text.
-        return RuleViolation(reason, quote_field(refusal.message))
-
-
-def _require_registered_extension(rows: StateRows, name: str, version: int) -> Extension:
-    extension = rows.extensions.get(name)
-    if extension is None or extension.version < version:
-        problem = "is not registered" if extension is None else f"has version {extension.version}"
-        raise StateDefect(
-            f"a command needs extension {name} version {version}, which {problem} on this node",
-            hint=f"open the node with it: ControlPlane.open(..., extensions=[{name}])",
-        )
-    return extension
-
-
-def _run_extension_or_halt(
-    extension: Extension, rows: StateRows, payload: bytes, version: int
-) -> dict[str, bytes | None] | Refusal:
-    stamp = CallStamp(rows.revision + 1, rows.time_ms, version)
-    try:
-        return run_extension(
-            extension, rows.tables[extension.section].current_rows(), payload, stamp
-        )
-    except Exception as error:
-        raise StateDefect(
-            f"extension {extension.name} failed at revision {stamp.revision}: {error!r}",
-            hint="no node can continue: restart all nodes with an apply() that handles this call",
-        ) from error
-
-
-def _apply_extension_change(rows: StateRows, name: str, key: str, row: object) -> None:
-    section = PREFIX + name
-    if row is not None:
-        if type(row) is not bytes:
-            raise RuleViolation("invalid", f"extension {name} returned a non-bytes value for {key}")
-        rows.put(section, key, row)
-    elif rows.tables[section].get(key) is not None:
-        rows.delete(section, key)
 
 
 def apply_transaction(rows: StateRows, body: list[Any], rules: Mapping[int, Rule]) -> None:

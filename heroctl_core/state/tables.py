@@ -98,6 +98,17 @@ class Table:
         self._shared = bytearray(PART_COUNT)  # 1 if a view may share the dict
         self._views: weakref.WeakSet[TableView] = weakref.WeakSet()
 
+    @staticmethod
+    def from_view(view: TableView) -> Table:
+        """Return a private copy of a table. It shares its dicts with `view`, which must be kept."""
+        table = Table(view.kind)
+        table.parts = view.parts.copy()
+        table._orders = list(view.orders or build_sorted_key_caches())
+        table.count, table.fingerprint, table.version = view.count, view.fingerprint, view.version
+        table._shared = bytearray(b"\x01" * PART_COUNT)
+        table._views.add(view)
+        return table
+
     def get(self, key: str) -> bytes | None:
         """Return the row for `key`, or None."""
         # `part_index_for_key` is inlined for speed.

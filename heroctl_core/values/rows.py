@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import base64
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast
 
+from ..state.outcome import build_evicted_result_error
 from ..state.points import Sample
 from .value import serialize_value
 
 if TYPE_CHECKING:
     from ..responses.common import WrittenJson
+
+_T_co = TypeVar("_T_co", covariant=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +33,33 @@ class Written:
     def to_json(self) -> WrittenJson:
         """Return the result as the JSON object that the API sends."""
         return {"revision": self.revision}
+
+
+@dataclass(frozen=True, eq=False)
+class CallResult(Written, Generic[_T_co]):
+    """The result of an extension call that a quorum has committed."""
+
+    _result: Any = field(default=None, repr=False)
+    _is_evicted: bool = field(default=False, repr=False)
+
+    @property
+    def result(self) -> _T_co:
+        """The result in the Reply that `apply` returned, or None if it returned no Reply.
+
+        A retry with the same `request_id` has the result of the first attempt. The cluster keeps
+        the newest 16 MiB of results for this; reading an older one raises HeroctlError.
+        """
+        if self._is_evicted:
+            raise build_evicted_result_error(self.revision)
+        return cast("_T_co", self._result)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Written) and self.revision == other.revision
+
+    def __repr__(self) -> str:
+        return repr(Written(self.revision))
+
+    __hash__ = Written.__hash__
 
 
 @dataclass(frozen=True, slots=True)

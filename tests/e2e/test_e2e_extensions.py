@@ -20,44 +20,39 @@ from heroctl_core.state.table_view import TableView
 from tests.harness.polling import wait
 
 
-def switch(_rows: TableView, payload: bytes, _stamp: CallStamp) -> dict[str, bytes | None]:
+def switch(_rows: TableView, payload: bytes, stamp: CallStamp) -> dict[str, bytes | None]:
     name, _, state = payload.decode().partition("=")
-    return {name: state.encode()}
+    return {name: b"%d" % stamp.revision if state == "revision" else state.encode()}
 
 
 FLAGS = Extension("flags", switch)
 
 
-def test_call_requires_extension_on_every_voter(tmp_path: Path) -> None:
-    """A node that restarts without the extension stops and names what to register."""
+def test_call_that_every_node_runs_requires_the_extension_everywhere(tmp_path: Path) -> None:
+    """A node that restarts without the extension gets a Raft snapshot instead of such a call."""
     cluster = ThreeNodes(tmp_path)
     cluster.extensions = {"n0": [FLAGS], "n1": [FLAGS]}
     try:
         cluster.start()
         cluster.wait_ready()
         flags = cluster.nodes["n0"].extensions["flags"]
+        flags.call(b"dark=on")
         with pytest.raises(NotApplied, match="node n2 has not registered it") as caught:
-            flags.call(b"dark=on")
+            flags.call(b"dark=revision")
         assert "start node n2 with that extension" in str(caught.value.hint)
 
         cluster.stop("n2")
         cluster.extensions["n2"] = [FLAGS]
         cluster.start("n2")
-        wait(lambda: flags.call(b"dark=on"))
+        row = b"%d" % wait(lambda: flags.call(b"dark=revision")).revision
         for plane in cluster.nodes.values():
-            wait(lambda table=plane.extensions["flags"]: table.get("dark") == b"on")
+            wait(lambda table=plane.extensions["flags"]: table.get("dark") == row)
 
         cluster.stop("n2")
-        flags.call(b"dark=off")
+        row = b"%d" % wait(lambda: flags.call(b"dark=revision")).revision
         cluster.extensions["n2"] = []
         cluster.start("n2")
-        fault = wait(lambda: cluster.nodes["n2"].fault)
-        assert isinstance(fault, StateDefect)
-        assert "extension flags version 1, which is not registered" in fault.message
-        cluster.stop("n2")
-        cluster.extensions["n2"] = [FLAGS]
-        cluster.start("n2")
-        wait(lambda: cluster.nodes["n2"].extensions["flags"].get("dark") == b"off")
+        wait(lambda: cluster.nodes["n2"].view().get("ext-flags", "dark") == row)
     finally:
         cluster.close()
 

@@ -95,6 +95,9 @@ class InMemoryReplicator:
         """Apply a command and return its outcome. This only blocks while stalled."""
         return self.propose(command, request_id).result(timeout_s)
 
+    def check_not_engine_thread(self) -> None:
+        """Do nothing, because there is no engine thread."""
+
     def time_ms(self) -> int:
         """Return the wall-clock time, or the state's time if that is later."""
         return max(self._clock.time_ms(), self.machine.time_ms)
@@ -277,7 +280,7 @@ class InMemoryReplicator:
             self._loses_outcomes = losing
 
     def fall_behind(self, stale_state: StateMachine | None = None) -> None:
-        """Serve `stale_state`, or an empty state, until the next read barrier."""
+        """Serve `stale_state`, or an empty state, until the next write or read barrier."""
         with self._lock:
             self._current_machine, self.machine = self.machine, stale_state or StateMachine()
 
@@ -287,6 +290,7 @@ class InMemoryReplicator:
             self._stalled = []
 
     def _apply_command(self, command: bytes, future: Future[Outcome]) -> None:
+        self.machine, self._current_machine = self._current_machine or self.machine, None
         self._index += 1
         self._time_ms = max(self._time_ms, self._clock.time_ms())
         try:

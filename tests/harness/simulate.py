@@ -10,7 +10,8 @@ printed with the command that reproduces it, and the exit code is 1.
 result. `--generations` and `--without fencing` simulate restores and returning old nodes
 (tests/harness/simulated_generations.py). `--locks` and `--without lock-...` simulate processes that
 compete for one lock (tests/harness/simulated_locks.py). `--backups` and `--without backup-...`
-check restores (tests/harness/simulated_backups.py).
+check restores (tests/harness/simulated_backups.py). `--calls` and `--without call-...` add
+extension calls (tests/harness/simulated_calls.py).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from typing import Final
 
 from .invariants import Violation
 from .simulated_backups import BackupModel
+from .simulated_calls import CALLS_WITHOUT, build_world
 from .simulated_generations import GenerationWorld
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
@@ -55,7 +57,7 @@ class Run:
     violation: str | None
     stats: Counter[str]
     digest: str
-    world: str = ""  # "", "generations", "locks" or "backups"
+    world: str = ""  # "", "generations", "locks", "backups" or "calls"
 
     def command(self, without: str | None = None) -> str:
         """Return the command that reproduces this run."""
@@ -75,15 +77,29 @@ def run_seed(seed: int, without: str | None = None, seconds: float = SECONDS) ->
             parts=parts,
             directory=Path(directory) if files else None,
         )
-        try:
-            world.run(seconds)
-        except DEFECTS as error:
-            message = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
-            violation = f"after {world.now_s:.2f} s: {message}"
-            return Run(seed, violation, world.stats, world.digest())
-        finally:
-            world.close()
-        return Run(seed, None, world.stats, world.digest())
+        return _run_world(world, seconds)
+
+
+def run_calls(seed: int, without: str | None = None) -> Run:
+    """Run the Raft simulation with extension calls."""
+    logging.disable(logging.WARNING)  # Nodes log each exception of `apply`.
+    try:
+        world = build_world(seed, LOCKS_VOTERS[seed % len(LOCKS_VOTERS)], without)
+        return _run_world(world, SECONDS, "calls")
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+def _run_world(world: World, seconds: float, name: str = "") -> Run:
+    try:
+        world.run(seconds)
+    except DEFECTS as error:
+        message = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
+        violation = f"after {world.now_s:.2f} s: {message}"
+        return Run(world.seed, violation, world.stats, world.digest(), name)
+    finally:
+        world.close()
+    return Run(world.seed, None, world.stats, world.digest(), name)
 
 
 def run_generations(seed: int, without: str | None = None) -> Run:
@@ -127,6 +143,7 @@ _WORLDS: Final = {
     "generations": run_generations,
     "locks": run_locks,
     "backups": run_backups,
+    "calls": run_calls,
 }
 
 
@@ -151,7 +168,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--start", type=int, default=0, metavar="S", help="first seed (0)")
     parser.add_argument(
         "--without",
-        choices=sorted({*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, FENCING}),
+        choices=sorted({*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, FENCING}),
         help="remove a safeguard",
     )
     parser.add_argument(
@@ -170,6 +187,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="check which state a restore selects",
     )  # fmt: skip
     parser.add_argument(
+        "--calls", dest="world", action="store_const", const="calls",
+        help="simulate extension calls",
+    )  # fmt: skip
+    parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
     options = parser.parse_args(arguments)
@@ -179,6 +200,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seeds = range(options.start, options.start + options.seeds)
     safeguard_world = "generations" if options.without == FENCING else "locks"
     safeguard_world = "backups" if options.without in BACKUPS_WITHOUT else safeguard_world
+    safeguard_world = "calls" if options.without in CALLS_WITHOUT else safeguard_world
     world = options.world or ("" if options.without in {None, *WITHOUT} else safeguard_world)
     if options.without is not None and world != (
         "" if options.without in WITHOUT else safeguard_world

@@ -216,7 +216,7 @@ def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | 
     """Return the outcome of a harmless command, or None for one that was not proposed."""
     node = RecordingNode(directory, create_machine_for(command))
     try:
-        if isinstance(command, c.CommitEffects):  # `submit` refuses them; only a node builds them.
+        if isinstance(command, c.CallExtension | c.CommitEffects):  # A node chooses between them.
             outcome = node._command_writer.submit(command, OPERATOR).result()
         else:
             outcome = node.submit(command).result()

@@ -64,7 +64,9 @@ class Watches(Service):
     ) -> None:
         self._replicator = replicator
         self.time_ms = time_ms  # The clock against which tokens expire.
-        self.collections = WatchableCollections(resources)
+        self.collections = WatchableCollections(
+            resources, lambda: dict(replicator.status()._extensions)
+        )
         self._lock = threading.Lock()
         self._changed = threading.Event()
         self._history = replicator.machine.history

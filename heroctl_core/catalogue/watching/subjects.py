@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from itertools import product
 from typing import TYPE_CHECKING, Final, Literal, Protocol
@@ -12,7 +12,8 @@ from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import quote
 from ...errors import CommandRejected
 from ...state.events import Event
-from ...values.rows import Change
+from ...state.extensions import PREFIX
+from ...values.rows import Change, ExtensionRow
 from ...values.value import RowValue
 from ..access_control.authorization import Actor
 from ..reads import check_list_permission, may_list_any, may_see_table
@@ -47,12 +48,40 @@ class WatchableResource(Protocol):
     def decode_row(self, key: str, row: bytes) -> RowValue: ...
 
 
-class WatchableCollections:
-    """All resource types that can be watched. Thread-safe."""
+class _StoredTable:
+    """The table of an extension that only other members have registered."""
 
-    def __init__(self, resources: Iterable[WatchableResource]) -> None:
-        self._resources = tuple(resources)
+    right, prefix, keyed_by_name = "extension", "", True
+
+    def __init__(self, table: str) -> None:
+        self.noun = self.table = self.collection = table
+
+    def may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
+        return actor.may_see(self.right, self.table.removeprefix(PREFIX))
+
+    def decode_row(self, key: str, row: bytes) -> ExtensionRow:
+        return ExtensionRow(self.table, key, row)
+
+
+class WatchableCollections:
+    """All resource types that can be watched. Thread-safe.
+
+    `_list_extensions` returns the names of the extensions of all members.
+    """
+
+    def __init__(
+        self,
+        resources: Iterable[WatchableResource],
+        _list_extensions: Callable[[], Iterable[str]] = tuple,
+    ) -> None:
+        self._registered, self._list_extensions = tuple(resources), _list_extensions
         self._cached_change = lru_cache(_SHARED_CHANGES)(self.change)
+
+    @property
+    def _resources(self) -> tuple[WatchableResource, ...]:
+        tables = {PREFIX + name for name in self._list_extensions()}
+        stored = sorted(tables.difference(resource.table for resource in self._registered))
+        return (*self._registered, *map(_StoredTable, stored))
 
     def resolve_prefix(self, prefix: str, actor: Actor) -> KeyRange:
         """Resolve a watch prefix to a table and a key prefix.
@@ -114,7 +143,7 @@ class WatchableCollections:
         only_table, prefix = place
         tables = (only_table,) if only_table else dict.fromkeys(r.table for r in self._resources)
         for table in tables:
-            for key, row in view.items(table, prefix):
+            for key, row in view.items(table, prefix) if table in view.tables else ():
                 event: Event = (view.revision, table, key, row, False)
                 if actor.operator or self.may_see(event, actor):
                     yield self.change(view.epoch, event, view.revision)
@@ -137,7 +166,8 @@ class WatchableCollections:
         return [list(entry) for entry in sorted(relevant)]
 
     def _find_resource_type_of_row(self, table: str, key: str) -> WatchableResource:
-        return next(r for r in self._resources if r.table == table and key.startswith(r.prefix))
+        found = (r for r in self._registered if r.table == table and key.startswith(r.prefix))
+        return next(found, None) or _StoredTable(table)
 
     named = DeprecatedAlias("identify_row")
     place = DeprecatedAlias("resolve_prefix")

@@ -6,14 +6,18 @@ from __future__ import annotations
 import base64
 import builtins
 from collections.abc import Callable
+from typing import TypeVar
 
 from ...cache.blocking_cache import LocalCopy
+from ...cache.contents import OnChange
 from ...catalogue.values import invalid_input
-from ...values.rows import ExtensionRow, Written
+from ...values.rows import CallResult, ExtensionRow
 from ..documents import parse_value
 from ..wire import build_path
 from .client import Client
 from .resources import Consistency, RemoteService, fetch_all_pages
+
+T = TypeVar("T")
 
 
 class ExtensionTable(RemoteService):
@@ -23,18 +27,20 @@ class ExtensionTable(RemoteService):
         super().__init__(client)
         self._section, self._path = f"ext-{name}", build_path("extensions", name)
 
-    def call(self, payload: bytes, *, request_id: bytes | str | None = None) -> Written:
-        """Replicate a payload, which the extension's `apply` function handles on every node.
+    def call(
+        self, payload: bytes, *, request_id: bytes | str | None = None
+    ) -> CallResult[bytes | None]:
+        """Pass a payload to the extension's `apply` function, and replicate its changes.
 
-        A Refusal from the extension raises CommandRejected. While a voter has not registered the
-        extension, the call raises NotApplied.
+        A node that has the extension runs the call. A Refusal raises CommandRejected, and an
+        exception in `apply` raises Invalid.
 
         Args:
             payload: The bytes to pass to `apply`.
             request_id: An idempotency key. Reuse it when you retry the write.
 
         Returns:
-            The revision of the write.
+            The revision of the write, and the result if `apply` returned a Reply.
 
         Raises:
             CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
@@ -46,8 +52,9 @@ class ExtensionTable(RemoteService):
         if type(payload) is not bytes:
             raise invalid_input(f"a payload of {self._section} must be bytes")
         body = {"payload": base64.b64encode(payload).decode()}
-        response = self._request("POST", self._path, body=body, request_id=request_id)
-        return Written(response.body["revision"])
+        reply = (self._request("POST", self._path, body=body, request_id=request_id)).body
+        result = base64.b64decode(reply["result"]) if "result" in reply else None
+        return CallResult(reply["revision"], result, "is_result_evicted" in reply)
 
     def get(self, key: str, *, consistency: Consistency = "linearizable") -> bytes | None:
         """Read one row of the extension.
@@ -112,10 +119,15 @@ class ExtensionTable(RemoteService):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
+        return self._follow_decoded(bytes, prefix, on_change)
+
+    def _follow_decoded(
+        self, decode: Callable[[bytes], T], prefix: str, on_change: OnChange[T] | None
+    ) -> LocalCopy[T]:
         return self._follow(
             self._section,
             self._section,
-            lambda document: parse_value(ExtensionRow, document).row,
+            lambda document: decode(parse_value(ExtensionRow, document).row),
             prefix,
             on_change,
         )

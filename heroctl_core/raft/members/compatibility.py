@@ -8,15 +8,18 @@ Extensions, which each node also lists in its hello, are handled the same way.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from ...base.codec import unpack
 from ...errors import FileFault, NotApplied
 from ...state import envelope
+from ...state.commands import CommitEffects
 from ...state.extensions import PREFIX
+from .. import guard
 from ..datadir.directory import DataDirectory
-from .membership import Configuration
+from .membership import Configuration, MemberSpec
 
 Extensions = Mapping[str, int]  # name → version
 _MARKER: Final = "capabilities"
@@ -38,16 +41,19 @@ def find_compatibility_error(
         return None
     refusal = _find_schema_error(command, configuration, schemas)
     if refusal is None and (extension := envelope.read_called_extension(command)) is not None:
-        return _find_extension_error(*extension, configuration, extensions)
-    for kind, version in envelope.read_restored_extension_versions(command).items():
+        # Every member runs this call. Release 0.6.0 checks only voters, so its calls still do.
+        is_old = envelope.required_schema(command) < CommitEffects.since_schema
+        members = {m: s for m, s in configuration.members.items() if s.voter or not is_old}
+        return _find_extension_error(*extension, members, extensions)
+    for kind, version in envelope.read_written_extension_versions(command).items():
         name = kind.removeprefix(PREFIX)
-        # A node that has not registered the extension keeps its rows unchanged.
+        # A node that has not registered the extension only stores its rows.
         registered = {
-            m: s for m, s in configuration.members.items() if name in extensions.get(m, {})
+            m: s
+            for m, s in configuration.members.items()
+            if s.voter and name in extensions.get(m, {})
         }
-        refusal = refusal or _find_extension_error(
-            name, version, Configuration(registered), extensions
-        )
+        refusal = refusal or _find_extension_error(name, version, registered, extensions)
     return refusal
 
 
@@ -74,11 +80,11 @@ def _find_schema_error(
 
 
 def _find_extension_error(
-    name: str, version: int, configuration: Configuration, extensions: Mapping[str, Extensions]
+    name: str, version: int, members: Mapping[str, MemberSpec], extensions: Mapping[str, Extensions]
 ) -> NotApplied | None:
-    for member_id, spec in sorted(configuration.members.items()):
+    for member_id, spec in sorted(members.items()):
         known = extensions.get(member_id, {}).get(name, 0)
-        if spec.voter and known < version:
+        if known < version:
             status = f"has version {known}" if known else "has not registered it"
             status = status if member_id in extensions else "has not been contacted yet"
             return NotApplied(
@@ -88,6 +94,23 @@ def _find_extension_error(
                 "then try again",
             )
     return None
+
+
+def find_unsupported_call(
+    entries: Sequence[guard.Entry], own: Extensions, theirs: Extensions
+) -> int:
+    """Return the index of the last entry with a call that a follower cannot run, or 0.
+
+    `own` holds the leader's extensions, which include those of every call in its log.
+    """
+    if all(theirs.get(name, 0) >= version for name, version in own.items()):
+        return 0
+    for data, index, _ in reversed(entries):
+        commands = unpack(memoryview(data)[1:])[1] if data[0] == guard.REGULAR else ()
+        calls = filter(None, map(envelope.read_called_extension, commands))
+        if any(theirs.get(name, 0) < version for name, version in calls):
+            return index
+    return 0
 
 
 def load_member_capabilities(

@@ -33,8 +33,7 @@ def test_rejection_by_the_extension_reaches_the_caller(catalogue: Catalogue) -> 
     assert caught.value.reason == "invalid"
 
 
-def test_payload_that_breaks_apply_is_not_proposed(catalogue: Catalogue) -> None:
-    """If `apply` raised or returned None for a committed entry, every node would stop."""
+def test_payload_that_breaks_apply_is_refused(catalogue: Catalogue) -> None:
     flags = catalogue.extensions["flags"]
     with pytest.raises(CommandRejected, match="cannot apply this payload: UnicodeDecodeError"):
         flags.call(b"\xff=on")

@@ -1,0 +1,165 @@
+"""Decide what to propose for the calls at the head of a node's queue. No thread or clock is used.
+
+A round runs its calls in order, each against the rows as its predecessors left them, and proposes
+them together. Two kinds of call are proposed with their payload instead of their effects, so that
+every node runs them: a call that reads `stamp.revision`, and one whose changes exceed a log entry.
+So are all calls while a member has an older schema.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
+
+from .. import limits
+from ..base.callbacks import GuardedFuture
+from ..errors import CommandRejected, NotApplied
+from ..state.commands import CallExtension, CommitEffects
+from ..state.envelope import replace_command
+from ..state.extensions import CallStamp, Extension
+from ..state.machine import View
+from ..state.outcome import Outcome
+from ..state.tables import Table
+from .call_effects import CallRun, run_call
+from .writes import PreparedWrite
+
+
+@dataclass(slots=True, eq=False)
+class QueuedWrite:
+    """A call, or another write that waits behind its caller's calls.
+
+    Attributes:
+        write: The command as it was submitted.
+        call: The same command, decoded, if it is a call.
+        may_read: Whether the caller may read the extension's rows, which an exception may quote.
+        deadline_s: The monotonic time at which the write is no longer proposed.
+        is_proposed: Whether the engine has the write now.
+        was_stale: Whether an attempt missed its conditions. A resent copy of it may still commit.
+        run: The latest run of `apply`.
+    """
+
+    write: PreparedWrite
+    call: CallExtension | None
+    may_read: bool
+    deadline_s: float
+    future: Future[Outcome] = field(default_factory=GuardedFuture)
+    is_proposed: bool = False
+    was_stale: bool = False
+    run: CallRun | None = None
+
+
+class Round:
+    """The writes that a node proposes together. They all carry effects, or none does.
+
+    `old_members` names the members that cannot apply effects. If there are any, `view` must be
+    linearizable, because a failure is then reported without going through the log.
+    """
+
+    def __init__(
+        self,
+        extensions: Mapping[str, Extension],
+        view: View,
+        *,
+        time_ms: int,
+        origin: bytes,
+        old_members: Sequence[str],
+    ) -> None:
+        self._extensions, self._view, self._time_ms = extensions, view, time_ms
+        self._origin, self._old_members = origin, old_members
+        self._tables: dict[str, Table] = {}
+        self._has_effects = False
+        self.writes: list[tuple[QueuedWrite, PreparedWrite]] = []
+        self.fallbacks: set[str] = set()  # The extensions whose calls cannot use effects.
+
+    def add(self, queued: QueuedWrite, turn_ms: int) -> bool:
+        """Run a write and add it to the round. Return False if it must wait for the next round.
+
+        Raises:
+            HeroctlError: The write cannot be proposed. This happens only to the first of a round.
+        """
+        try:
+            envelope, has_effects = self._encode(queued, turn_ms)
+        except (CommandRejected, NotApplied):
+            if self.writes:  # The error may be due to an earlier call that does not commit.
+                return False
+            raise
+        if self.writes and has_effects != self._has_effects:
+            return False  # Only effects can require the outcome of their predecessor.
+        self._has_effects = has_effects
+        self.writes.append((queued, queued.write._replace(envelope=envelope)))
+        return True
+
+    def _encode(self, queued: QueuedWrite, turn_ms: int) -> tuple[bytes, bool]:
+        """Return the command to propose, and whether it carries effects."""
+        submitted, call = queued.write.envelope, queued.call
+        if call is None:
+            return submitted, False
+        table = self._get_table(self._extensions[call.name])
+        stamp = CallStamp(self._view.revision + len(self.writes) + 1, self._time_ms, call.version)
+        is_old = bool(self._old_members)
+        run = queued.run = run_call(self._extensions[call.name], call, table, stamp, is_old=is_old)
+        if is_old:
+            self._check_old_members_can_run(run)
+            _write_changes(table, run.effects)
+            return submitted, False
+        after = self.writes[-1][1].scoped_id if self.writes else None
+        effects = replace(run.effects, after=after, origin=self._origin, turn_ms=turn_ms)
+        envelope = replace_command(submitted, effects)
+        if not _fits_entry(envelope):
+            effects = replace(effects, reads=[], fingerprint=run.fingerprint)
+            envelope = replace_command(submitted, effects)
+        needs_revision = run.has_read_revision and run.failure is None
+        has_effects = _fits_entry(envelope) and not needs_revision
+        if not has_effects and run.has_reply:
+            refusal = _describe_impossible_reply(call.name, needs_revision=needs_revision)
+            effects = replace(effects, changes=[], result=None, refusal=refusal)
+            return replace_command(submitted, effects), True
+        _write_changes(table, effects)
+        if not has_effects:
+            self.fallbacks.add(call.name)
+        return envelope if has_effects else replace_command(submitted, call), has_effects
+
+    def _get_table(self, extension: Extension) -> Table:
+        """Return the extension's rows with the changes of this round."""
+        rows = self._view.tables[extension.section]
+        if rows.count and rows.version > extension.version:
+            raise NotApplied(
+                f"version {rows.version} of extension {extension.name} wrote its rows, "
+                f"this node has version {extension.version}",
+                hint="upgrade this program, or use another node",
+            )
+        if extension.name not in self._tables:
+            self._tables[extension.name] = Table.from_view(rows)
+        return self._tables[extension.name]
+
+    def _check_old_members_can_run(self, run: CallRun) -> None:
+        if run.failure is not None and run.effects.refusal is not None:
+            raise CommandRejected(*run.effects.refusal)
+        if run.has_reply:
+            member = min(self._old_members)
+            raise NotApplied(
+                f"extension {run.effects.name} returned a Reply, "
+                f"but node {member} runs a release without results",
+                hint=f"upgrade node {member}, or remove it from the cluster; then try again",
+            )
+
+
+def _fits_entry(envelope: bytes) -> bool:
+    return len(envelope) + limits.ENTRY_OVERHEAD_BYTES <= limits.ENTRY_BYTES
+
+
+def _write_changes(table: Table, effects: CommitEffects) -> None:
+    for key, row in effects.changes:
+        if row is not None:
+            table.put(key, row)
+        elif table.get(key) is not None:
+            table.delete(key)
+
+
+def _describe_impossible_reply(name: str, *, needs_revision: bool) -> list[str]:
+    """Return the refusal of a call that has a result but could only run on every node."""
+    subject = f"extension {name} cannot return a Reply from a call"
+    if needs_revision:
+        return ["invalid", f"{subject} that reads stamp.revision; keep a counter in a row instead"]
+    return ["too_large", f"{subject} whose changes exceed {limits.ENTRY_BYTES} bytes"]

@@ -1,0 +1,221 @@
+"""Extension calls in clusters with a plain server, a lost leader, and nodes of release 0.6.0."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core import (
+    AsyncClient,
+    Client,
+    Invalid,
+    NotApplied,
+    NotFound,
+    TypedExtension,
+    generate_key_file,
+)
+from tests.harness.polling import wait
+from tests.harness.releases import LATEST, install_release
+
+# `STEP` stands for a change of the code. The script runs on this release and on 0.6.0.
+SERVICE = """
+import os, random, signal, sys
+import heroctl_core
+from heroctl_core import ControlPlane, TypedExtension
+
+def apply(rows, command, stamp):
+    if command == "reply":
+        value = rows.get("count", 0) + 1
+        return heroctl_core.Reply({"count": value, "noise": random.random()}, value)
+    if command == "revision":
+        return {"revision": stamp.revision}
+    if command == "append":
+        rows.get("list", []).append(1)
+        return {"list": rows.get("list", [])}
+    return {"total": rows.get("total", 0) + int(os.environ["STEP"]) // command}
+
+name, listen, *peers = sys.argv[1:]
+stop = {signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, stop)
+options = dict(name=name, listen=listen, peers=peers, key_file="key", socket=True, wait_s=0)
+with ControlPlane.open(data_dir=name, extensions=[TypedExtension("t", apply)], **options):
+    signal.sigwait(stop)
+"""
+SERVER = """
+cluster: {{name: heroctl, bootstrap_expect: 0}}
+tls: {{auto: true}}
+node: {{name: server, data_dir: {folder}/server}}
+raft: {{listen: "{listen}", peers: {peers}}}
+api: {{listen: "{api}"}}
+backup: {{encryption_key_file: {folder}/key}}
+"""
+NAMES = ("n0", "n1", "n2")
+
+
+class Service:
+    """Three processes that embed a node with the extension, and optionally `heroctl server`."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        generate_key_file(folder / "key")
+        *self.peers, self.spare, self.api = [f"127.0.0.1:{port}" for port in find_free_ports(5)]
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self, name: str, *, step: int = 1, release: Path | None = None) -> None:
+        env = {"STEP": str(step)} | ({"PYTHONPATH": str(release)} if release else {})
+        self._spawn(name, ["-c", SERVICE, name, self.peers[NAMES.index(name)], *self.peers], env)
+
+    def start_server(self) -> None:
+        config = SERVER.format(
+            folder=self.folder, listen=self.spare, peers=[*self.peers, self.spare], api=self.api
+        )
+        (self.folder / "server.yaml").write_text(config)
+        self._spawn("server", ["-m", "heroctl_cli", "server", "--config", "server.yaml"], {})
+
+    def _spawn(self, name: str, words: list[str], env: dict[str, str]) -> None:
+        with (self.folder / f"{name}.log").open("ab") as log:
+            self.processes[name] = subprocess.Popen(
+                [sys.executable, *words], cwd=self.folder, env=os.environ | env, stderr=log
+            )
+
+    def kill(self, name: str) -> None:
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait()
+
+    def address(self, name: str) -> str:
+        return f"unix:{self.folder / name}/heroctl.sock"
+
+    def connect(self, *names: str) -> Client:
+        return Client([self.address(name) for name in names or NAMES]).within(60)
+
+    def read_rows(self, name: str) -> dict[str, Any]:
+        """Return a node's rows from a watch, which a node without the extension serves too."""
+        with self.connect(name) as client:
+            revision = client.settings.put("barrier", 1).revision
+            with client.extensions["t"].follow() as cache:
+                cache.wait(revision, 60)
+                return {key: TABLE.decode_row(row) for key, row in cache.items()}
+
+    def wait_until_normal(self, members: int = 3) -> None:
+        for name in self.processes:
+            with self.connect(name) as client:
+                wait(
+                    lambda c=client: (
+                        len(c.members.list()) == members and c.status().mode == "NORMAL"
+                    )
+                )
+
+
+TABLE: TypedExtension[Any, Any] = TypedExtension("t", lambda *_: {})
+
+
+@pytest.fixture
+def service(tmp_path: Path) -> Iterator[Service]:
+    service = Service(tmp_path)
+    yield service
+    for name in list(service.processes):
+        service.kill(name)
+
+
+def test_results_are_unique_across_the_loss_of_the_leader(service: Service) -> None:
+    for name in NAMES:
+        service.start(name)
+    service.wait_until_normal()
+    results: list[int] = []
+
+    def count(first: int) -> None:
+        with service.connect(*NAMES[first:], *NAMES[:first]) as client:
+            for _ in range(40):
+                results.append(TABLE.bind(client).call("reply").result)
+
+    with service.connect() as client, ThreadPoolExecutor(6) as pool:
+        leader = client.status().leader
+        assert leader is not None
+        callers = [pool.submit(count, number % 3) for number in range(6)]
+        wait(lambda: len(results) > 30)
+        service.kill(leader)
+        for caller in callers:
+            caller.result()
+    assert sorted(results) == list(range(1, 241))
+    service.start(leader, step=100)
+    rows = [service.read_rows(name) for name in NAMES]
+    assert rows[0] == rows[1] == rows[2] and rows[0]["count"] == 240
+
+
+def test_upgrade_from_the_last_release_then_a_plain_server_joins(
+    service: Service, tmp_path: Path
+) -> None:
+    release = install_release(LATEST, tmp_path / "release")
+    for name in NAMES:
+        service.start(name, release=release)
+    service.wait_until_normal()
+    for number, upgraded in enumerate(NAMES):
+        for name in NAMES:
+            with service.connect(name) as client:
+                for command in (1, "append", "revision"):
+                    TABLE.bind(client).call(command)
+                with pytest.raises(Invalid, match="ZeroDivisionError"):
+                    TABLE.bind(client).call(0)
+        rows = [service.read_rows(name) for name in NAMES]
+        assert rows[0] == rows[1] == rows[2] and rows[0]["total"] == 3 * (number + 1)
+        assert rows[0]["list"] == []  # Release 0.6.0 loses a change in place, so all nodes must.
+        if number:
+            with (
+                service.connect("n0") as client,
+                pytest.raises(NotApplied, match="without results"),
+            ):
+                TABLE.bind(client.within(2)).call("reply")
+        service.kill(upgraded)  # The new release replays the old log.
+        service.start(upgraded)
+        service.wait_until_normal()
+    wait(lambda: all(list((tmp_path / name).rglob("dumps/*.dump")) for name in NAMES))
+    with service.connect() as client:
+        table = TABLE.bind(client)
+        assert table.call("reply").result == 1
+        table.call("append")
+        table.call(1)
+        assert table.call("revision").revision == table.get("revision")
+        expected = table.to_dict()
+        assert (expected["list"], expected["total"]) == ([1], 10)
+    service.kill("n0")
+    service.start("n0", step=100)  # Changed code does not change history.
+    service.start_server()
+    service.wait_until_normal(4)
+    assert service.read_rows("n0") == service.read_rows("server") == expected
+    check_cluster_with_server(service)
+
+
+def check_cluster_with_server(service: Service) -> None:
+    with service.connect("server") as client, client.watch("") as watch:
+        with pytest.raises(NotApplied, match="this node has no extension t") as caught:
+            TABLE.bind(client.within(1)).call("reply")
+        assert caught.value.hint == "send the request to node n0 or n1 or n2"
+        with pytest.raises(NotFound):
+            client.extensions["unknown"].call(b"")
+
+        async def call_and_follow() -> tuple[int, int]:
+            async with AsyncClient([service.address("server"), service.address("n1")]) as other:
+                table = TABLE.bind(other)
+                called = await table.call("reply")
+                async with await table.follow() as cache:
+                    await cache.wait(called.revision)
+                    return called.result, cache["count"]
+
+        assert asyncio.run(call_and_follow()) == (2, 2)
+        assert next(c for c in watch if c.kind == "ext-t").name == "count"
+    with (
+        service.connect("n1") as client,
+        pytest.raises(NotApplied, match="server has not registered"),
+    ):
+        TABLE.bind(client.within(1)).call("revision")
+    assert all(process.poll() is None for process in service.processes.values())
