@@ -74,7 +74,7 @@ LINES: Final = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the options that shorten the run, which takes ten minutes by default."""
+    """Add the options that shorten the run, which takes under 11 minutes by default."""
     parser.add_argument("--seconds", type=float, default=60.0, help="the duration of each overload")
     parser.add_argument("--only", nargs="+", choices=["idle", *LOADS], default=["idle", *LOADS])
     parser.add_argument("--without-etcd", action="store_true", help="measure only HeroCtl")
@@ -106,13 +106,15 @@ def _measure(target: Target, loads: Sequence[str], seconds: float) -> dict[str, 
 def _measure_overload(target: Target, load: str, seconds: float) -> dict[str, float]:
     requests, watchers = target.requests[load], [target.watchers] * (load == "watches")
     useful = "events" if watchers else "served"
-    peak = _run(target, [Crowd(requests, LOADS[load][1], ramp_s=0.0), *watchers], 2.5, PEAK_S)
+    delay_s = 3.0 if watchers else 0.0  # The watchers connect first.
+    crowd = Crowd(requests, LOADS[load][1], ramp_s=0.0, delay_s=delay_s)
+    peak = _run(target, [crowd, *watchers], delay_s + 1, PEAK_S)
     peak_per_s = peak[useful] / (WATCHERS if watchers else 1)
     if not peak_per_s:
         raise RuntimeError(f"no request of the load {load} has succeeded: {peak}")
     size = min(CLIENTS_MAX, round(FACTOR * peak_per_s))
-    crowd = Crowd(requests, size, interval_s=size / (FACTOR * peak_per_s))
-    rates = _run(target, [crowd, *watchers], 2.0, seconds)
+    crowd = Crowd(requests, size, interval_s=size / (FACTOR * peak_per_s), delay_s=delay_s)
+    rates = _run(target, [crowd, *watchers], delay_s + 1, seconds)
     share, sent = rates[useful] / peak[useful], rates["sent"] or 1.0
     return {
         "peak_per_s": peak_per_s,

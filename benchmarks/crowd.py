@@ -23,14 +23,15 @@ _PAUSE_S: Final = 1.0
 class Crowd:
     """`size` clients that each send one of `requests` every `interval_s`, or as soon as they may.
 
-    The clients start evenly over `ramp_s`. They give up after `deadline_s`, and then wait
-    for _PAUSE_S. They obey Retry-After. `event` is a byte string to count in the responses.
+    The clients start evenly over `ramp_s`, after `delay_s`. They give up after `deadline_s`, and
+    then wait for _PAUSE_S. They obey Retry-After. `event` is counted in the responses.
     """
 
     requests: Sequence[bytes]
     size: int
     interval_s: float = 0.0
     ramp_s: float = 1.0
+    delay_s: float = 0.0
     deadline_s: float = DEADLINE_S
     event: bytes = b""
 
@@ -56,7 +57,7 @@ class _Caller(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._retry_after_s = _PAUSE_S
         self._sent_s: float | None = None
-        self._loop.call_later(crowd.ramp_s * number / crowd.size, self._send)
+        self._loop.call_later(crowd.delay_s + crowd.ramp_s * number / crowd.size, self._send)
 
     def _send(self) -> None:
         if self._transport is None:

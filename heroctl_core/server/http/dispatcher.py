@@ -107,7 +107,7 @@ class RequestDispatcher:
         self._loop_queue = FairQueue(WRITES_IN_FLIGHT, 2 * _CLIENT_BURST)
         self._urgent_queue = FairQueue(WRITES_IN_FLIGHT, _FLEET_BURST)
         create_pool = partial(BoundedThreadPool, max_wait_s=MAX_WAIT_S)
-        self._watch_pool = create_pool("watch", _COMPUTING_THREADS, burst=_FLEET_BURST)
+        self._watch_pool = create_pool("watch", _COMPUTING_THREADS, burst=_FLEET_BURST, slots=128)
         list_pool = create_pool("list", _COMPUTING_THREADS, burst=_CLIENT_BURST)
         scrape_pool = create_pool("metrics", 1)
         self._pools_by_route = {
@@ -120,7 +120,10 @@ class RequestDispatcher:
             if route.is_urgent
         }
         self._transfers = ArchiveTransfers(node, self._authenticator)
-        self._watch_handler = WatchHandler(node, self._watch_pool, self._authenticator, self._inbox)
+        # Watches have their own inbox, so that no response waits for a thousand deliveries.
+        self._watch_handler = WatchHandler(
+            node, self._watch_pool, self._authenticator, EventLoopInbox(loop)
+        )
         self.end_watches = self._watch_handler.end_watches
         self._tasks: set[asyncio.Task[StepResult]] = set()  # The loop holds only weak references.
         self._stream_handlers: dict[StreamRoute, StreamHandler] = {

@@ -16,6 +16,7 @@ from ...values.rows import Change
 from .. import documents, wire
 
 BATCH_EVENTS_MAX: Final = 100
+_CACHE_BYTES_MAX: Final = 4 * limits.MIB  # Watchers with a backlog can be far apart.
 _CACHED_EVENT_BYTES_MAX: Final = 64 * limits.KIB  # Larger events are not cached for other watchers.
 KEEPALIVE: Final = b":\n"  # An empty comment, which clients ignore.
 
@@ -25,6 +26,7 @@ class ChangeEventEncoder:
 
     def __init__(self) -> None:
         self._cache: dict[tuple[object, ...], bytes] = {}
+        self._cached_bytes = 0
 
     def encode_changes(self, changes: Iterable[Change], mark: str) -> bytes:
         """Return the encoded events for `changes`, with `mark` appended to each cursor."""
@@ -35,10 +37,11 @@ class ChangeEventEncoder:
         event = self._cache.get(key)
         if event is None:
             event = encode_change_event(change, append_cursor_mark(change.cursor, mark))
-            if len(self._cache) >= BATCH_EVENTS_MAX:
-                self._cache.clear()
+            if self._cached_bytes >= _CACHE_BYTES_MAX:
+                self._cache, self._cached_bytes = {}, 0
             if len(event) <= _CACHED_EVENT_BYTES_MAX:
                 self._cache[key] = event
+                self._cached_bytes += len(event)
         return event
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -13,6 +14,7 @@ from .admission import FairQueue
 T = TypeVar("T")
 
 _WAITING_PER_THREAD: Final = 15
+_SLICE_S: Final = 0.05  # After this much work, the event loop reads its sockets again.
 
 
 class BoundedThreadPool:
@@ -22,15 +24,24 @@ class BoundedThreadPool:
     """
 
     def __init__(
-        self, name: str, threads: int, *, burst: int | None = None, max_wait_s: float = 0.0
+        self,
+        name: str,
+        threads: int,
+        *,
+        burst: int | None = None,
+        max_wait_s: float = 0.0,
+        slots: int | None = None,
     ) -> None:
-        self._name, self._burst = name, burst
+        """Create a pool. More `slots` than threads keep it fed while the event loop is busy."""
+        self._name, self._burst, self._slots = name, burst, slots
         self._queue = FairQueue(0, 0, max_wait_s)
         self._create_executor(threads)
 
     def _create_executor(self, threads: int) -> None:
-        self._queue.slots, self._queue.burst = threads, self._burst or _WAITING_PER_THREAD * threads
-        self._executor = DaemonThreadPool(self._queue.max_slots, self._name)
+        self._queue.slots = self._slots or threads
+        self._queue.burst = self._burst or _WAITING_PER_THREAD * threads
+        size = threads if self._slots else self._queue.max_slots
+        self._executor = DaemonThreadPool(size, self._name)
 
     def resize(self, threads: int) -> None:
         """Use a new pool of `threads` threads, and let the old pool finish its work."""
@@ -71,6 +82,9 @@ class EventLoopInbox:
     def post_callback(self, callback: Callable[[], object]) -> None:
         """Schedule `callback` to run on the event loop. This method is thread-safe."""
         self._callbacks.append(callback)
+        self._schedule_run()
+
+    def _schedule_run(self) -> None:
         # Otherwise a run is already scheduled and will include this callback.
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -83,5 +97,9 @@ class EventLoopInbox:
         # Reset the flag first, because a callback posted from now on may miss this run.
         self._is_scheduled = False
         # Later callbacks wait for the next run, so that a busy thread cannot starve the sockets.
+        until_s = time.monotonic() + _SLICE_S
         for _ in range(len(self._callbacks)):
             self._callbacks.popleft()()
+            if time.monotonic() > until_s:
+                self._schedule_run()
+                return

@@ -161,12 +161,13 @@ class WatchHandler:
                     await request.write_chunk(chunk, _READ_TIMEOUT_S)
                 if not (timer.is_due or watch.wait(0)):
                     await changes_ready.wait(send_without_waiting)
-                changes = watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX)
-                chunk = self._encoder.encode_changes(changes, mark)
-                # More changes are pending, but other requests need a turn too.
-                if len(changes) == _BATCH_EVENTS_MAX:
+                # Many watchers may wake with a backlog at once, but other requests need a turn too.
+                if watch.wait(0):
                     async with self._backlog_lock:
                         await asyncio.sleep(0)
+                    request.connection.check_client_connected()
+                changes = watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX)
+                chunk = self._encoder.encode_changes(changes, mark)
                 if timer.is_due:
                     await request.connection.drain(_READ_TIMEOUT_S)  # It raises after a disconnect.
                     chunk += build_bookmark_event()

@@ -6,6 +6,8 @@ import asyncio
 from collections import deque
 from typing import Any
 
+import pytest
+
 from heroctl_core.server.http.pool import EventLoopInbox
 
 
@@ -57,3 +59,23 @@ def test_callback_posted_after_the_loop_closed_is_dropped() -> None:
     ran: list[bool] = []
     inbox.post_callback(lambda: ran.append(True))
     assert not ran
+
+
+def test_long_run_of_callbacks_lets_the_loop_work_in_between(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("heroctl_core.server.http.pool._SLICE_S", -1.0)
+
+    async def run() -> list[str]:
+        inbox, order, done = (
+            EventLoopInbox(asyncio.get_running_loop()),
+            list[str](),
+            asyncio.Event(),
+        )
+        for callback in (lambda: order.append("first"), lambda: order.append("second"), done.set):
+            inbox.post_callback(callback)
+        asyncio.get_running_loop().call_soon(order.append, "other")
+        await done.wait()
+        return order
+
+    assert asyncio.run(run()) == ["first", "other", "second"]
