@@ -101,6 +101,8 @@ COMMANDS = {
     "uwsgi-lazy-apps": "uwsgi uwsgi.ini --http-socket 127.0.0.1:{port} --lazy-apps",
     "gunicorn-preload": "gunicorn app:application --bind 127.0.0.1:{port} --preload --timeout 120 "
     "--no-control-socket",
+    "gunicorn-gevent": "python -m gevent.monkey --module gunicorn app:application --preload "
+    "--bind 127.0.0.1:{port} --timeout 120 --no-control-socket --worker-class gevent",
     "uvicorn": "uvicorn asgi:app --workers 4 --port {port} --timeout-worker-healthcheck 120",
     "django": "python manage.py runserver 127.0.0.1:{port}",
     "celery": "celery --app worker worker --concurrency 4 --without-mingle --without-gossip",
@@ -230,6 +232,8 @@ def test_workers_use_the_library_and_one_runs_the_task(name: str, tmp_path: Path
 def test_uwsgi_workers_notice_a_fork_without_hooks(tmp_path: Path) -> None:
     host = Host(tmp_path)
     host.append("service.py", "cp.lock('shared').release()\n")
+    # Without its hooks, uWSGI leaves a worker hanging if a thread asks for the GIL during the fork.
+    host.append("service.py", "import sys; sys.setswitchinterval(1000)\n")
     with host.run(UWSGI_WITHOUT_HOOKS + " --http-socket 127.0.0.1:{port}"):
         host.check_workers(WORKERS)
 

@@ -106,6 +106,25 @@ def test_callback_runs_in_a_child_that_never_calls_the_library(served: ServedNod
     run_program(served, "os.fork", before, child, "")
 
 
+def test_greenlet_in_a_child_takes_no_change_from_the_parents_stream(served: ServedNode) -> None:
+    """Under gevent, the cache's thread survives the fork while it waits on the connection."""
+    program = """
+from gevent import monkey; monkey.patch_all()
+import os, sys, heroctl_core
+cp = heroctl_core.Client(sys.argv[1])
+cache = cp.settings.follow(on_change=lambda *_: None)
+if os.fork() == 0:
+    cache.wait(cp.settings.put("a", 1).revision, 30)
+    os._exit(0)
+monkey.get_original("os", "waitpid")(-1, 0)  # This keeps the parent's greenlet from reading.
+cache.wait(cp.settings.put("b", 1).revision, 30)
+assert set(cache) == {"a", "b"}
+"""
+    subprocess.run(
+        [sys.executable, "-c", program, f"unix:{served.socket}"], check=True, timeout=120
+    )
+
+
 def run_in_child(fork: Callable[[], int], action: Callable[[], object]) -> int:
     if (pid := fork()) == 0:
         signal.alarm(60)
