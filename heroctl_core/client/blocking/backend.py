@@ -15,7 +15,7 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
-from ...base.forks import detect_fork
+from ...base.forks import detect_fork, register_fork_cleanup
 from .. import local_socket
 from ..dialing import NodeAddress
 
@@ -40,6 +40,7 @@ class SocketStream:
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
+        register_fork_cleanup(self)
 
     def send(self, data: bytes, timeout_s: float) -> None:
         """Send `data`, blocking until the kernel has accepted all of it."""
@@ -68,6 +69,9 @@ class SocketStream:
     def close(self) -> None:
         """Close the socket, which no thread may still be using."""
         self._socket.close()
+
+    # Under gevent, a reader survives a fork, and would take data that is meant for the parent.
+    reset_after_fork = close
 
 
 def dial(target: NodeAddress, context: SSLContext | None, timeout_s: float) -> SocketStream:
