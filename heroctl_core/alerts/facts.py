@@ -102,6 +102,7 @@ class AlertFacts:
     jobs: Mapping[str, JobStatus] = field(default_factory=dict)  # those with `run_by: heroctl`
     # The number of seconds for which each job has had too few ready replicas.
     short_of_replicas: Mapping[str, float] = field(default_factory=dict)
+    agent_warnings: Mapping[str, Sequence[str]] = field(default_factory=dict)  # by machine
     unreadable_records: tuple[str, ...] = ()  # The names of undecodable backup records.
     # The error of each fact or rule that could not be evaluated.
     failures: Mapping[str, str] = field(default_factory=dict)

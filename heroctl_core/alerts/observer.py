@@ -53,6 +53,7 @@ class Observer:
     job_statuses: Callable[[], Mapping[str, JobStatus]] = dict
     count_refusals: Callable[[], int] = int
     key_problem: Callable[[], str | None] = lambda: None  # See `facts.BackupFacts`.
+    agent_warnings: Callable[[int], Mapping[str, list[str]]] = lambda _now_ms: {}
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
     # The uptime at which each task was first seen without a holder.
@@ -108,6 +109,9 @@ class Observer:
             ),
             jobs=jobs,
             short_of_replicas=_update_durations(self._short_since_s, short, self.uptime_s()),
+            agent_warnings=read_fact_or_last_value(
+                "agents", lambda: self.agent_warnings(now_ms), {}
+            ),
             unreadable_records=self.records.unreadable(),
             failures=isolation.failures,
         )

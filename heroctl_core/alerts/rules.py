@@ -22,6 +22,7 @@ from . import backup_rules as backups
 from . import job_rules as jobs
 from . import node_rules as nodes
 from . import task_rules as tasks
+from .agent_warnings import find_agent_warnings
 from .alert import Alert, AlertProblem, ProblemsBySubject, Severity, format_action
 from .facts import AlertFacts
 
@@ -266,6 +267,12 @@ RULES: Final = (
         jobs.find_failed_rollouts,
         "fix the cause and put the job again, or return to its previous spec",
         ("heroctl job status {}", "heroctl job revert {}"),
+    ),
+    AlertRule(
+        "agent_warning",
+        _WARNING,
+        find_agent_warnings,
+        "correct the problem on that machine; the agent's log may say more",
     ),
     AlertRule(
         "job_held",

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from ..alerts.acknowledgements import Acknowledgements
+from ..alerts.agent_warnings import read_agent_warnings
 from ..alerts.alerts import Alerts
 from ..alerts.message import NotificationChannel
 from ..alerts.observer import Observer
@@ -52,6 +53,7 @@ def open_alerts(node: NodeParts, config: Callable[[], Config]) -> Alerts:
         node.catalogue.jobs.list_managed_statuses,
         count_refusals=node.catalogue.refusals.count_recent,
         key_problem=node.backups.find_key_problem,
+        agent_warnings=lambda now_ms: read_agent_warnings(node.catalogue, now_ms),
     )
     return Alerts(
         node.runtime,

@@ -13,19 +13,14 @@ from heroctl_core.orchestration.ingress_loader import RouteLoader
 from heroctl_core.orchestration.proxies import JobProxies
 from heroctl_core.orchestration.reconciler import JobReconciler
 from heroctl_core.orchestration.session import Session
-from heroctl_core.orchestration.state_reader import ClusterReader
+
+from .simulated_job_store import StoreClient
 
 
 def _load_all_or_nothing(
     loader: RouteLoader, routes: Any, names: set[str], pools: Any, _: float
 ) -> None:
     loader._load(routes, names, pools)
-
-
-def _read_as_unrestored(reader: ClusterReader, term: int, read: Any = ClusterReader.read) -> object:
-    state = read(reader, term)
-    object.__setattr__(state, "restored_revision", 0)
-    return state
 
 
 JOBS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
@@ -37,7 +32,7 @@ JOBS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "job-route-isolation": (RouteLoader, "_load_routes", _load_all_or_nothing),
     "job-session": (agent_loops, "Session", lambda _, now_s: Session("copied", now_s)),
     "job-resume": (AgentLoops, "_may_resume", lambda *_: True),
-    "job-restore": (ClusterReader, "read", _read_as_unrestored),
+    "job-restore": (StoreClient, "restored_revision", lambda _: 0),
     "job-proxy-watch": (JobReconciler, "_map_proxy_change", lambda *_: []),
 }
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
+from heroctl_core.alerts.agent_warnings import read_agent_warnings
+from heroctl_core.orchestration.report import MachineReport
 from heroctl_core.recovery.objects import ObjectSelector
-from heroctl_core.values.allocation import DRAINS_PREFIX
+from heroctl_core.values.allocation import DRAINS_PREFIX, RIVAL_NAME, RUNNING_PREFIX
 from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
 from tests.harness.node_kinds import real_node_only
 from tests.harness.simulated_agents import SimulatedFleet, open_fleet
@@ -96,6 +98,15 @@ def test_rejected_route_makes_only_its_job_wait(fleet: SimulatedFleet) -> None:
     confirm(fleet, shop=RouteFailure("shop", "no certificate"))
     assert [fleet.read_status(job).state for job in ("shop", "web")] == ["waiting", "stable"]
     assert fleet.read_status("shop").message == "proxy edge: route shop: no certificate"
+
+
+def test_agents_raise_alerts_and_that_of_a_second_agent_expires(fleet: SimulatedFleet) -> None:
+    deploy(fleet, "web")
+    fleet.cp.nodes.put_status("a", MachineReport(warnings=("the disk is full",)).to_json())
+    fleet.cp.settings.put(name := f"{RUNNING_PREFIX}b/{RIVAL_NAME}", {})
+    now_ms, catalogue = fleet.cp.settings.get(name).modified_ms, cast("Any", fleet.cp)
+    assert "two agents" in read_agent_warnings(catalogue, now_ms + 100_000)["b"][0]
+    assert read_agent_warnings(catalogue, now_ms + 200_000) == {"a": ["the disk is full"]}
 
 
 def test_only_its_exact_name_restores_a_setting_of_the_orchestrator() -> None:
