@@ -11,7 +11,8 @@ result. `--generations` and `--without fencing` simulate restores and returning 
 (tests/harness/simulated_generations.py). `--locks` and `--without lock-...` simulate processes that
 compete for one lock (tests/harness/simulated_locks.py). `--backups` and `--without backup-...`
 check restores (tests/harness/simulated_backups.py). `--calls` and `--without call-...` add
-extension calls (tests/harness/simulated_calls.py).
+extension calls (tests/harness/simulated_calls.py). `--rollouts` and `--without job-...` run the
+scheduler, agents and ingress writers (tests/harness/simulated_jobs.py).
 """
 
 from __future__ import annotations
@@ -34,11 +35,13 @@ from .invariants import Violation
 from .simulated_backups import BackupModel
 from .simulated_calls import CALLS_WITHOUT, build_world
 from .simulated_generations import GenerationWorld
+from .simulated_jobs import JobWorld
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
 from .simulator import DEFECTS, World
 from .weakened import WITHOUT, NodeComponents
 from .weakened_backups import BACKUPS_WITHOUT, remove_rule
+from .weakened_jobs import JOBS_WITHOUT, remove_job_rule
 from .weakened_locks import LOCKS_WITHOUT, LockRules
 
 SECONDS: Final = 20.0  # Simulated seconds with faults, after which the cluster must recover.
@@ -57,7 +60,7 @@ class Run:
     violation: str | None
     stats: Counter[str]
     digest: str
-    world: str = ""  # "", "generations", "locks", "backups" or "calls"
+    world: str = ""  # "", "generations", "locks", "backups", "calls" or "rollouts"
 
     def command(self, without: str | None = None) -> str:
         """Return the command that reproduces this run."""
@@ -138,12 +141,28 @@ def run_backups(seed: int, without: str | None = None) -> Run:
         return Run(seed, violation, model.stats, model.digest(), "backups")
 
 
+def run_rollouts(seed: int, without: str | None = None) -> Run:
+    """Run jobs through one random history of changes and faults."""
+    world, violation = JobWorld(seed), None
+    logging.disable(logging.CRITICAL)  # Agents and writers log the faults that are injected here.
+    try:
+        with remove_job_rule(without):
+            world.run()
+    except DEFECTS as error:
+        message = f"invariant {error}" if isinstance(error, Violation) else f"a defect: {error!r}"
+        violation = f"after {world.loop.now_s:.2f} s: {message}"
+    finally:
+        logging.disable(logging.NOTSET)
+    return Run(seed, violation, world.checks.stats, world.digest(), "rollouts")
+
+
 _WORLDS: Final = {
     "": run_seed,
     "generations": run_generations,
     "locks": run_locks,
     "backups": run_backups,
     "calls": run_calls,
+    "rollouts": run_rollouts,
 }
 
 
@@ -168,7 +187,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--start", type=int, default=0, metavar="S", help="first seed (0)")
     parser.add_argument(
         "--without",
-        choices=sorted({*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, FENCING}),
+        choices=sorted(
+            {*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, *JOBS_WITHOUT, FENCING}
+        ),
         help="remove a safeguard",
     )
     parser.add_argument(
@@ -191,6 +212,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="simulate extension calls",
     )  # fmt: skip
     parser.add_argument(
+        "--rollouts", dest="world", action="store_const", const="rollouts",
+        help="simulate jobs, their agents and their proxies",
+    )  # fmt: skip
+    parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
     options = parser.parse_args(arguments)
@@ -201,6 +226,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     safeguard_world = "generations" if options.without == FENCING else "locks"
     safeguard_world = "backups" if options.without in BACKUPS_WITHOUT else safeguard_world
     safeguard_world = "calls" if options.without in CALLS_WITHOUT else safeguard_world
+    safeguard_world = "rollouts" if options.without in JOBS_WITHOUT else safeguard_world
     world = options.world or ("" if options.without in {None, *WITHOUT} else safeguard_world)
     if options.without is not None and world != (
         "" if options.without in WITHOUT else safeguard_world
