@@ -63,7 +63,8 @@ class Watch:
         # Each event with the revision that counts as seen once it has been read.
         self._queue: deque[tuple[Event, int]] = deque()
         self._capacity = limits.WATCH_QUEUE
-        self._ready = threading.Event()
+        self._is_ready = False
+        self._ready: threading.Event | None = None  # Only a consumer that blocks pays for it.
         self._error: HeroctlError | None = None
         self.is_closed = False
         self._epoch = 0
@@ -97,7 +98,7 @@ class Watch:
             NodeFault: The node has stopped and no changes are left.
             Denied: The actor's token has expired. Nothing more is delivered.
         """
-        self._ready.clear()
+        self._is_ready = False
         # Count first: a change that arrives after the check may have been written after the expiry.
         count = len(self._queue) if most is None else min(most, len(self._queue))
         self._end_if_token_expired()
@@ -108,7 +109,7 @@ class Watch:
             size += len(event[3])
             changes.append(self.change_of(self._epoch, event, self._seen))
         if self._queue or self._error is not None:
-            self._ready.set()
+            self._is_ready = True
         if not changes and not self._queue and self._error is not None:
             raise self._error
         return changes
@@ -130,7 +131,11 @@ class Watch:
         Returns:
             False if the timeout passed first.
         """
-        return self._ready.is_set() if timeout_s == 0 else self._ready.wait(timeout_s)
+        if self._is_ready or timeout_s == 0:
+            return self._is_ready
+        ready = self._ready = self._ready or threading.Event()
+        ready.clear()
+        return self._is_ready or ready.wait(timeout_s)  # A change may have preceded `clear`.
 
     def __iter__(self) -> Iterator[Change]:
         """Yield each change as it arrives, until the watch or the node is closed.
@@ -217,8 +222,10 @@ class Watch:
         self._wake_consumer()
 
     def _wake_consumer(self) -> None:
-        if not self._ready.is_set():
-            self._ready.set()
+        if not self._is_ready:
+            self._is_ready = True
+            if self._ready is not None:
+                self._ready.set()
             if self.notify is not None:
                 self._registry.schedule_notification(self)
 
