@@ -53,7 +53,10 @@ class SharedReadBarriers:
 
         def finish(error: BaseException | None) -> None:
             timer.cancel()
-            stop_holding_back()
+            if self._waiting:  # Read the sockets once more, so that more reads share the next one.
+                self._loop.call_later(0, stop_holding_back)
+            else:
+                stop_holding_back()
             for callback in callbacks:
                 callback(error)
             callbacks.clear()  # The barrier may still complete after its timeout.

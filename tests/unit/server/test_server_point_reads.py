@@ -44,7 +44,9 @@ def test_reads_that_arrive_during_a_barrier_share_the_next_one(
         manual.read("first", "second", "third")
         manual.started[0].set_result(1)
         assert await manual.results.get() == ("first", None)
-        assert manual.results.empty() and len(manual.started) == 2
+        while len(manual.started) < 2:
+            await asyncio.sleep(0)
+        assert manual.results.empty()
         manual.started[1].set_exception(error)
         assert await manual.results.get() == ("second", error)
         assert await manual.results.get() == ("third", error)
