@@ -38,7 +38,7 @@ PEAK_S: Final = 4.0
 # The description of each load, and the number of clients that find its peak.
 LOADS: Final = {
     "lists": (f"lists of {ROWS} rows", 4),
-    "watches": (f"writes seen by {WATCHERS} watchers", 32),
+    "watches": (f"writes seen by {WATCHERS} watchers", 64),
     "waiters": (f"reports of {WAITERS_PER_REQUEST} waiters", 16),
     "writes": (f"batches of {WRITES_PER_REQUEST} writes", 16),
 }

@@ -86,6 +86,8 @@ class _Caller(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._crowd.event:
             self._counts["events"] += data.count(self._crowd.event)
+            if self._transport and b"event: end" in data:  # A slow watcher reconnects.
+                self._transport.abort()
         else:
             self._parser.feed_data(data)
 

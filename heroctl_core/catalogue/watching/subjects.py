@@ -22,7 +22,7 @@ from ..values import invalid_input
 if TYPE_CHECKING:
     from ...state.machine import View
 
-_SHARED_CHANGES: Final = 128
+_SHARED_CHANGES: Final = 1024  # Watchers with a backlog can be far apart.
 _SHARED_ROW_BYTES: Final = 16 * limits.KIB  # Larger rows are decoded for each watcher.
 
 KeyRange = tuple[str, str]  # A table and a key prefix; ("", "") covers everything.

@@ -71,6 +71,7 @@ _INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes
 # More threads would finish no sooner, but each delays every system call of the Raft thread.
 _COMPUTING_THREADS: Final = 4
 WRITES_IN_FLIGHT: Final = 2048  # Writes that are proposed and not yet answered.
+_PACED_WRITES_IN_FLIGHT: Final = 64  # A watcher gets more than this many changes in one turn.
 _CLIENT_BURST: Final = 16  # One client sends at most this many requests at a time.
 _FLEET_BURST: Final = 1024  # This many clients may reconnect at once after a node restarts.
 
@@ -350,9 +351,22 @@ class RequestDispatcher:
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._run_request_step(exchange, task.result))
 
+    def _release_write_slots(self, caller: str, slots: int) -> None:
+        """Admit more writes, but only at the pace of the watchers if those are behind.
+
+        Their queues would otherwise grow until a garbage collection outlasts an election timeout.
+        """
+        release = partial(self._loop_queue.release, caller, slots)
+        if self._watch_handler.is_behind():
+            self._loop_queue.slots = _PACED_WRITES_IN_FLIGHT
+            self._watch_handler.call_after_deliveries(release)
+        else:
+            self._loop_queue.slots = WRITES_IN_FLIGHT
+            release()
+
     def _execute_batch(self, exchange: HttpExchange, batch: wire.WriteBatch) -> None:
         def send_reply(reply: wire.ApiReply) -> None:
-            self._loop_queue.release(caller, slots)
+            self._release_write_slots(caller, slots)
             self._run_request_step(exchange, lambda: reply)
 
         caller, slots = exchange.actor.name, _count_write_slots(exchange, len(batch.writes))
@@ -365,7 +379,7 @@ class RequestDispatcher:
         future = self._node.submit(command, exchange.actor, exchange.request_id)
 
         def send_outcome() -> None:
-            self._loop_queue.release(caller, slots)
+            self._release_write_slots(caller, slots)
             self._run_request_step(exchange, partial(_build_write_reply, future, exchange.actor))
 
         self._loop_queue.hold(caller, slots)

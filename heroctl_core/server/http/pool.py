@@ -79,6 +79,9 @@ class EventLoopInbox:
         self._callbacks: deque[Callable[[], object]] = deque()
         self._is_scheduled = False
 
+    def __len__(self) -> int:
+        return len(self._callbacks)
+
     def post_callback(self, callback: Callable[[], object]) -> None:
         """Schedule `callback` to run on the event loop. This method is thread-safe."""
         self._callbacks.append(callback)

@@ -7,6 +7,7 @@ the changes since the client's cursor are enough to bring its cache up to date.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -26,6 +27,8 @@ _BATCH_EVENTS_MAX: Final = events.BATCH_EVENTS_MAX
 _BATCH_BYTES_MAX: Final = 256 * limits.KIB  # The JSON encoding can be six times as large.
 _BOOKMARK_INTERVAL_S: Final = 2.0  # A watcher learns within this time that this node is behind.
 _READ_TIMEOUT_S: Final = 30.0
+_BEHIND_WATCHERS: Final = 64  # Deliveries are behind while this many watchers wait for a turn,
+_BEHIND_FOR_S: Final = 1.0  # and for this long afterward.
 # Without the second header, nginx holds events back until its buffer is full.
 _STREAM_HEADERS: Final = {"Content-Type": wire.EVENTS_TYPE, "X-Accel-Buffering": "no"}
 
@@ -53,6 +56,9 @@ class WatchHandler:
         self._backlog_lock = (
             asyncio.Lock()
         )  # Watchers that have a backlog take turns through this lock.
+        self._backlog_count = 0
+        self._behind_until_s = 0.0
+        self._tasks: set[asyncio.Task[None]] = set()  # The loop holds only weak references.
         self._encoder = events.ChangeEventEncoder()
 
     def end_watches(self) -> None:
@@ -112,6 +118,34 @@ class WatchHandler:
             await self._close_watch(watch)
         exchange.log_request()
 
+    def is_behind(self) -> bool:
+        """Return whether changes have recently arrived faster than they could be delivered."""
+        now_s = time.monotonic()
+        if len(self._inbox) + self._backlog_count >= _BEHIND_WATCHERS:
+            self._behind_until_s = now_s + _BEHIND_FOR_S
+        return now_s < self._behind_until_s
+
+    def call_after_deliveries(self, callback: Callable[[], object]) -> None:
+        """Call `callback` once every watcher that has changes now has had a turn."""
+
+        async def call_after_backlogs() -> None:
+            async with self._backlog_lock:
+                callback()
+
+        def start_task() -> None:
+            self._tasks.add(task := asyncio.create_task(call_after_backlogs()))
+            task.add_done_callback(self._tasks.discard)
+
+        self._inbox.post_callback(start_task)
+
+    async def _wait_for_backlog_turn(self) -> None:
+        self._backlog_count += 1
+        try:
+            async with self._backlog_lock:
+                await asyncio.sleep(0)
+        finally:
+            self._backlog_count -= 1
+
     async def _close_watch(self, watch: Watch) -> None:
         self._watches.discard(watch)
         await self._pool.run_without_limit(watch.close)
@@ -163,8 +197,7 @@ class WatchHandler:
                     await changes_ready.wait(send_without_waiting)
                 # Many watchers may wake with a backlog at once, but other requests need a turn too.
                 if watch.wait(0):
-                    async with self._backlog_lock:
-                        await asyncio.sleep(0)
+                    await self._wait_for_backlog_turn()
                     request.connection.check_client_connected()
                 changes = watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX)
                 chunk = self._encoder.encode_changes(changes, mark)

@@ -169,3 +169,14 @@ def test_retry_after_grows_with_the_number_of_refused_clients() -> None:
         assert (waits_s[0], waits_s[150], waits_s[250], waits_s[-1]) == (1, 1, 2, 10)
 
     asyncio.run(run())
+
+
+def test_writes_are_paced_while_watchers_are_behind(served: ServedNode) -> None:
+    token, dispatcher = served.token(), served.server._dispatcher
+    dispatcher._watch_handler._backlog_count = 1000
+    assert send(served, token, "PUT", "/v1/jobs/a", WEB) == 200
+    assert dispatcher._loop_queue.slots == 64
+    wait(lambda: not dispatcher._loop_queue._held)
+    dispatcher._watch_handler._backlog_count = dispatcher._watch_handler._behind_until_s = 0
+    assert send(served, token, "PUT", "/v1/jobs/b", WEB) == 200
+    assert dispatcher._loop_queue.slots > 64
