@@ -9,20 +9,29 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
+from cluster_fixture import ThreeNodes
+from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import (
     AsyncClient,
+    CallStamp,
     Client,
+    ControlPlane,
+    Extension,
     Invalid,
     NotApplied,
     NotFound,
+    Reply,
+    TableView,
     TypedExtension,
     generate_key_file,
 )
+from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 from tests.harness.releases import LATEST, install_release
 
@@ -219,3 +228,60 @@ def check_cluster_with_server(service: Service) -> None:
     ):
         TABLE.bind(client.within(1)).call("revision")
     assert all(process.poll() is None for process in service.processes.values())
+
+
+def count_calls(rows: TableView, payload: bytes, stamp: CallStamp) -> Reply[bytes, bytes]:
+    value = b"%d" % (int(rows.get("count") or 0) + 1)
+    if payload == b"scan" and rows.count:
+        Event().wait(0.1)  # Without turns, another node always changes the table meanwhile.
+    if payload == b"time":
+        return Reply({"count": value}, b"%d" % stamp.time_ms)
+    return Reply({} if payload == b"read" else {"count": value}, value)
+
+
+def test_slow_scans_and_time_readers_on_followers_progress_under_load(tmp_path: Path) -> None:
+    cluster, stop = ThreeNodes(tmp_path), Event()
+    cluster.extensions = {name: [Extension("t", count_calls)] for name in NAMES}
+
+    def call_repeatedly(name: str, payload: bytes, count: int) -> list[int]:
+        table = cluster.nodes[name].extensions["t"]
+        return [int(table.call(payload).result or 0) for _ in range(count) if not stop.is_set()]
+
+    try:
+        cluster.start()
+        cluster.wait_ready()
+        leader, (first, second) = cluster.leader(), cluster.followers()
+        with ThreadPoolExecutor(5) as pool:
+            load = [pool.submit(call_repeatedly, leader, b"add", 1_000_000) for _ in range(3)]
+            try:
+                scans = pool.submit(call_repeatedly, first, b"scan", 5)
+                times = pool.submit(call_repeatedly, second, b"time", 10).result()
+                assert len(set(scans.result())) == 5 and times == sorted(times)
+            finally:
+                stop.set()
+            assert all(future.result() for future in load)
+    finally:
+        cluster.close()
+
+
+def test_calls_are_restored_to_a_point_in_time_without_the_extension(tmp_path: Path) -> None:
+    near = tmp_path / "near"
+    near.mkdir()
+    storage = {"type": "local", "name": "near", "path": str(near)}
+    backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
+    blocks = {"backup": backup | {"continuous": {"every_s": 1}}}
+    with ForkedCluster(tmp_path / "nodes", size=1, blocks=blocks) as cluster:
+        [node] = cluster.nodes.values()
+        cluster.start(bootstrap=True)
+        cluster.wait_ready()
+        cluster.wait(lambda: [*near.glob("*.tar.gz")], "there is a first snapshot")
+        cluster.stop()
+        with ControlPlane.open(node.config_file, extensions=[Extension("t", count_calls)]) as cp:
+            calls = [cp.extensions["t"].call(each) for each in (b"add", b"read", b"add", b"add")]
+            wait(cp.continuous_backup.flush)
+        cluster.destroy(node.name)
+        moment = ("--before", calls[-1].revision, "--yes", "--confirm-cluster", cluster.name)
+        done = heroctl("snapshot", "restore", *moment, HEROCTL_CONFIG=str(node.config_file))
+        assert done.returncode == 0, done.stderr
+        with ControlPlane.open(node.config_file, extensions=[Extension("t", count_calls)]) as cp:
+            assert cp.extensions["t"].call(b"add").result == b"3"

@@ -8,18 +8,21 @@ from typing import Any
 
 import pytest
 
+from heroctl_core import HeroctlError, limits
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.state.extensions import CallStamp, Changes, Extension, Refusal
+from heroctl_core.state.extensions import CallStamp, Extension, Refusal, Reply
 from heroctl_core.state.table_view import TableView
 from tests.harness.memory_node import ServedNode, serve
 
 FLAGS = "/v1/extensions/flags"
 
 
-def apply_flag(_rows: TableView, payload: bytes, stamp: CallStamp) -> Changes | Refusal:
+def apply_flag(_rows: TableView, payload: bytes, stamp: CallStamp) -> Any:
     """Store a flag and the call's revision for `NAME=STATE`, or delete it for `NAME=`."""
     name, _, state = payload.partition(b"=")
+    if payload == b"?":
+        return Reply({}, b"\xff")
     if not name:
         return Refusal("conflict", "a flag needs a name")
     return {name.decode(): b"%b %d" % (state, stamp.revision) if state else None}
@@ -52,6 +55,21 @@ def test_extension_table_can_be_called_read_and_paginated(served: ServedNode) ->
     rest = client.get(FLAGS, {"limit": 2, "after": first["next"]}).body
     assert ([item["name"] for item in rest["items"]], rest["next"]) == (["dark"], None)
     assert [i["name"] for i in client.get(FLAGS, {"prefix": "b/"}).body["items"]] == ["b/beta"]
+
+
+def test_result_is_returned_until_it_is_evicted(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "RESULTS_BYTES", 1)
+    client = served.client()
+    bodies = [
+        client.request("POST", FLAGS, body=call_body(b"?"), request_id=n).body for n in "aaba"
+    ]
+    first, second = {"revision": 1, "result": "/w=="}, {"revision": 2, "result": "/w=="}
+    assert bodies == [first, first, second, {"revision": 1, "is_result_evicted": True}]
+    assert client.extensions["flags"].call(b"?", request_id="b").result == b"\xff"
+    with pytest.raises(HeroctlError, match="no longer stored"):
+        _ = client.extensions["flags"].call(b"?", request_id="a").result
 
 
 def test_repeated_call_is_applied_once(served: ServedNode) -> None:
