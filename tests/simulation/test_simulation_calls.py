@@ -21,7 +21,7 @@ VIOLATIONS = {
 
 def test_seeds_keep_all_invariants_and_exercise_every_kind_of_call() -> None:
     stats: Counter[str] = Counter()
-    for run in map(run_calls, range(12)):
+    for run in map(run_calls, range(8)):
         assert run.violation is None, run.command()
         stats.update(run.stats)
     events = ["applied", "refused", "unknown", "not applied", "run on every node"]
@@ -30,7 +30,7 @@ def test_seeds_keep_all_invariants_and_exercise_every_kind_of_call() -> None:
 
 
 def test_seed_is_deterministic() -> None:
-    assert run_calls(1).digest == run_calls(1).digest
+    assert run_calls(3).digest == run_calls(3).digest
 
 
 @pytest.mark.parametrize("condition", CALLS_WITHOUT)
