@@ -31,6 +31,7 @@ TTL_S: Final = 5
 HELD: Final = 10_000
 IDLE_S: Final = 12.0
 WAITING: Final = 200
+ARRIVAL_INTERVAL_S: Final = 0.01  # A burst would measure the refusals and retries of overload.
 QUEUE_UP_S: Final = 3.0  # Time for all waiters to join the queue before the first release.
 
 LINES: Final = (
@@ -128,7 +129,10 @@ def measure_handoff(
 
     with ExitStack() as measuring, ThreadPoolExecutor(WAITING) as pool:
         with first("shared"):
-            waiters = [pool.submit(acquire, take) for take in others]
+            waiters = []
+            for take in others:
+                waiters.append(pool.submit(acquire, take))
+                time.sleep(ARRIVAL_INTERVAL_S)
             time.sleep(QUEUE_UP_S)
             cpu, released_s = measuring.enter_context(measure_cpu()), time.monotonic()
         taken_s = max(waiter.result() for waiter in waiters) - released_s
