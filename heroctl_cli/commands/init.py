@@ -72,7 +72,7 @@ def create_cluster(
             hint="use heroctl join or heroctl recover, or move the file aside",
         )
     has_key = node.key_files or files.key_file.exists()
-    key = files.load_key(node.read_keys()) if has_key else generate_key()
+    key = files.load_key(node.read_keys()[-1:]) if has_key else generate_key()
     effective = config
     if url is None:
         bucket.reject_if_given()

@@ -42,7 +42,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     claims = identify_member(member)
     cluster, key_id = claims.cluster_name, claims.key_id
     config = files.check_config(node.build_config(cluster, node.choose_address([member])))
-    key = files.load_key(node.read_keys())
+    key = files.load_key(node.read_keys()[-1:])
     if key_id not in list_key_ids([key]):
         raise WrongKey(
             f"cluster {cluster} at {member} uses key {key_id}, but this is key {key.key_id}",

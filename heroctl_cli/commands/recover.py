@@ -40,7 +40,7 @@ from ..setup.destination import (
     choose_cluster,
     cluster_option,
 )
-from ..setup.keys import merge_kits, read_kit_destinations
+from ..setup.keys import read_kit_destinations
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output, progress
@@ -136,8 +136,7 @@ def recover_cluster(
     suggested = [each for file in node.key_files for each in read_kit_destinations(file, storage)]
     repository = DiscoveringRepository(source, kits or [key], suggested)
     with repository.recover(request, TerminalReporter()) as state:
-        if kits and not node.files.key_file.exists():
-            key = merge_kits(kits, repository.newest_key_ids)
+        key = node.files.load_key(kits or [key], repository.newest_key_ids)
         state = replace(state, stored_ends=state.stored_ends or find_stored_ends(source, [key]))
         setup = _plan_setup(node, source.cluster.name, state, key, rehearsal=rehearsal)
         setup = replace(setup, keys=_plan_key_state(key, repository.newest_key_ids))

@@ -8,7 +8,7 @@ import click
 
 from heroctl_core.base.text import check_name
 from heroctl_core.crypto.derived_ca import export_ca_certificate
-from heroctl_core.crypto.keys import load_key_file
+from heroctl_core.crypto.keys import expand_keys, load_key_file
 from heroctl_core.crypto.pki import (
     CA_CERTIFICATE,
     CA_KEY,
@@ -17,6 +17,7 @@ from heroctl_core.crypto.pki import (
     issue_certificate,
 )
 from heroctl_core.errors import UsageError
+from heroctl_core.node.key_cache import read_key_cache
 
 from ..cluster.local import resolve_local_machine
 from ..terminal import output
@@ -40,7 +41,7 @@ _DIRECTORY = click.Path(path_type=Path, file_okay=False)
 @output.add_output_option
 def _print_derived_ca(key_file: Path | None, cluster: str | None) -> None:
     machine = resolve_local_machine(None)
-    config = machine.config
+    config, is_own_key = machine.config, key_file is None
     # HEROCTL_KEY_FILE may name a key for archives, so the node's own key takes precedence.
     configured = (config.secrets.key_file, *config.backup.encryption_key_file) if config else ()
     key_file = next(filter(None, (key_file, *configured, *machine.key_files)), None)
@@ -56,6 +57,11 @@ def _print_derived_ca(key_file: Path | None, cluster: str | None) -> None:
         raise UsageError(str(error)) from error
     key = load_key_file(key_file)
     certificate = export_ca_certificate(key, cluster).decode()
+    state = read_key_cache(machine.data_dir) if is_own_key else None
+    for earlier in expand_keys([key])[1:]:
+        if state is not None and earlier.key_id == (state.api or state.presented):
+            output.print_notice("the key change is not finished, so the earlier CA is included")
+            certificate += export_ca_certificate(earlier, cluster).decode()
     output.print_result(
         {"cluster": cluster, "key_id": key.key_id, "certificate": certificate},
         text=lambda: click.echo(certificate, nl=False),

@@ -38,7 +38,7 @@ def install_key(config: Config, kit: BackupKey) -> bool:
         WrongKey: The kit lacks a key that was ever current. Nothing was changed.
         Busy, NodeFault: The file was replaced, but the node could not be restarted.
     """
-    before = _ask_node(config)
+    before = _ask_node()
     if before and _has_quorum(before[0]) and (outdated := before[1]["outdated_members"]):
         message = f"not known to run this release: {', '.join(outdated)}; nothing was changed"
         raise NotApplied(message, hint=_UPGRADE_HINT)
@@ -51,15 +51,12 @@ def install_key(config: Config, kit: BackupKey) -> bool:
         return before is not None
     if not _is_service():
         return False
-    _wait(
-        config, "the other members cannot keep a quorum, so this node was not restarted", _may_stop
-    )
+    _wait("the other members cannot keep a quorum, so this node was not restarted", _may_stop)
     output.print_notice(f"restarting {_UNIT}")
     if subprocess.run(("systemctl", "restart", _UNIT), check=False).returncode != 0:
         hint = "see: journalctl --unit heroctl-server"
         raise NodeFault("the service did not start again", hint=hint)
     _wait(
-        config,
         f"the node has not rejoined its cluster with key {kit.key_id}",
         lambda status, keys: (
             keys["key_ids"][0] == kit.key_id and (_has_quorum(status) or not _has_quorum(before[0]))
@@ -91,10 +88,10 @@ def _replace_key_file(path: Path, kit: BackupKey) -> None:
             os.fchown(file.fd, path.stat().st_uid, path.stat().st_gid)
 
 
-def _ask_node(config: Config) -> tuple[StatusJson, KeyChangeJson] | None:
+def _ask_node() -> tuple[StatusJson, KeyChangeJson] | None:
     """Return the status and keys of the local node, or None if it is not running."""
     try:
-        with connection.connect_to_local_node(config.node.data_dir) as client:
+        with connection.connect_to_local_node() as client:
             return TypedApi(client).get_status(), TypedApi(client).get_key_change()
     except Unreachable:
         return None
@@ -124,11 +121,9 @@ def _is_service() -> bool:
     return False
 
 
-def _wait(
-    config: Config, problem: str, is_ready: Callable[[StatusJson, KeyChangeJson], bool]
-) -> None:
+def _wait(problem: str, is_ready: Callable[[StatusJson, KeyChangeJson], bool]) -> None:
     deadline_s = time.monotonic() + _WAIT_S
-    while (answer := _ask_node(config)) is None or not is_ready(*answer):
+    while (answer := _ask_node()) is None or not is_ready(*answer):
         if time.monotonic() > deadline_s:
             raise Busy(problem, hint="see heroctl status, then run the same command again")
         time.sleep(_POLL_S)

@@ -70,20 +70,23 @@ class NodeFiles:
             "Provisioning scripts pass --if-needed to init and join",
         )
 
-    def load_key(self, given: Sequence[BackupKey]) -> BackupKey:
+    def load_key(self, given: Sequence[BackupKey], newest_ids: Sequence[str] = ()) -> BackupKey:
         """Return the keys `given` as one kit, or else the installed key, or else ask for one.
 
+        `newest_ids` orders unrelated keys; see `merge_kits`.
+
         Raises:
-            WrongKey: Another key is already installed.
+            WrongKey: A key is installed that the given kit does not contain.
         """
         if not self.key_file.exists():
-            return merge_kits(given or [read_backup_key("-")])
+            return merge_kits(given or [read_backup_key("-")], newest_ids)
         installed = load_key_file(self.key_file)
-        if missing := [
-            each for each in list_key_ids(given) if each not in list_key_ids([installed])
-        ]:
+        present, offered = set(list_key_ids([installed])), set(list_key_ids(given))
+        if offered > present:
+            return merge_kits(given, newest_ids)
+        if missing := offered - present:
             raise WrongKey(
-                f"{self.key_file} has key {installed.key_id}, but key {missing[0]} was given",
+                f"{self.key_file} has key {installed.key_id}, but key {min(missing)} was given",
                 hint="a key is never overwritten, because archives may need it: move it aside",
             )
         return installed
@@ -128,8 +131,10 @@ class NodeFiles:
         """Install the key and server.yaml. `config` is the result of `check_config`."""
         with wrap_os_errors(self.config_file.parent):
             self.config_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not self.key_file.exists() or load_key_file(self.key_file) != key:
-            write_atomic(self.key_file, format_key_file(key), overwrite=False)
+        present = list_key_ids([load_key_file(self.key_file)]) if self.key_file.exists() else []
+        if present != (key_ids := list_key_ids([key])):
+            keeps_all = bool(present) and set(present).issubset(key_ids)
+            write_atomic(self.key_file, format_key_file(key), overwrite=keeps_all)
         text = _format_config(config, [config.raft.advertised, *config.raft.peers.values()])
         # The service's user must be able to read the file, which contains no secret.
         write_atomic(self.config_file, text.encode(), mode=0o644)

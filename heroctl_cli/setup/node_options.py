@@ -56,7 +56,7 @@ _OPTIONS: Final = (
         multiple=True,
         envvar="HEROCTL_KEY_FILE",
         help="Recovery kit or backup key file (HEROCTL_KEY_FILE). Use - to type the key or read it "
-        "from stdin. Can be repeated.",
+        "from stdin. Only recover uses more than the last one.",
     ),
     click.option(
         "--config",

@@ -184,6 +184,12 @@ class KeyChange:
         return self._get_config().backup.enabled and not self._replicator.machine.is_rehearsal
 
     @property
+    def _has_changed_key(self) -> bool:
+        """Whether this cluster has replaced a key. A restore test's node only borrows the kit."""
+        is_confirmed = self._backups.record(KEY_PREFIX + self._newest) is not None
+        return bool(self._keys.chain[1:] and (self._keys.state.retired or is_confirmed))
+
+    @property
     def _leads(self) -> bool:
         status = self._replicator.status()
         return status.role == "leader" and math.isfinite(status.last_contact_s)
@@ -202,7 +208,7 @@ class KeyChange:
         if not self._leads:
             return
         stored, held = self._backups.record(KEY_STATE), list_key_ids(self._keys.backup)
-        if stored is None and not (self._keys.chain[1:] or (held[1:] and self._makes_backups)):
+        if stored is None and not (self._has_changed_key or (held[1:] and self._makes_backups)):
             return
         if stored is None or self._build_record(stored) != parse_key_state(stored):
             self._backups.change(KEY_STATE, self._build_record)

@@ -24,6 +24,7 @@ class NewMemberRecorder:
         self._replicator = replicator
         self._catalogue = catalogue
         self._first_ids = stored_ids
+        self._audited: set[str] = set()
 
     def record(self) -> None:
         """Record the members that have joined since the last record, if this node leads."""
@@ -39,8 +40,11 @@ class NewMemberRecorder:
         if not new:
             return
         for member in new:  # After a crash, a second audit record is better than none.
+            if member.member_id in self._audited:
+                continue
             subject = f"{NEW_MEMBER_PREFIX}{member.name} at {member.address}"
             self._catalogue.writer.write(SaveSnapshot(subject), LEADER)
+            self._audited.add(member.member_id)
         now_ms = self._replicator.clock_ms()
         joined_ms = {n: at for n, at in known["joined_ms"].items() if now_ms - at < NEW_MEMBER_MS}
         joined_ms |= {member.name: now_ms for member in new}

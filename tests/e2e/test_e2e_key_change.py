@@ -202,7 +202,7 @@ def test_machines_that_missed_a_stage_catch_up(change: Change) -> None:
     change.start("b")  # Its new disk says nothing about the key, so it begins with the newest.
     change.wait_for_voters(3)
     refusal = change.run("a", "key", "finish", change.kit, code=Busy.exit_code)
-    assert "stopped at stage retired" in refusal and "trusted the new CA: bootstrap" in refusal
+    assert "stopped at stage retired" in refusal and "trusted the new CA: operator" in refusal
 
     change.start("d")  # It was set up with the old key as the current one.
     change.wait_for_voters(4)

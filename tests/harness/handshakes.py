@@ -31,7 +31,8 @@ def shake_hands(
     frames = deque([(acceptor, dialer.build_greeting_frame())])
     while frames:
         end, frame = frames.popleft()
-        if not results[end].refusal:
+        # Without TLS, an acceptor does not read the reason for a refusal.
+        if not (results[end].refusal or (end is acceptor and frame[0] == "refused")):
             results[end] = end.handle_frame(codec.unpack(codec.pack_frame(frame)))
             frames += ((acceptor if end is dialer else dialer, f) for f in results[end].replies)
     return results[dialer], results[acceptor]

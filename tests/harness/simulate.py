@@ -10,7 +10,8 @@ printed with the command that reproduces it, and the exit code is 1.
 result. `--generations` and `--without fencing` simulate restores and returning old nodes
 (tests/harness/simulated_generations.py). `--locks` and `--without lock-...` simulate processes that
 compete for one lock (tests/harness/simulated_locks.py). `--backups` and `--without backup-...`
-check restores (tests/harness/simulated_backups.py). `--calls` and `--without call-...` add
+check restores (tests/harness/simulated_backups.py). `--keys` simulates key changes
+(tests/harness/simulated_keys.py). `--calls` and `--without call-...` add
 extension calls (tests/harness/simulated_calls.py). `--rollouts` and `--without job-...` run the
 scheduler, agents and ingress writers (tests/harness/simulated_jobs.py).
 """
@@ -25,7 +26,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -36,6 +37,7 @@ from .simulated_backups import BackupModel
 from .simulated_calls import CALLS_WITHOUT, build_world
 from .simulated_generations import GenerationWorld
 from .simulated_jobs import JobWorld
+from .simulated_keys import KeyWorld
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
 from .simulator import DEFECTS, World
@@ -107,10 +109,19 @@ def _run_world(world: World, seconds: float, name: str = "") -> Run:
 
 def run_generations(seed: int, without: str | None = None) -> Run:
     """Run the deterministic simulation of three machines and an operator who restores."""
+    fencing = UNFENCED if without == FENCING else Fencing()
+    return _run_machines(seed, partial(GenerationWorld, fencing=fencing), "generations")
+
+
+def run_keys(seed: int, without: str | None = None) -> Run:
+    """Run the deterministic simulation of two key changes."""
+    assert without is None
+    return _run_machines(seed, KeyWorld, "keys")
+
+
+def _run_machines(seed: int, create: Callable[[int, Path], GenerationWorld], name: str) -> Run:
     with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory:
-        world = GenerationWorld(
-            seed, Path(directory), UNFENCED if without == FENCING else Fencing()
-        )
+        world = create(seed, Path(directory))
         violation = None
         logging.disable(logging.CRITICAL)  # Nodes log errors for events that are expected here.
         try:
@@ -120,7 +131,7 @@ def run_generations(seed: int, without: str | None = None) -> Run:
         finally:
             logging.disable(logging.NOTSET)
             world.close()
-        return Run(seed, violation, world.stats, world.digest(), "generations")
+        return Run(seed, violation, world.stats, world.digest(), name)
 
 
 def run_locks(seed: int, without: str | None = None) -> Run:
@@ -159,6 +170,7 @@ def run_rollouts(seed: int, without: str | None = None) -> Run:
 _WORLDS: Final = {
     "": run_seed,
     "generations": run_generations,
+    "keys": run_keys,
     "locks": run_locks,
     "backups": run_backups,
     "calls": run_calls,
@@ -215,6 +227,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--rollouts", dest="world", action="store_const", const="rollouts",
         help="simulate jobs, their agents and their proxies",
     )  # fmt: skip
+    parser.add_argument(
+        "--keys", dest="world", action="store_const", const="keys", help="simulate key changes"
+    )
     parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )

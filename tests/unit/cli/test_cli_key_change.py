@@ -1,0 +1,131 @@
+"""The key commands on one machine: the prompt, the refusals, and the guard of a manual change."""
+
+from __future__ import annotations
+
+import os
+import pty
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_cli.setup.key_install import _may_stop, install_key
+from heroctl_cli.setup.keys import format_kit
+from heroctl_cli.setup.node_files import NodeFiles
+from heroctl_core import ControlPlane
+from heroctl_core.config import model
+from heroctl_core.crypto.key_state import KeyState
+from heroctl_core.crypto.keys import (
+    BackupKey,
+    combine_keys,
+    expand_keys,
+    format_key_file,
+    load_key_file,
+)
+from heroctl_core.errors import Unreachable, WrongKey
+from heroctl_core.node.key_cache import write_key_cache
+from tests.harness.polling import wait
+
+OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
+KIT, RIVAL = combine_keys(NEW, [OLD]), combine_keys(BackupKey(b"r" * 32), [OLD])
+
+
+def write_key(path: Path, key: BackupKey) -> Path:
+    path.touch(0o600)
+    path.write_bytes(format_key_file(key))
+    return path
+
+
+@pytest.mark.process
+def test_prompt_reads_a_whole_pasted_kit_without_showing_it() -> None:
+    script = (
+        "from heroctl_cli.setup.keys import *; print(*list_key_ids([read_backup_key('-')]), end='')"
+    )
+    keyboard, terminal = pty.openpty()
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        [sys.executable, "-c", script], stdin=terminal, stdout=pipe, stderr=pipe
+    ) as child:
+        assert child.stderr is not None and child.stderr.read(12) == b"backup key: "
+        os.write(keyboard, format_kit(KIT, model.Config()))
+        assert child.communicate(timeout=60)[0].decode() == f"{NEW.key_id} {OLD.key_id}"
+    os.set_blocking(keyboard, False)
+    with pytest.raises(BlockingIOError):
+        os.read(keyboard, 1)
+    os.close(keyboard)
+    os.close(terminal)
+
+
+def test_installed_key_can_be_replaced_only_until_it_is_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse() -> None:
+        raise Unreachable("the node is stopped")
+
+    monkeypatch.setattr("heroctl_cli.cluster.connection.connect_to_local_node", refuse)
+    path = write_key(tmp_path / "backup.key", RIVAL)
+    backup = model.Backup(encryption_key_file=(path,))
+    config = model.Config(node=model.Node(data_dir=tmp_path), backup=backup)
+    write_key_cache(tmp_path, KeyState(OLD.key_id))
+    with pytest.raises(WrongKey, match=f"lacks key {OLD.key_id}"):
+        install_key(config, NEW)
+    assert not install_key(config, KIT)
+    write_key_cache(tmp_path, KeyState(OLD.key_id).with_next_stage([NEW.key_id, OLD.key_id]))
+    with pytest.raises(WrongKey, match=f"lacks key {NEW.key_id}"):
+        install_key(config, RIVAL)
+    assert expand_keys([load_key_file(path)]) == [NEW, OLD]
+
+
+@pytest.mark.parametrize(
+    ("mode", "others", "may_stop"),
+    [
+        ("NORMAL", [], True),
+        ("NORMAL", [True], True),
+        ("NORMAL", [True, True], True),
+        ("DEGRADED", [True, False], False),
+        ("DEGRADED", [True, True, True, False], True),
+        ("READ_ONLY", [False, False], True),
+    ],
+)
+def test_restart_waits_until_the_others_keep_a_quorum(
+    mode: str, others: list[bool], may_stop: bool
+) -> None:
+    members = [
+        {"name": str(n), "voter": True, "is_connected": c} for n, c in enumerate([True, *others])
+    ]
+    status: Any = {"mode": mode, "node": "0", "members": members}
+    assert _may_stop(status, status) is may_stop
+
+
+def test_setup_replaces_a_key_file_only_with_a_kit_that_contains_it(tmp_path: Path) -> None:
+    files = NodeFiles(tmp_path / "server.yaml", tmp_path / "data")
+    write_key(files.key_file, OLD)
+    config = model.Config(backup=model.Backup(encryption_key_file=(files.key_file,)))
+    files.write(files.load_key([KIT]), config)
+    assert expand_keys([files.load_key([OLD])]) == [NEW, OLD]
+    with pytest.raises(WrongKey):
+        files.load_key([RIVAL])
+
+
+@pytest.mark.process
+def test_node_with_only_a_retired_key_makes_no_backup_and_alerts(tmp_path: Path) -> None:
+    old, new = write_key(tmp_path / "old", OLD), write_key(tmp_path / "new", NEW)
+
+    def open_node(*key_files: Path) -> ControlPlane:
+        config = model.Config(
+            node=model.Node(data_dir=tmp_path / "data"),
+            raft=model.Raft(f"127.0.0.1:{find_free_ports(1)[0]}"),
+            secrets=model.Secrets(key_file=old),
+            backup=model.Backup(enabled=True, encryption_key_file=key_files),
+        )
+        return ControlPlane.open(config, bootstrap=True)
+
+    with open_node(new, old) as node:
+        wait(lambda: node.backups.record("keys"))
+    with open_node(old) as node:
+        with pytest.raises(WrongKey, match=f"current key {NEW.key_id}"):
+            node.snapshot.save(tmp_path / "snapshot.tar.gz")
+        wait(lambda: any(alert.name == "key_outdated" for alert in node.alerts.current))
