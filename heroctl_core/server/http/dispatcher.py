@@ -107,6 +107,8 @@ class RequestDispatcher:
         self._pool = BoundedThreadPool("api", limit.api_threads)
         self._loop_queue = FairQueue(WRITES_IN_FLIGHT, 2 * _CLIENT_BURST)
         self._urgent_queue = FairQueue(WRITES_IN_FLIGHT, _FLEET_BURST)
+        # A refused waiter loses its place in line, and each has at most two requests pending.
+        self._waiter_queue = FairQueue(WRITES_IN_FLIGHT, 2 * _FLEET_BURST)
         create_pool = partial(BoundedThreadPool, max_wait_s=MAX_WAIT_S)
         self._watch_pool = create_pool("watch", _COMPUTING_THREADS, burst=_FLEET_BURST, slots=128)
         list_pool = create_pool("list", _COMPUTING_THREADS, burst=_CLIENT_BURST)
@@ -296,7 +298,10 @@ class RequestDispatcher:
                 return route.run(self._node, exchange.actor, call)
 
         is_small = route is write_batch or len(data or b"") <= _INLINE_BODY_BYTES_MAX
-        queue, pool = self._loop_queue, self._pools_by_route.get(route.id)
+        pool = self._pools_by_route.get(route.id)
+        is_waiter = route.is_long_lived or route.is_urgent  # Unless it turns out to be urgent.
+        is_cheap = len(data or b"") <= limits.KIB
+        queue = self._waiter_queue if is_waiter and is_cheap else self._loop_queue
         if route.is_urgent:
             is_urgent = not is_waiter_report(route, data or b"")
             if "authorization" in (request := exchange.request).headers:  # Others were counted.
