@@ -96,7 +96,9 @@ class JobWorld:
             ),
             *((action, "secret") for action in (self._put_secret, self._delete_secret)),
             *((action, "cluster") for action in (self._save, self._restore, self._stop_cluster)),
+            (self._restore, "cluster"),
             (self._stop_scheduler, "scheduler"),
+            (self._clone, next((h for h in self.hosts[:3] if h.list_running("db")), host)),
             *((action, host) for action in (self._crash_replica, self._stop_agent, self._reboot)),
             *((action, host) for action in (self._partition, self._clone, self._replace)),
             *((action, host) for action in (self._drain, self._fill_disk, self._step_clock)),
@@ -131,7 +133,7 @@ class JobWorld:
             self.loop.call_later(delay_s, lambda: self._faults.pop(subject, lambda: None)())
         if self.checks.floors or self.checks.is_frozen:
             self.checks.stats["changes and outages of a quiet fleet"] += 1
-            self.loop.run_for(4)
+            self.loop.run_for(10 if self.checks.is_frozen else 4)
 
     def _forget_expectations(self) -> None:
         self.checks.is_frozen = False
