@@ -1,14 +1,26 @@
-"""Derive the status of a job with `run_by: heroctl` from its document in the HTTP API."""
+"""Read a job with `run_by: heroctl`, and derive its status from its document in the HTTP API."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from heroctl_core import Job
-from heroctl_core.toolkit.jobs import JobStatus, derive_status
+from heroctl_core.errors import UsageError
+from heroctl_core.toolkit.jobs import JobStatus, derive_status, is_run_by_heroctl
 
 if TYPE_CHECKING:
+    from heroctl_core import Client
     from heroctl_core.responses.resources import JobJson
+
+RESTART_VARIABLE: Final = "HEROCTL_RESTARTED_AT"  # `job restart` sets it, and `apply` keeps it.
+
+
+def get_managed_job(client: Client, name: str) -> Job:
+    """Return a job, or raise UsageError if HeroCtl does not run it."""
+    job = client.jobs.get(name)
+    if not is_run_by_heroctl(job.spec):
+        raise UsageError(f"job {name} is only stored", hint="add run_by: heroctl to its spec")
+    return job
 
 
 def derive_document_status(job: JobJson, restored_revision: int) -> JobStatus:

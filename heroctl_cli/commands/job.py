@@ -11,8 +11,9 @@ from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 
 from ..cluster.job_status import derive_document_status
 from ..resource import Columns, build_resource_group
+from .job_logs import print_job_logs
 from .job_progress import run_status_command, wait_for_job
-from .job_release import adopt_job, resume_jobs
+from .job_release import adopt_job, restart_job, resume_jobs
 
 if TYPE_CHECKING:
     from heroctl_core.responses.resources import JobJson
@@ -58,5 +59,6 @@ command = build_resource_group(
     },
     _build_live_columns,
 )
-for subcommand in (run_status_command, wait_for_job, resume_jobs, adopt_job):
+_SUBCOMMANDS = run_status_command, wait_for_job, print_job_logs, restart_job, resume_jobs, adopt_job
+for subcommand in _SUBCOMMANDS:
     command.add_command(subcommand)

@@ -7,12 +7,14 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.errors import HeroctlError, NotApplied, Unreachable, UsageError
+from heroctl_core.errors import HeroctlError, NotApplied, Unreachable
 from heroctl_core.orchestration import read_job_status
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
+from ..cluster.job_output import fetch_failure_output
+from ..cluster.job_status import get_managed_job
 from ..cluster.names import add_name_argument
 from ..documents import reading
 from ..terminal import output
@@ -38,7 +40,8 @@ def run_status_command(addr: str | None, name: str, sources: tuple[str, ...]) ->
     with connection.connect(addr) as client:
         job = client.jobs.get(name)
         if is_run_by_heroctl(job.spec):
-            _print_status(name, read_job_status(client, job))
+            _print_status(name, status := read_job_status(client, job))
+            _print_failure_output(client, name, status, err=False)
         elif job.status is None:
             text = f"job {name} has no status; HeroCtl runs only jobs with run_by: heroctl"
             output.print_result(None, text=lambda: output.print_notice(text))
@@ -72,6 +75,12 @@ def _print_status(name: str, status: JobStatus) -> None:
             output.print_line(output.escape_to_single_line(f"warning: {warning}"))
 
     output.print_result(status.to_json(), text=print_text)
+
+
+def _print_failure_output(client: Client, name: str, status: JobStatus, *, err: bool) -> None:
+    if status.failed_on and output.get_settings().output_format == "table":
+        heading, lines = fetch_failure_output(client, name, status.version, status.failed_on)
+        output.print_line("\n  ".join([output.escape_to_single_line(heading), *lines]), err=err)
 
 
 @click.command(
@@ -112,11 +121,9 @@ def wait_for_job(addr: str | None, name: str, timeout: int) -> None:
 
 def _read_status_unless_stopped(client: Client, name: str) -> JobStatus:
     """Return the job's status, or raise an error if only an operator can make it stable."""
-    job = client.jobs.get(name)
-    if not is_run_by_heroctl(job.spec):
-        raise UsageError(f"job {name} is only stored", hint="add run_by: heroctl to its spec")
-    status = read_job_status(client, job)
+    status = read_job_status(client, get_managed_job(client, name))
     if status.state == "failed":
+        _print_failure_output(client, name, status, err=True)
         hint = "fix the cause, then put the job again"
         raise HeroctlError(f"the rollout of job {name} failed: {status.message}", hint=hint)
     if status.state == "held":

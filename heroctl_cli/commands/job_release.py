@@ -1,7 +1,8 @@
-"""`heroctl job resume` and `heroctl job adopt`, which release held jobs after a restore."""
+"""`heroctl job restart`, and `job resume` and `job adopt`, which release held jobs."""
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import click
@@ -10,11 +11,29 @@ from heroctl_core.errors import Conflict, UsageError
 from heroctl_core.toolkit.jobs import is_run_by_heroctl
 
 from ..cluster import connection
+from ..cluster.job_status import RESTART_VARIABLE, get_managed_job
 from ..cluster.names import add_name_argument
 from ..terminal import output
 
 if TYPE_CHECKING:
     from heroctl_core import Client, Job
+
+
+@click.command("restart", help="Replace a job's replicas in an ordinary rollout.")
+@add_name_argument("job")
+@connection.add_connection_options
+def restart_job(addr: str | None, name: str) -> None:
+    with connection.connect(addr) as client:
+        job = get_managed_job(client, name)
+        if job.revision <= client.restored_revision():
+            message = f"job {name} is held since a restore, and may run in another version"
+            raise Conflict(message, hint="release it first: heroctl job resume --all")
+        env = {**job.spec.get("env", {}), RESTART_VARIABLE: datetime.now(UTC).isoformat()}
+        spec = {**job.spec, "env": env}
+        written = client.jobs.put(name, spec, labels=job.labels, expect=job.revision)
+    result = {"kind": "job", "name": name, **written.to_json()}
+    text = f"job {name}: restart requested; follow it with heroctl job wait {name}"
+    output.print_result(result, text=lambda: output.print_line(text))
 
 
 @click.command(

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
+from heroctl_core import Client
 from heroctl_core.orchestration import MachineReport
 from heroctl_core.responses.resources import JobJson
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 
+from ..cluster.job_output import FailureOutput, fetch_failure_output
 from ..cluster.job_status import derive_document_status
+from ..terminal.output import escape_control_characters
 from .cluster import ClusterApi, call_if_permitted
 from .listing import Cell, Column, ListPage
 from .page import StatusBadge, Tone
 
 _TONES: Final[Mapping[str, Tone]] = {"stable": "ok", "failed": "bad"}
+_OUTPUT_REUSE_S: Final = 60  # The page refreshes often, and each request for output is audited.
 _COLUMNS: Final = (Column("Machine"), Column("Replica", "long"), Column("Last error", "long"))
 
 
@@ -28,6 +34,7 @@ class Rollout:
     message: str
     is_held: bool
     replicas: ListPage
+    output: FailureOutput | None = None
 
 
 def derive_job_status(cluster: ClusterApi, job: JobJson) -> JobStatus | None:
@@ -53,13 +60,26 @@ def fetch_rollout(cluster: ClusterApi, job: JobJson) -> Rollout | None:
         (Cell(machine), Cell(str(replica)), _fetch_last_error(cluster, machine, name))
         for machine, replica in sorted(status.machines.items())
     )
+    output = None
+    if status.failed_on and cluster.age_s is None:
+        period = (status.job_revision, time.monotonic() // _OUTPUT_REUSE_S)
+        output = _fetch_output(cluster.client, name, status.version, status.failed_on, period)
     return Rollout(
         build_state_badge(status),
         status.version,
         status.message,
         status.state == "held",
         ListPage("Replicas", "", _COLUMNS, rows, "No replica is reported.", has_labels=True),
+        output,
     )
+
+
+@lru_cache(maxsize=32)
+def _fetch_output(
+    client: Client, job: str, version: str | None, machine: str, _period: object
+) -> FailureOutput:
+    heading, lines = fetch_failure_output(client, job, version, machine)
+    return FailureOutput(heading, tuple(map(escape_control_characters, lines)))
 
 
 def _fetch_last_error(cluster: ClusterApi, machine: str, job: str) -> Cell:

@@ -18,6 +18,7 @@ from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 from heroctl_core.toolkit.kinds import TRANSACTIONAL_KINDS
 
+from ..cluster.job_status import RESTART_VARIABLE
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
 from . import checks, owned
 from .checks import write_document
@@ -88,7 +89,8 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
     if document.kind == "metrics":
         return PlanStep("create", *key, document=document, reason="samples are added")
     try:
-        step = plan_step(document, current := rows.get(key))
+        current = rows.get(key)
+        step = plan_step(_keep_restart_time(document, current), current)
         if step.action == "unchanged" and current and _has_failed_rollout(current):
             return replace(step, action="change", reason="its failed rollout is tried again")
         return step
@@ -109,6 +111,18 @@ def _has_failed_rollout(row: Mapping[str, Any]) -> bool:
         return False
     status, revision = JobStatus.from_json(row["meta"].get("status")), row["meta"]["revision"]
     return status is not None and (status.state, status.job_revision) == ("failed", revision)
+
+
+def _keep_restart_time(
+    document: ResourceDocument, current: Mapping[str, Any] | None
+) -> ResourceDocument:
+    """Add the variable that `job restart` has set, because its removal would restart the job."""
+    match document.body, current:
+        case {"spec": {"run_by": "heroctl"} as spec}, {"spec": {"env": dict(stored)}}:
+            if RESTART_VARIABLE in stored and isinstance(env := spec.get("env", {}), dict):
+                env = {RESTART_VARIABLE: stored[RESTART_VARIABLE], **env}
+                return replace(document, body=document.body | {"spec": {**spec, "env": env}})
+    return document
 
 
 def select_write_steps(steps: Sequence[PlanStep]) -> list[PlanStep]:

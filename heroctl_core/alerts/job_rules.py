@@ -35,6 +35,15 @@ def find_failed_rollouts(facts: AlertFacts) -> ProblemsBySubject:
     }
 
 
+def find_crash_loops(facts: AlertFacts) -> ProblemsBySubject:
+    """Report jobs with a replica that has restarted three times within ten minutes."""
+    return {
+        name: AlertProblem(f"job {name} is in a crash loop", status.crash_loop)
+        for name, status in facts.jobs.items()
+        if status.crash_loop
+    }
+
+
 def check_held_jobs(facts: AlertFacts) -> ProblemsBySubject:
     """Report the jobs that are held since a restore, in one alert."""
     names = [name for name, status in facts.jobs.items() if status.state == "held"]

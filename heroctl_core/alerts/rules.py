@@ -275,6 +275,13 @@ RULES: Final = (
         "correct the problem on that machine; the agent's log may say more",
     ),
     AlertRule(
+        "job_crash_loop",
+        _WARNING,
+        jobs.find_crash_loops,
+        "read the job's output to see why it ends",
+        ("heroctl job logs {}",),
+    ),
+    AlertRule(
         "job_held",
         _WARNING,
         jobs.check_held_jobs,

@@ -14,7 +14,8 @@ REPEATABLE_WRITES = (
     "POST /v1/check?", "PUT /v1/locks/", "DELETE /v1/locks/", "POST /v1/lock-renewals?",
     "POST /v1/lock-withdrawals?", "DELETE /v1/lock-leases/", "POST /v1/backup/runs?",
     "POST /v1/backup/findings/", "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/",
-    "POST /v1/extensions/", "POST /v1/values?", "POST /v1/batch?",
+    "POST /v1/extensions/", "POST /v1/values?", "POST /v1/job-logs/", "POST /v1/node-logs/",
+    "POST /v1/batch?",
 )  # fmt: skip
 BATCHABLE_WRITES = (
     "PUT /v1/jobs/", "DELETE /v1/jobs/", "PUT /v1/job-status/", "PUT /v1/settings/",
@@ -44,5 +45,5 @@ PATHS_WITHOUT_NODE_KEYS = (
     "/v1/backup/findings?", "/v1/backup/findings/", "/v1/backup/archives?", "/v1/backup/archives/",
     "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?",
     "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
-    "/v1/openapi.json?",
+    "/v1/job-logs/", "/v1/node-logs/", "/v1/openapi.json?",
 )  # fmt: skip

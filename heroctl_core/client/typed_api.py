@@ -54,6 +54,7 @@ if TYPE_CHECKING:
         LockJson,
         LockRenewalJson,
         NodeJson,
+        OutputChunkJson,
         PolicyJson,
         ReadJson,
         RoleJson,
@@ -165,6 +166,9 @@ class TypedApi:
 
     def claim_task(self, name: str, **claim: object) -> TaskClaimJson[dict[str, Any]]:
         return self._send("POST", build_path("task-claim", name), claim)
+
+    def poll_job_logs(self, name: str, request: Query) -> OutputChunkJson:
+        return self._send("POST", build_path("job-logs", name), request)
 
     def bootstrap_acl(self) -> TokenWrittenJson:
         return self._send("POST", "/v1/acl/bootstrap", {})

@@ -18,8 +18,11 @@ from .containers import ContainerDriver
 from .drivers import Driver
 from .job_user import choose_job_user, find_user_warnings
 from .orders import OrderStore
+from .orphans import OrphanedVolumes
+from .output_sender import OutputSender
 from .ports import PortPool
 from .processes import ProcessDriver
+from .saved_output import SavedOutput
 from .session import compute_session_id
 
 if TYPE_CHECKING:
@@ -27,6 +30,7 @@ if TYPE_CHECKING:
 
 PROCESSES_DIRECTORY: Final = "processes"
 _REMOVAL_POLL_S: Final = 1.0
+_CLEANUP_S: Final = 3600.0  # A watch brings each deletion.
 
 
 class Agent:
@@ -71,12 +75,14 @@ class Agent:
                 return find_user_warnings(directory, job_user) if "process" in drivers else ()
 
             session_id, pool = compute_session_id(directory), PortPool(ports)
+            saved = SavedOutput(directory / "output")
             loops = AgentLoops(
-                client, machine, orders, by_kind, pool, time, session_id, find_warnings
+                client, machine, orders, by_kind, pool, time, session_id, find_warnings, saved.save
             )
             loops.start(stack)
-            if isinstance(engine := by_kind.get("container"), ContainerDriver):
-                stack.enter_context(_delete_volumes_of_deleted_jobs(client, engine))
+            sender = OutputSender(client, session_id, orders, by_kind, saved)
+            stack.enter_context(sender.start(machine))
+            stack.enter_context(_clean_up_deleted_jobs(client, by_kind.values(), saved))
             self._stack = stack.pop_all()
 
     def close(self) -> None:
@@ -100,21 +106,29 @@ def _check_drivers(names: Collection[str]) -> None:
             raise UsageError(f"{engine} is not installed", hint=hint)
 
 
-def _delete_volumes_of_deleted_jobs(client: Client, driver: ContainerDriver) -> Controller:
-    """Start the controller that deletes a job's last orphaned volumes after the job."""
+def _clean_up_deleted_jobs(
+    client: Client, drivers: Collection[Driver], saved: SavedOutput
+) -> Controller:
+    """Start the controller that deletes a job's saved output and orphaned volumes after the job."""
+    stores: list[SavedOutput | OrphanedVolumes] = [saved]
+    stores += [item.orphans for item in drivers if isinstance(item, ContainerDriver)]
+
+    def list_jobs() -> set[str]:
+        return {job for store in stores for job in store.list_jobs()}
 
     def delete(job: str, _: Context) -> float | None:
         if client.settings.get(ALLOCATIONS_PREFIX + job, default=None) is None:
-            if driver.list_instances(job):
+            if any(driver.list_instances(job) for driver in drivers):
                 return _REMOVAL_POLL_S
-            driver.orphans.delete(job)
+            for store in stores:
+                store.delete(job)
         return None
 
     def select(change: Change) -> list[str]:
         return [change.name.removeprefix(ALLOCATIONS_PREFIX)] if change.action == "delete" else []
 
     watch = {f"settings/{ALLOCATIONS_PREFIX}": select}
-    return client.control("volumes", delete, keys=driver.orphans.list_jobs, watch=watch)
+    return client.control("cleanup", delete, keys=list_jobs, watch=watch, resync_s=_CLEANUP_S)
 
 
 def _build_drivers(

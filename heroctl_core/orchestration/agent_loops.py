@@ -25,7 +25,7 @@ from ..toolkit.jobs import (
     Allocation,
     parse_order,
 )
-from .drivers import Driver
+from .drivers import Driver, InstanceConfig
 from .orders import Order, OrderStore
 from .ports import PortPool
 from .replica import TimeSource
@@ -55,6 +55,7 @@ class AgentLoops:
         clock: TimeSource,
         session_id: str,
         warnings: Callable[[], tuple[str, ...]] = tuple,
+        save_output: Callable[[Driver, InstanceConfig], None] = lambda *_: None,
     ) -> None:
         self._client, self._machine, self._orders = client, machine, orders
         self._drivers, self._ports, self._clock = drivers, ports, clock
@@ -64,6 +65,7 @@ class AgentLoops:
         self._unconfirmed = orders.list_jobs()  # The cluster may have moved these meanwhile.
         self._deferred = set(self._unconfirmed)  # Their orders are read again after a report.
         self._rival_reported_s, self._find_warnings = -math.inf, warnings
+        self._save_output = save_output
 
     def start(self, stack: ExitStack) -> None:
         """Start the controllers. Closing `stack` stops them."""
@@ -78,6 +80,7 @@ class AgentLoops:
             self._request_report,
             self._clock,
             self._may_resume,
+            self._save_output,
         )
         stack.enter_context(self._supervisor.controller)
         watch = {f"settings/{ALLOCATIONS_PREFIX}": lambda item: self._select_jobs([item.value])}

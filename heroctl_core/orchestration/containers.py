@@ -12,12 +12,13 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from .. import limits
 from ..toolkit.files import write_atomic
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
 from .orphans import OrphanedVolumes
@@ -115,6 +116,16 @@ class ContainerDriver:
         grace = str(math.ceil(timeout_s))
         with self._changing(config):
             self._run("stop", "-t", grace, config.name, timeout_s=timeout_s + ENGINE_TIMEOUT_S)
+
+    def read_output(self, config: InstanceConfig, position: int | None) -> tuple[bytes, int]:
+        """Return both streams after `position`, which is a Unix time in nanoseconds."""
+        end = max(time.time_ns(), position or 0)
+        window = [f"--since={_format_time(position)}"] if position else []
+        arguments = ("logs", *window, f"--until={_format_time(end)}", config.name)
+        result = self._execute(arguments, "", _LISTING_TIMEOUT_S, subprocess.STDOUT)
+        if result.returncode:  # The engine's reason is mixed with the job's output.
+            raise DriverError(f"{self._engine} logs: code {result.returncode}")
+        return result.stdout[-limits.OUTPUT_BYTES :], end
 
     def remove(self, config: InstanceConfig) -> None:
         """Remove the container, and its image if this agent pulled it and nothing else uses it."""
@@ -248,15 +259,17 @@ class ContainerDriver:
             with self._lock:
                 self._changed.add(config.name)
 
-    def _run(self, *arguments: str, stdin: str = "", timeout_s: float = ENGINE_TIMEOUT_S) -> str:
-        """Run a command of the engine and return its output, or raise DriverError."""
+    def _execute(
+        self, arguments: Sequence[str], stdin: str, timeout_s: float, stderr: int
+    ) -> subprocess.CompletedProcess[bytes]:
         action = f"{self._engine} {arguments[0]}"
         env = {name: value for name, value in os.environ.items() if not name.startswith("HEROCTL_")}
         try:
-            result = subprocess.run(
+            return subprocess.run(
                 [self._engine, *arguments],
                 input=stdin.encode(),
-                capture_output=True,
+                stdout=subprocess.PIPE,
+                stderr=stderr,
                 env=env,
                 timeout=timeout_s,
                 check=False,
@@ -266,6 +279,11 @@ class ContainerDriver:
             raise DriverError(f"{action} did not finish within {timeout_s:g} s") from None
         except OSError as error:
             raise DriverError(f"{action}: {error.strerror}") from error
+
+    def _run(self, *arguments: str, stdin: str = "", timeout_s: float = ENGINE_TIMEOUT_S) -> str:
+        """Run a command of the engine and return its output, or raise DriverError."""
+        action = f"{self._engine} {arguments[0]}"
+        result = self._execute(arguments, stdin, timeout_s, subprocess.PIPE)
         if result.returncode:
             # Docker gives the reason first, and then a summary that names only the container.
             lines = result.stderr.decode(errors="replace").strip().splitlines()
@@ -273,6 +291,11 @@ class ContainerDriver:
             reason = "; ".join(line.removeprefix("Error: ") for line in lines[first:] if line)
             raise DriverError(f"{action}: {reason or f'code {result.returncode}'}")
         return result.stdout.decode(errors="replace")
+
+
+def _format_time(time_ns: int) -> str:
+    seconds, fraction = divmod(time_ns, 10**9)
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{fraction:09d}Z"
 
 
 def _parse_container(name: str, container: Mapping[str, Any]) -> _Container:

@@ -99,6 +99,9 @@ class Driver(Protocol):
     def stop(self, config: InstanceConfig, timeout_s: float) -> None:
         """Ask an instance to exit, and kill it after `timeout_s`."""
 
+    def read_output(self, config: InstanceConfig, position: int | None) -> tuple[bytes, int]:
+        """Return the last OUTPUT_BYTES of output after `position`, and the position of its end."""
+
     def remove(self, config: InstanceConfig) -> None:
         """Delete a stopped instance with its secrets and logs, but not its volumes."""
 

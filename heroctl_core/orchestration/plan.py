@@ -155,9 +155,11 @@ def plan_allocation(
     """
     old, digest = seen.allocation or Allocation(0), target.digest
     versions, stable = {**old.versions, digest: target}, old.stable
-    assignments, failure = list_assignments(seen), None
+    assignments, failure, failed_on = list_assignments(seen), None, None
     if (old.job_revision, old.target) == (job_revision, digest) and stable != digest:
-        failure = old.failure or _find_failure(target, list_starting(old, seen), seen, overdue)
+        failure, failed_on = old.failure, old.failed_on
+        if failure is None:
+            failure, failed_on = _find_failure(target, list_starting(old, seen), seen, overdue)
     goal = stable if failure and stable else digest
     # A machine that must stop has no digest, but may still run the stable version.
     in_use = {stable, digest, *assignments.values()}
@@ -178,10 +180,12 @@ def plan_allocation(
     if available and all(
         assignments.get(m) == digest and seen.is_loaded(m, digest) for m in available
     ):
-        stable, failure = digest, None
+        stable, failure, failed_on = digest, None, None
     in_use = {stable, digest, *assignments.values()}
     needed = {key: each for key, each in versions.items() if key in in_use}
-    return Allocation(job_revision, assignments, needed, digest, stable, failure)
+    return Allocation(
+        job_revision, assignments, needed, digest, stable, failure, failed_on=failed_on
+    )
 
 
 def list_starting(allocation: Allocation, seen: Observation) -> list[str]:
@@ -197,7 +201,8 @@ def list_starting(allocation: Allocation, seen: Observation) -> list[str]:
 
 def _find_failure(
     target: JobVersion, starting: Sequence[str], seen: Observation, overdue: Collection[str]
-) -> str | None:
+) -> tuple[str, str] | tuple[None, None]:
+    """Return why the rollout has failed, and on which machine."""
     for name in starting:
         response = seen.find_response(name) or ReplicaReport()
         error = seen.proxies.find_problem(seen.job, name)
@@ -205,10 +210,10 @@ def _find_failure(
             error = response.error or error
         cause = f": {error}" if error else ""
         if response.failures >= MAX_FAILURES:
-            return f"failed {MAX_FAILURES} times on {name}{cause}"
+            return f"failed {MAX_FAILURES} times on {name}{cause}", name
         if name in overdue:
-            return f"not ready on {name} within {target.spec.update.deadline_s:g} s{cause}"
-    return None
+            return f"not ready on {name} within {target.spec.update.deadline_s:g} s{cause}", name
+    return None, None
 
 
 def _stop_unwanted(

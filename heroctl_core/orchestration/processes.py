@@ -15,10 +15,12 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from .. import limits
 from ..errors import FileFault
 from ..toolkit.files import write_atomic
 from . import launcher
@@ -48,6 +50,7 @@ class ProcessDriver:
         configs = map(_read_config, directory.glob("*/config"))
         self._configs = {config.name: config for config in configs}
         self._children: list[subprocess.Popen[bytes]] = []
+        self._rotated_bytes: Counter[str] = Counter()  # what has left each output.log
         if user is not None:
             user.check_movable(directory.glob("volumes/*"))
 
@@ -57,7 +60,8 @@ class ProcessDriver:
             self._children = [child for child in self._children if child.poll() is None]
             configs = [config for config in self._configs.values() if job in (None, config.job)]
             for config in configs:
-                _rotate_log(self._directory / config.name / "output.log")
+                path = self._directory / config.name / "output.log"
+                self._rotated_bytes[config.name] += _rotate_log(path)
             return [self._inspect(config) for config in configs]
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
@@ -110,12 +114,25 @@ class ProcessDriver:
         ):
             raise DriverError("a process survived SIGKILL")
 
+    def read_output(self, config: InstanceConfig, position: int | None) -> tuple[bytes, int]:
+        """Return the output after `position`, which also counts the bytes that were rotated."""
+        path = self._directory / config.name / "output.log"
+        with self._lock:
+            if config.name not in self._configs:
+                raise DriverError("the instance was removed")
+            start = self._rotated_bytes[config.name]
+            end = start + _measure_size(path)
+            count = limits.OUTPUT_BYTES if position is None else end - position
+            count = min(limits.OUTPUT_BYTES, end - start if count < 0 else count)  # if truncated
+            data, older = _read_before(path, end - start, count), path.with_suffix(".log.1")
+            return _read_before(older, _measure_size(older), count - len(data)) + data, end
+
     def remove(self, config: InstanceConfig) -> None:
         """Delete the instance's directory."""
         directory = self._directory / config.name
         with self._lock:
             (directory / "config").unlink(missing_ok=True)
-            del self._configs[config.name]
+            del self._configs[config.name], self._rotated_bytes[config.name]
         for path in ((directory / "work").resolve(), directory):
             if path.exists():
                 shutil.rmtree(path)
@@ -230,12 +247,26 @@ def _read_number(path: Path) -> int | None:
         return None
 
 
-def _rotate_log(path: Path) -> None:
-    """Move the end of a full log to a second file. The process appends to the emptied one."""
+def _measure_size(path: Path) -> int:
+    return path.stat().st_size if path.exists() else 0
+
+
+def _read_before(path: Path, end: int, count: int) -> bytes:
+    """Return at most `count` bytes of a file that precede the offset `end`."""
+    if not (count := min(count, end)):
+        return b""
+    with path.open("rb") as file:
+        return os.pread(file.fileno(), count, end - count)
+
+
+def _rotate_log(path: Path) -> int:
+    """Move the end of a full log to a second file, and return the size that the log had, or 0."""
     limit_bytes = LOG_LIMIT_BYTES // 2
-    if path.exists() and path.stat().st_size > limit_bytes:
-        with path.open("r+b") as file:
-            file.seek(-limit_bytes, os.SEEK_END)
-            recent = file.read(limit_bytes)
-            file.truncate(0)
-        path.with_suffix(".log.1").write_bytes(recent)
+    if _measure_size(path) <= limit_bytes:
+        return 0
+    with path.open("r+b") as file:
+        start = file.seek(-limit_bytes, os.SEEK_END)
+        recent = file.read(limit_bytes)
+        file.truncate(0)  # The process appends to the emptied file.
+    path.with_suffix(".log.1").write_bytes(recent)
+    return start + len(recent)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from ..toolkit.jobs import KEEP, Allocation, JobSpec, JobState, JobStatus
 from ..toolkit.text import format_count
@@ -18,7 +19,8 @@ def describe_unplanned(
         for name, replica in seen.replicas.items()
         if replica.version or not replica.is_gone
     }
-    return JobStatus(state, job_revision, desired, _count_running(seen), None, message, machines)
+    status = JobStatus(state, job_revision, desired, _count_running(seen), None, message, machines)
+    return _add_restarts(status, seen)
 
 
 def describe_progress(
@@ -47,7 +49,23 @@ def describe_progress(
     }
     counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
     revision, version = allocation.job_revision, allocation.target
-    return JobStatus(state, revision, *counts, version, message, machines, warnings)
+    status = JobStatus(state, revision, *counts, version, message, machines, warnings)
+    return _add_restarts(replace(status, failed_on=allocation.failed_on), seen)
+
+
+def _add_restarts(status: JobStatus, seen: Observation) -> JobStatus:
+    """Add the replicas' restart counts. A job with a crash loop is not stable."""
+    machines, restarts, loop = dict(status.machines), {}, None
+    for name in sorted(filter(seen.is_available, machines.keys() & seen.replicas.keys())):
+        if (replica := seen.replicas[name]).restarts:
+            restarts[name] = replica.restarts
+            machines[name] += f" ({format_count(replica.restarts, 'restart')})"
+        if replica.crash_loop and loop is None:
+            loop = f"it keeps restarting on {name}: {replica.crash_loop}"
+    if loop and status.state in ("stable", "waiting"):
+        message = "; ".join(filter(None, (status.message, loop)))
+        status = replace(status, state="waiting", message=message)
+    return replace(status, machines=machines, restarts=restarts, crash_loop=loop)
 
 
 def describe_shortage(

@@ -12,7 +12,7 @@ from .drivers import Instance, InstanceConfig
 from .health import Health, record_check, run_check
 from .orders import Order
 from .ports import find_address_warning
-from .report import TRIAL_PASSED, Endpoint, ReplicaReport
+from .report import CRASH_LOOP_RESTARTS, CRASH_LOOP_S, TRIAL_PASSED, Endpoint, ReplicaReport
 from .steps import Action, Step, compute_backoff_s
 
 CHECK_INTERVAL_S: Final = 2.0
@@ -52,6 +52,9 @@ class Replica:
     held: set[str] = field(default_factory=set)  # the retiring instances that a proxy may know
     withdrawal: int = 0  # This changes whenever another instance is held.
     trial: str | None = None  # the result of the order's changed health check
+    restarts: int = 0  # of the ordered version, since the agent started
+    last_exits: list[tuple[float, str]] = field(default_factory=list)  # their times and reasons
+    changed_s: dict[str, float] = field(default_factory=dict)  # when each readiness last changed
 
     @property
     def ready(self) -> set[str]:
@@ -73,7 +76,9 @@ class Replica:
     def follow(self, order: Order | None) -> None:
         """Follow `order` from now on. Another version or a new put starts without failures."""
         if _identify_attempt(order) != _identify_attempt(self.order):
-            self.failures, self.error, self.retry_s = 0, None, {}
+            self.failures, self.error, self.retry_s, self.last_exits = 0, None, {}, []
+        if (order and order.digest) != (self.order and self.order.digest):
+            self.restarts = 0
         if _find_trial(order) != _find_trial(self.order):
             self.trial, self.next_check_s = None, {}
         self.order = order
@@ -84,11 +89,9 @@ class Replica:
         running = {digest for digest, instance in self.instances.items() if instance.is_running}
         self.has_run = self.has_run or bool(running)
         for digest in self.health.keys() - running:
-            self._forget_health(digest)
             if self.order and digest == self.order.digest:
-                code = self.instances[digest].exit_code if digest in self.instances else None
-                self._count_failure("was killed" if code is None else f"exited with code {code}")
-                log.warning("job %s %s", self.job, self.error)
+                self._count_exit(digest)
+            self._forget_health(digest)
         for digest in running - self.started_s.keys():
             # A start in the future means that the clock has been set back since then.
             uptime_s = abs(self.clock.time() - self.instances[digest].started_s)
@@ -111,6 +114,7 @@ class Replica:
             self.health[digest] = record_check(health, problem, now_s, spec.update.min_healthy_s)
             if self.health[digest].is_ready != is_ready:
                 log.info("%s is %s", config.name, f"not ready: {problem}" if is_ready else "ready")
+                self.changed_s[digest] = now_s
             is_starting = not self.health[digest].is_ready and uptime_s < _STARTUP_S
             interval_s = _STARTUP_CHECK_INTERVAL_S if is_starting else CHECK_INTERVAL_S
             self.next_check_s[digest] = now_s + interval_s
@@ -121,6 +125,18 @@ class Replica:
                 if uptime_s >= FORGET_FAILURES_AFTER_S:
                     self.failures = 0
 
+    def select_stuck(self) -> set[str]:
+        """Return the ordered digest if it was ready, and has been unhealthy for too long since."""
+        digest = self.digest or ""
+        health = self.health.get(digest, Health())
+        if digest not in self.instances or health.is_ready or not health.problem:
+            return set()
+        check = self.get_version(digest).spec.health
+        if check is None or check.restart_after_s is None:
+            return set()
+        due_s = self.changed_s.get(digest, math.inf) + check.restart_after_s
+        return {digest} if due_s <= self.clock.monotonic() else set()
+
     def finish(self, step: Step, error: str | None, *, is_transient: bool = False) -> None:
         """Record the result of a step. `is_transient` marks an outage of the cluster."""
         is_cleanup = step.action in (Action.STOP, Action.REMOVE)
@@ -129,6 +145,8 @@ class Replica:
         elif error is not None:
             self.error = error
         if error is None and is_cleanup:
+            if step.digest in self.select_stuck():
+                self._count_exit(step.digest)
             self._forget_health(step.digest)
         elif error is None and step.action is Action.CREATE:
             self.never_ready.add(step.digest)
@@ -181,6 +199,8 @@ class Replica:
             warning=self._find_warning(),
             withdrawal=self.withdrawal if self.held else 0,
             trial=self.trial,
+            restarts=self.restarts,
+            crash_loop=self._find_crash_loop(),
             endpoints=tuple(
                 Endpoint(port, self.instances[digest].config.host_ports[name])
                 for digest in sorted(self.ready - retiring)
@@ -200,7 +220,25 @@ class Replica:
             return None
         return find_address_warning(self.order.address, instance.config.address) or instance.warning
 
+    def _find_crash_loop(self) -> str | None:
+        since_s = self.clock.monotonic() - CRASH_LOOP_S
+        reasons = [reason for exit_s, reason in self.last_exits if exit_s > since_s]
+        return reasons[-1] if len(reasons) >= CRASH_LOOP_RESTARTS else None
+
+    def _count_exit(self, digest: str) -> None:
+        code = self.instances[digest].exit_code if digest in self.instances else None
+        reason = "was killed" if code is None else f"exited with code {code}"
+        if digest in self.select_stuck():
+            reason = f"stayed unhealthy: {self.health[digest].problem}"
+        self._count_failure(reason)
+        self.restarts += 1
+        self.last_exits = [*self.last_exits, (self.clock.monotonic(), reason)][
+            -CRASH_LOOP_RESTARTS:
+        ]
+        log.warning("job %s %s", self.job, reason)
+
     def _forget_health(self, digest: str) -> None:
+        self.changed_s.pop(digest, None)
         self.health.pop(digest, None)
         self.started_s.pop(digest, None)
         self.next_check_s.pop(digest, None)

@@ -15,6 +15,8 @@ from ..errors import Invalid
 from ..toolkit.jobs import JobVersion
 
 MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
+CRASH_LOOP_RESTARTS: Final = 3  # within CRASH_LOOP_S
+CRASH_LOOP_S: Final = 600.0
 TRIAL_PASSED: Final = "passed"
 _ERROR_CHARACTERS: Final = 600  # Docker's errors are long, and end with the reason.
 _DIGEST: Final = re.compile(r"[0-9a-f]{12}")
@@ -43,6 +45,8 @@ class ReplicaReport:
         warning: A likely mistake that does not keep the job from running.
         withdrawal: A number that names the last withdrawal of a held replica, while it runs.
         trial: TRIAL_PASSED, or why the allocation's changed health check fails.
+        restarts: How often that version has ended without an order, since the agent started.
+        crash_loop: The reason for the last restart, while there are too many recent ones.
     """
 
     order: int = 0
@@ -55,6 +59,8 @@ class ReplicaReport:
     warning: str | None = None
     withdrawal: int = 0
     trial: str | None = None
+    restarts: int = 0
+    crash_loop: str | None = None
 
     def verify_version(self, job: str, published: object) -> JobVersion | None:
         """Parse the version that the agent has published, unless it is not the reported one."""
@@ -77,6 +83,8 @@ class ReplicaReport:
             **({"warning": _sanitize(self.warning)} if self.warning else {}),
             **({"withdrawal": self.withdrawal} if self.withdrawal else {}),
             **({"trial": _sanitize(self.trial)} if self.trial else {}),
+            **({"restarts": self.restarts} if self.restarts else {}),
+            **({"crash_loop": _sanitize(self.crash_loop)} if self.crash_loop else {}),
         }
 
     @classmethod
@@ -95,11 +103,13 @@ class ReplicaReport:
             } if version is None or _DIGEST.fullmatch(version):
                 endpoints = tuple(Endpoint(*pair) for pair in pairs if _is_port_pair(pair))
                 error, warning = _sanitize(error), _sanitize(optional.get("warning"))
-                withdrawal = optional.get("withdrawal")
+                withdrawal, restarts = optional.get("withdrawal"), optional.get("restarts")
                 return cls(
                     *(order, version, is_ready, is_gone, failures, error, endpoints, warning),
                     withdrawal=withdrawal if isinstance(withdrawal, int) else 0,
                     trial=_sanitize(optional.get("trial")),
+                    restarts=max(0, restarts) if type(restarts) is int else 0,
+                    crash_loop=_sanitize(optional.get("crash_loop")),
                 )
         return cls(error="the agent's report is malformed")
 

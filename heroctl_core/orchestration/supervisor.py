@@ -50,9 +50,11 @@ class Supervisor:
         on_change: Callable[[], None],
         clock: TimeSource,
         may_resume: Callable[[str], bool],
+        save_output: Callable[[Driver, InstanceConfig], None],
     ) -> None:
         self._client, self._orders, self._drivers, self._ports = client, orders, drivers, ports
         self._on_change, self._clock, self._may_resume = on_change, clock, may_resume
+        self._save_output = save_output
         self._replicas: dict[str, Replica] = {}
         self._steps: dict[str, tuple[Step, Future[None]]] = {}
         self._states: dict[str, LocalJob] = {}
@@ -147,7 +149,7 @@ class Supervisor:
             self._on_change()
         drained = replica.update_drains(retiring, is_reported=self._reported.get(job) == state)
         if order is not None and is_settled and may_start:
-            for step in plan_steps(order, replica.instances, drained):
+            for step in plan_steps(order, replica.instances, drained | replica.select_stuck()):
                 if self._clock.monotonic() >= replica.retry_s.get(step, 0.0):
                     self._start_step(replica, order, step)
                     break
@@ -209,6 +211,7 @@ class Supervisor:
         elif action is Action.STOP:
             driver.stop(config, version.spec.update.stop_s)
         else:
+            self._save_output(driver, config)
             driver.remove(config)
 
     def _create_instance(self, job: str, order: Order, version: JobVersion) -> None:

@@ -20,6 +20,7 @@ from .admin_requests import ADMIN_TIMEOUT_S, Members, encode_response
 from .interface import SYNC_TIME, AdminOperation, Member, NodeHeartbeats
 from .members.membership import CERTIFICATE_PREFIX
 from .members.roster import get_live_members
+from .output_buffers import OutputBuffers
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -60,6 +61,7 @@ class AdminExecutor:
         self._tasks: list[AdminTask] = []
         self.transfer: LeaderTransfer | None = None
         self._heartbeat_at_s: dict[str, float] = {}  # Last heartbeat time by node name.
+        self._output = OutputBuffers()
 
     def start_request(
         self, operation: AdminOperation, member: str, respond: Callable[[bytes], object]
@@ -68,6 +70,10 @@ class AdminExecutor:
 
         `respond` is called later with the encoded result, or never if this node steps down first.
         """
+        if operation is AdminOperation.OUTPUT:  # It takes no place in the queue from a heartbeat.
+            now_s = self._node.clock.monotonic_s()
+            respond(encode_response(self._output.handle_request(member, now_s)))
+            return
         if len(self._tasks) >= _REQUESTS_MAX:
             respond(
                 encode_response(
@@ -82,11 +88,13 @@ class AdminExecutor:
         """Drop all state after stepping down; requesters retry with the next leader."""
         self._tasks.clear()
         self._heartbeat_at_s.clear()
+        self._output = OutputBuffers()
         self.transfer = None
 
     def process_requests(self, now: float) -> None:
         """Advance the leadership transfer and all pending requests."""
         self._advance_leadership_transfer(now)
+        self._output.drop_expired(now)
         # Requesters stop waiting at the deadline.
         self._tasks = [task for task in self._tasks if now < task.until_s]
         for task in list(self._tasks):

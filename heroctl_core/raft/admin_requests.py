@@ -41,10 +41,12 @@ ADMIN_TIMEOUT_S: Final = 10.0
 _PENDING_MAX: Final = {
     "admin requests": 64,
     "heartbeats": limits.HEARTBEAT_NODES,
+    "requests for logs": 4 * limits.OUTPUT_REQUESTS,
     "lock renewals": limits.LOCKS,
     "reports of lock waiters": limits.LOCK_WAITERS,
     "long polls of lock waiters": limits.LOCK_WAITERS,
 }
+_OUTPUT_SCHEMA: Final = 10  # An older leader would close the connection on such a request.
 _ERRORS: Final = {kind.reason: kind for kind in (NoLeader, NotApplied, Overloaded, RecoveryError)}
 
 Members = tuple[Member, ...]
@@ -72,6 +74,8 @@ class PendingAdminRequest:
     @property
     def kind(self) -> str:
         """The key of this request's limit in _PENDING_MAX."""
+        if self.operation is AdminOperation.OUTPUT:
+            return "requests for logs"
         return "heartbeats" if self.operation is AdminOperation.HEARTBEAT else "admin requests"
 
 
@@ -202,6 +206,14 @@ class AdminRequests:
                 request.member,
                 lambda response: self.handle_response(leader, number, response),
             )
+        elif (
+            request.operation is AdminOperation.OUTPUT
+            and node.schemas.get(leader, OLDEST_SCHEMA) < _OUTPUT_SCHEMA
+        ):
+            name = node.configuration.members[leader].name
+            message = f"the leader, node {name}, runs release 0.6.0, which cannot relay logs"
+            hint = "upgrade it, or run heroctl cluster transfer-leader"
+            fail_if_pending(request.future, CommandRejected("conflict", message, hint=hint))
         elif request.operation is not None:
             node.send(leader, ["ask", number, request.operation.value, request.member])
 
@@ -290,8 +302,10 @@ class AdminRequests:
 _CHECK_MEMBERS_HINT: Final = "run heroctl cluster members to see whether the change took effect"
 
 
-def encode_response(outcome: Members | NodeHeartbeats | Renewal | HeroctlError) -> bytes:
+def encode_response(outcome: Members | NodeHeartbeats | Renewal | bytes | HeroctlError) -> bytes:
     """Encode the leader's response to an admin request or lease renewal."""
+    if isinstance(outcome, bytes):
+        return codec.pack(outcome)
     if isinstance(outcome, Renewal):
         waiting = [_encode_waiter(waiter) for waiter in outcome.waiting]
         return codec.pack_frame([None, list(outcome.alive), list(outcome.may_try), waiting])
@@ -318,13 +332,15 @@ def _encode_waiter(waiter: Waiter) -> list[object]:
     return [waiter.waiter, waiter.lock, waiter.holder, waiter.waited_ms]
 
 
-def decode_response(response: bytes) -> Members | NodeHeartbeats | Renewal | HeroctlError:
+def decode_response(response: bytes) -> Members | NodeHeartbeats | Renewal | bytes | HeroctlError:
     """Decode the leader's response to an admin request or lease renewal.
 
     Raises:
         ValueError: The response is malformed.
     """
     value: Any = codec.unpack(response)
+    if isinstance(value, bytes):
+        return value
     try:
         if isinstance(value, dict):
             ages = {name: float(age_s) for name, age_s in value.items()}

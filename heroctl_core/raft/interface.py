@@ -124,6 +124,8 @@ class AdminOperation(StrEnum):
     STEP_DOWN = "step_down"
     # Record or list node heartbeats; see Replicator.heartbeat.
     HEARTBEAT = "heartbeat"
+    # Use the buffers for the output of jobs. The member is a JSON request, and the result is bytes.
+    OUTPUT = "output"
 
 
 # Passed as the member of a MEMBERS request to move state time forward to real time. It is not a

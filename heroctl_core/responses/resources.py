@@ -230,3 +230,26 @@ class SeriesJson(TypedDict):
 class SamplesWrittenJson(TypedDict):
     revision: int
     samples: int
+
+
+class OutputEndingJson(TypedDict):
+    """The end of a replica's output. It is empty if the machine lacks the requested version."""
+
+    version: NotRequired[str]
+    error: NotRequired[str]
+
+
+class OutputChunkJson(TypedDict):
+    """A part of a replica's output. `silent_s` is the time since the agent's last contact."""
+
+    data: Base64
+    ending: OutputEndingJson | None
+    silent_s: float
+
+
+class OutputWindowJson(TypedDict):
+    """The offsets that the leader holds. The reader has confirmed those before `start`."""
+
+    is_open: bool
+    start: int
+    end: int

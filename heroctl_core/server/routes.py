@@ -10,6 +10,7 @@ from . import (
     batches,
     cluster,
     extensions,
+    job_logs,
     locks,
     monitoring,
     operations,
@@ -39,6 +40,6 @@ def _encode_openapi_document() -> bytes:
 ROUTES: Final = (
     *collect_routes(resources, series, operations, restores, cluster, locks, backups, tasks),
     *collect_routes(extensions, monitoring),
-    *collect_routes(values, batches),
+    *collect_routes(values, job_logs, batches),
     get_openapi,
 )

@@ -15,6 +15,7 @@ from ..values.allocation import (
 from ..values.job_secrets import describe_unsharing, is_shared_with_job
 from ..values.job_spec import SPEC_KEYS, HealthCheck, JobSpec, is_run_by_heroctl, parse_job_spec
 from ..values.job_status import HELD_MESSAGE, JobState, JobStatus, derive_status
+from ..values.output_request import OUTPUT_REQUESTS_PREFIX, OutputRequest
 from ..values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "DRAINS_PREFIX",
     "HELD_MESSAGE",
     "KEEP",
+    "OUTPUT_REQUESTS_PREFIX",
     "PROXIES_PREFIX",
     "RIVAL_NAME",
     "RIVAL_REFRESH_S",
@@ -33,6 +35,7 @@ __all__ = [
     "JobState",
     "JobStatus",
     "JobVersion",
+    "OutputRequest",
     "ProxyRecord",
     "RouteFailure",
     "SecretStamp",

@@ -83,6 +83,7 @@ class Allocation:
         hold: The machines that must keep a replaced replica running for the proxies. Each maps to
             the `withdrawal` of its report that every proxy has confirmed, or to 0.
         trial: The target with a changed health check, which decides nothing until it has passed.
+        failed_on: The machine on which `target` caused the `failure`, if that is known.
     """
 
     job_revision: int
@@ -93,6 +94,7 @@ class Allocation:
     failure: str | None = None
     hold: Mapping[str, int] = field(default_factory=dict)
     trial: JobVersion | None = None
+    failed_on: str | None = None
 
     def is_order(self, restored_revision: int) -> bool:
         """Return whether agents may act on this, given a restored revision that was read later."""
@@ -117,6 +119,7 @@ class Allocation:
             "failure": self.failure,
             **({"hold": dict(self.hold)} if self.hold else {}),
             **({"trial": self.trial.to_json()} if self.trial else {}),
+            **({"failed_on": self.failed_on} if self.failed_on else {}),
         }
 
     @classmethod
@@ -137,7 +140,9 @@ class Allocation:
                 versions = {version.digest: version for version in parsed}
                 known = [None, *versions]
                 if stable in known and all(item in [KEEP, *known] for item in machines.values()):
-                    return cls(revision, machines, versions, target, stable, failure, hold, trial)
+                    failed_on = str(more["failed_on"]) if "failed_on" in more else None
+                    outcome = (target, stable, failure, hold, trial, failed_on)
+                    return cls(revision, machines, versions, *outcome)
         raise Invalid(f"the allocation of job {job} is malformed")
 
 

@@ -42,6 +42,7 @@ class HealthCheck:
     port: str
     path: str | None = None
     host: str | None = None  # the request's Host header
+    restart_after_s: float | None = None  # of being unhealthy, after having been ready
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,7 +275,15 @@ def _parse_health(where: str, value: object) -> HealthCheck:
     host = _parse_host(f"{where}.host", keys["host"]) if "host" in keys else None
     if host and not path:
         raise ValueError(f"{where}.host needs a path, because a TCP check sends no request")
-    return HealthCheck(_parse_port_name(f"{where}.port", keys["port"]), path, host)
+    if "restart_after_s" in keys:
+        _check_duration(f"{where}.restart_after_s", keys["restart_after_s"])
+    port = _parse_port_name(f"{where}.port", keys["port"])
+    return HealthCheck(port, path, host, keys.get("restart_after_s"))
+
+
+def _check_duration(where: str, value: Any) -> None:
+    if type(value) not in (int, float) or not 0 <= value <= _MAX_DURATION_S:
+        raise ValueError(f"{where} must be a number from 0 to {_MAX_DURATION_S}")
 
 
 def _parse_update(where: str, value: object) -> UpdatePolicy:
@@ -283,8 +292,8 @@ def _parse_update(where: str, value: object) -> UpdatePolicy:
         if key == "rollback":
             if type(item) is not bool:
                 raise ValueError(f"{where}.rollback must be true or false")
-        elif type(item) not in (int, float) or not 0 <= item <= _MAX_DURATION_S:
-            raise ValueError(f"{where}.{key} must be a number from 0 to {_MAX_DURATION_S}")
+        else:
+            _check_duration(f"{where}.{key}", item)
     return UpdatePolicy(**keys)
 
 

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
 JobState = Literal["waiting", "rolling", "stable", "failed", "held"]
 HELD_MESSAGE: Final = "it came out of a backup, so nothing is started, replaced or stopped"
+_OPTIONAL_KEYS: Final = {"restarts": dict, "crash_loop": str, "failed_on": str}
 _RESUMED_MESSAGE: Final = (
     "the scheduler has not run since the restore; after an offline restore, it starts two minutes "
     "after the cluster is confirmed"
@@ -31,6 +32,9 @@ class JobStatus:
         message: The reason for the state, or an empty string.
         machines: A short description of the replica on each machine.
         warnings: The reasons why a rollout of the job would not be safe.
+        restarts: How often each machine's replica has restarted. Those without any are omitted.
+        crash_loop: Where and why a replica has restarted three times within ten minutes, or None.
+        failed_on: The machine on which the version of a failed rollout failed, if that is known.
     """
 
     state: JobState
@@ -41,6 +45,9 @@ class JobStatus:
     message: str = ""
     machines: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
+    restarts: Mapping[str, int] = field(default_factory=dict, kw_only=True)
+    crash_loop: str | None = field(default=None, kw_only=True)
+    failed_on: str | None = field(default=None, kw_only=True)
     _is_from_backup: bool = field(default=False, kw_only=True, repr=False, compare=False)
 
     @property
@@ -51,6 +58,7 @@ class JobStatus:
     def to_json(self) -> dict[str, Any]:
         """Return the status as a JSON object."""
         document: dict[str, Any] = {name: getattr(self, name) for name in self.__match_args__}
+        document |= {name: getattr(self, name) for name in _OPTIONAL_KEYS if getattr(self, name)}
         return document | {"warnings": list(self.warnings)}
 
     @classmethod
@@ -76,7 +84,13 @@ class JobStatus:
             } if type(desired) is type(running) is int:  # The pattern also matches booleans.
                 listed = more.get("warnings")
                 warnings = tuple(map(str, listed)) if isinstance(listed, list) else ()
-                return cls(state, revision, desired, running, version, message, machines, warnings)
+                optional: dict[str, Any] = {
+                    key: more[key]
+                    for key, kind in _OPTIONAL_KEYS.items()
+                    if type(more.get(key)) is kind
+                }
+                counts = (revision, desired, running)
+                return cls(state, *counts, version, message, machines, warnings, **optional)
         return None
 
 

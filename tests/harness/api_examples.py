@@ -51,6 +51,8 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/ingress": {"host": "a.example", "path": "/", "job": "base", "port": 80, "tls": True},
         "/v1/nodes": {"address": "10.0.0.1", "labels": _LABELS, "resources": {"cpu": 2}},
         "/v1/node-heartbeat": {"ttl_s": 600},
+        "/v1/job-logs": {"machine": NAME, "id": LEASE, "close": True},
+        "/v1/node-logs": {"job": NAME, "id": LEASE, "offset": 0, "data": "YQ=="},
         "/v1/metrics": [samples, {"series": NAME, **steps}],
         "/v1/transaction": {"operations": [{**job, "name": "other", "expect": 0}]},
         "/v1/check": {"operations": [job, {"action": "put", "kind": "metrics", **samples}]},

@@ -34,6 +34,7 @@ from heroctl_core.raft.interface import (
 from heroctl_core.raft.lease_manager import find_holder, find_lock_conflict
 from heroctl_core.raft.leases import LeaseTracker
 from heroctl_core.raft.lock_queues import Claim, LockWaitQueues
+from heroctl_core.raft.output_buffers import OutputBuffers
 from heroctl_core.raft.waiter_ids import parse_withdrawals
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
@@ -57,6 +58,7 @@ class InMemoryReplicator:
     def __init__(self, clock: Clock | None = None, machine: StateMachine | None = None) -> None:
         self.machine = machine if machine is not None else StateMachine()
         self._clock = clock if clock is not None else SystemClock()
+        self._output = OutputBuffers()
         self._lock = threading.RLock()
         self.restore_id = "00" * 16  # Change it to simulate another or a restored cluster.
         self._index = 1  # The leader's no-op entry.
@@ -183,6 +185,8 @@ class InMemoryReplicator:
             fault = self._fault or self._make_quorum_error("an order")
             if fault is not None:
                 future.set_exception(fault)
+            elif order is AdminOperation.OUTPUT:
+                future.set_result(self._output.handle_request(member, 0))  # type: ignore[arg-type]
             elif member not in ("", SYNC_TIME, only.name, only.member_id):
                 future.set_exception(CommandRejected("not_found", f"{member} is no member"))
             elif order in (AdminOperation.MEMBERS, AdminOperation.TRANSFER) and (

@@ -41,6 +41,7 @@ APP = """
 record() { echo "$1 $HEROCTL_JOB $HEROCTL_MACHINE $VERSION 0" >> /journal/journal; }
 trap "record stop; exit 0" TERM
 record start
+echo "version $VERSION"; echo "on $HEROCTL_MACHINE" >&2
 if [ "$VERSION" = "crash-on-$HEROCTL_MACHINE" ]; then
   until [ -e /journal/crash ]; do sleep 0.2; done
   record stop; exit 1

@@ -9,11 +9,13 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from agent_site import Site, run_site
 
+from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core import Client, Denied
 from heroctl_core.orchestration.drivers import LOG_LIMIT_BYTES
 from tests.harness.forked import run_command
@@ -43,10 +45,11 @@ def find_web_version(site: Site) -> str:
     return site.journal.list_running("web")[0].split()[1]
 
 
-def run_cli(site: Site, *words: object) -> None:
+def run_cli(site: Site, *words: object) -> str:
     config = site.cluster.nodes["node-1"].config_file
     result = run_command(*words, env=os.environ | {"HEROCTL_CONFIG": str(config)})
     assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(site: Site) -> None:
@@ -81,6 +84,23 @@ def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: 
     assert "m2" in status.message and "exited with code 1" in status.message
     assert f"stop web m2 {old}" not in site.journal.read()[mark:]
     assert {item["Id"] for item in site.inspect("-web-").values()} == containers
+
+
+def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
+    site.put("talker", "1", "m1")
+    site.wait_for("talker", "m1 1")
+    lines: list[str] = []
+    with closing(OutputReader(site.client, "talker", "m1", follow=True)) as reader:
+        wait(lambda: lines.extend(reader.read_lines()) or len(lines) >= 2, every_s=0.2)
+        site.put("talker", "2", "m1")
+        site.wait_for("talker", "m1 2")
+        wait(lambda: lines.extend(reader.read_lines()) or len(lines) >= 4, every_s=0.2)
+    assert sorted(lines) == ["on m1", "on m1", "version 1", "version 2"]
+    wait(lambda: len(site.inspect("-talker-")) == 1, every_s=0.5)
+    previous = run_cli(site, "job", "logs", "talker", "--previous")
+    assert sorted(previous.splitlines()) == ["on m1", "version 1"]
+    site.client.jobs.delete("talker")
+    wait(lambda: not site.inspect("-talker-"), every_s=0.5)
 
 
 def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: Site) -> None:

@@ -18,6 +18,7 @@ from ...state.commands import Command, DeleteNode, PutNode, PutNodeState, PutNod
 from ...values.rows import Node as Node
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
+from ..job_output import OutputRelay
 from ..reads import Consistency, Fields, StateReader
 from ..values import (
     check_name,
@@ -46,6 +47,7 @@ class Nodes(Resource[Node], kind="node"):
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
         self._replicator = replicator
+        self._output = OutputRelay(writer, reader, replicator)
 
     @staticmethod
     def put_command(

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.cluster.job_output import FailureOutput
+from heroctl_cli.console import rollouts
 from heroctl_cli.console.pages.settings import SettingText
 from heroctl_cli.console.restorable import RestorableTimesCache, summarize_timelines
 from heroctl_cli.console.versions import FieldDiff, build_version_entries
@@ -167,6 +169,18 @@ def test_jobs_show_their_rollout_and_machines_their_drain(
     assert re.search("m-1 ready 10.* m-2 ready, drained", browser.get("/machines").text)
     served.node.jobs.put("web", {**SPEC, "replicas": 3})
     assert "waiting, 1 of 3 ready" in browser.get("/jobs/web").text
+
+
+def test_output_of_a_failed_version_is_escaped_or_reported_as_unknown(
+    served: ServedNode, browser: ConsoleBrowser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("web", "api"):
+        seed_failed_rollout(served.node, name, "exit code 1")
+        served.node.jobs.put_status(name, served.node.jobs.get(name).status | {"failed_on": "m-1"})
+    assert "is unknown: the agent on m-1 runs release 0.6.0" in browser.get("/jobs/web").text
+    output = FailureOutput("last output:", ("<b>\x1b",))
+    monkeypatch.setattr(rollouts, "fetch_failure_output", lambda *_: output)
+    assert "&lt;b&gt;\\u001b" in browser.get("/jobs/api").html
 
 
 def test_job_from_a_backup_is_held(

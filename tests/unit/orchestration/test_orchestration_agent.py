@@ -98,7 +98,7 @@ def test_update_overlaps_and_a_stop_removes_everything(machine: Machine) -> None
     ]
     machine.cp.settings.delete(ALLOCATIONS_PREFIX + "web")
     wait(lambda: not machine.read_reports())
-    assert [*machine.data_dir.glob("*/*")] == []
+    wait(lambda: not [*machine.data_dir.glob("*/*")])
 
 
 def test_next_agent_adopts_and_never_reports_a_replica_as_unready(

@@ -154,6 +154,19 @@ def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Pa
 
 
 @pytest.mark.process
+def test_output_continues_across_a_rotation(driver: ProcessDriver, tmp_path: Path) -> None:
+    config = start_script(driver, "true")
+    with (tmp_path / config.name / "output.log").open("ab", buffering=0) as log:
+        log.write(bytes(LOG_LIMIT_BYTES))
+        _, position = driver.read_output(config, None)
+        log.write(b"before ")
+        driver.list_instances()
+        log.write(b"after")
+    assert driver.read_output(config, position) == (b"before after", position + 12)
+    assert driver.read_output(config, None)[0] == b"before after".rjust(2**20, b"\0")
+
+
+@pytest.mark.process
 def test_damaged_files_of_a_process_are_named(driver: ProcessDriver, tmp_path: Path) -> None:
     config = start_script(driver, "true")
     wait(lambda: not driver.list_instances()[0].is_running)

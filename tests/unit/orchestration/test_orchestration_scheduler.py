@@ -158,3 +158,9 @@ def test_alerts_report_missing_replicas_failed_rollouts_and_held_jobs() -> None:
     assert [(alert.name, alert.subject) for alert in evaluate_rules(facts)] == [
         *(("job_replicas_missing", "short"), ("job_rollout_failed", "broken"), ("job_held", ""))
     ]
+
+
+def test_crash_loop_raises_an_alert_while_all_replicas_are_ready() -> None:
+    jobs = {"web": JobStatus("waiting", 1, 1, 1, crash_loop="it keeps restarting on m1")}
+    (alert,) = evaluate_rules(AlertFacts(now_ms=10**6, since_ms=0, node="n1", jobs=jobs))
+    assert (alert.name, alert.subject) == ("job_crash_loop", "web")

@@ -40,6 +40,8 @@ BODIES: dict[str, Any] = {
     "/v1/node-status/NAME": {"status": {}},
     "/v1/job-status/NAME": {"status": {}},
     "/v1/node-heartbeat/NAME": {"ttl_s": 30},
+    "/v1/job-logs/NAME": {"machine": "x", "id": "00" * 16},
+    "/v1/node-logs/NAME": {"job": "x", "id": "00" * 16, "offset": 0, "data": ""},
     "/v1/secrets/NAME": {"value": "x"},
     "/v1/settings/NAME": {"value": None},
     "/v1/ingress/NAME": {"host": "x.example.org", "job": "web", "port": 80},
