@@ -35,8 +35,8 @@ class _PinnedLoader(SourceFileLoader):
         if self.source is None:
             return super().get_code(fullname)
         # The usual way is faster, because it finds cached bytecode. The file is compared afterward,
-        # so that a change in the meantime is noticed too.
-        with suppress(OSError, SyntaxError, ImportError, EOFError):
+        # so that a change in the meantime is noticed too. Damaged bytecode is ignored.
+        with suppress(OSError, SyntaxError, ImportError, EOFError, ValueError, TypeError):
             code = super().get_code(fullname)
             if _identify_file(self.path) == self._identity:
                 return code

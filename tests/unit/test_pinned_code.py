@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import py_compile
 import resource
 import sys
 from pathlib import Path
@@ -36,6 +37,14 @@ def test_module_is_imported_as_it_was_when_pinned(package: Path, new_text: str |
         path.write_text(new_text)
     module = importlib.import_module("pinned_example.base.late")
     assert (module.RELEASE, module.__file__) == (1, str(path))
+
+
+@pytest.mark.parametrize("damage", [b"", b"\x01" * 8, b"0", b"N"])
+def test_module_is_imported_despite_damaged_bytecode(package: Path, damage: bytes) -> None:
+    bytecode = Path(py_compile.compile(str(package / "base/late.py"), doraise=True))
+    header = bytecode.read_bytes()[:16]
+    bytecode.write_bytes(header + damage)
+    assert importlib.import_module("pinned_example.base.late").RELEASE == 1
 
 
 def test_module_is_imported_without_a_free_file_descriptor(package: Path) -> None:
