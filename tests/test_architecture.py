@@ -318,14 +318,14 @@ def find_raw_requests(source: str) -> list[int]:
 
 
 def test_cli_makes_few_raw_requests() -> None:
-    """Use a method of the client or of client/typed_api.py, so that mypy checks the keys."""
+    advice = "Use a method of the client or of client/typed_api.py, so that mypy checks the keys."
     requests = [
         f"{module}:{line}"
         for module, (_, source) in read_sources().items()
         if module.startswith("heroctl_cli.")
         for line in find_raw_requests(source)
     ]
-    assert len(requests) <= MAX_RAW_REQUESTS, "\n" + "\n".join(requests)
+    assert len(requests) <= MAX_RAW_REQUESTS, "\n".join([advice, *requests])
 
 
 @pytest.mark.parametrize(
