@@ -56,7 +56,10 @@ class ConfigFile:
                 return False
             if self.mode is None and mode & stat.S_IRWXO & ~self.default_mode:
                 mode = self.default_mode
-            with AtomicFile(target, mode=mode) as file:
+            file = AtomicFile(target, mode=mode)
+            # A pattern such as `include conf.d/*` must not load an unchecked or abandoned file.
+            file.partial = file.partial.with_name(f".{file.partial.name}")
+            with file:
                 if not portable.IS_WINDOWS:
                     for kept in ((old_owner[0], -1), (-1, old_owner[1])):
                         with suppress(PermissionError):  # Only root may give a file away.

@@ -93,3 +93,10 @@ def test_failed_reload_is_repeated_until_it_succeeds(render: Any, tmp_path: Path
 def test_hanging_reload_is_stopped(render: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("heroctl_cli.values.target.COMMAND_TIMEOUT_S", 0.1)
     assert "--then did not finish within 0.1 s" in render("one", "--then", "tail -f /dev/null").err
+
+
+@pytest.mark.process
+def test_unchecked_file_is_hidden_from_an_include_pattern(render: Any, tmp_path: Path) -> None:
+    (directory := tmp_path / "sites-enabled").mkdir()
+    check = f'test -s {{}} && test -z "$(ls {directory})"'
+    assert render("one", "--to", directory / "app", "--check", check).code == 0
