@@ -40,6 +40,10 @@ class _Placeholder(str):
 
     __getattr__ = __getitem__ = __call__ = __lt__ = __le__ = __gt__ = __ge__ = _absorb
     __add__ = __radd__ = __sub__ = __rsub__ = __truediv__ = __floordiv__ = _absorb
+    __rtruediv__ = __rfloordiv__ = __mod__ = __pow__ = __neg__ = __abs__ = __round__ = _absorb
+
+    def __index__(self) -> int:
+        return 1  # This serves for `int`, `float`, `range` and `%d`, and can be a divisor.
 
 
 class ValueTemplate:

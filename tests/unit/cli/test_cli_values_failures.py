@@ -132,6 +132,9 @@ def render(text: str, settings: dict[str, object]) -> tuple[str, int]:
         (".port + 1", "2"),
         (" | tojson", '{"port": 1}'),
         (".get('port') > 0", "True"),
+        (".port | round", "1"),
+        (".port % 2", "1"),
+        (".port | filesizeformat", "1 Byte"),
     ],
 )
 def test_number_of_reads_does_not_grow_with_the_names(use: str, result: str) -> None:
