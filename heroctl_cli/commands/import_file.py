@@ -141,7 +141,7 @@ def _convert(
         variables = ComposeVariables(
             os.environ, read_text_file(env_file) if env_file.is_file() else ""
         )
-        convert_compose(parse_foreign_documents(text), conversion, machine, variables)
+        convert_compose(parse_foreign_documents(text), conversion, machine, variables, Path(name))
 
 
 def _report(conversion: Conversion) -> None:

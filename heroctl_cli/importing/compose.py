@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from heroctl_core.errors import Invalid
@@ -18,11 +19,13 @@ def convert_compose(
     conversion: Conversion,
     machine: str | None,
     variables: ComposeVariables,
+    file: Path,
 ) -> None:
     """Add a job for each service that can run as one, or raise MalformedInput."""
     if len(documents) != 1:
         raise MalformedInput("a Compose file must have exactly one document")
     (project,) = documents
+    variables.set_project_name(str(project.get("name") or file.parent.resolve().name))
     services = {
         name: require_mapping(service, f"service {name}")
         for name, service in require_mapping(project["services"], "services").items()
@@ -42,11 +45,18 @@ def convert_compose(
     for converter in imported.values():
         conversion.documents += converter.conversion.documents
     _summarize(conversion, imported, {name: reasons[name] for name in services if name in reasons})
-    if "include" in project:
-        conversion.omit("include", "import the output of docker compose config instead")
+    for subject in ["include"] * ("include" in project) + _find_override_files(file):
+        conversion.omit(subject, "import the output of docker compose config instead")
     if variables.used and imported:
         names = ", ".join(sorted(variables.used))
         conversion.warnings.append(f"taken from the environment or .env: {names}")
+
+
+def _find_override_files(file: Path) -> list[str]:
+    """Return the names of the files that `docker compose up` would merge into this one."""
+    if file.stem not in ("compose", "docker-compose"):
+        return []
+    return sorted(path.name for path in file.parent.glob("*compose.override.y*ml"))
 
 
 def _find_ordered_services(services: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:

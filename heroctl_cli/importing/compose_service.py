@@ -33,6 +33,12 @@ _CREDENTIAL: Final = re.compile(
     r"(?i)(?:pass|password|pwd|secret|token|key)=|^--[\w.-]*(?:pass|password|secret|token)$"
     r"|^[\w.-]+:[^/\s]+@"
 )
+# Compose and shlex agree on these commands. Compose ends a command at an operator such as `&&`, and
+# decodes other backslashes in double quotes.
+_PLAIN_COMMAND: Final = re.compile(
+    r"""(?:[^;&|<>()`\\'"]|\\[^nt]|'[^']*'|"(?:[^"\\]|\\["\\])*")*"""
+)
+_DATABASES: Final = ("postgres", "postgis", "mysql", "mariadb", "mongo")
 _PORT: Final = re.compile(r"(?:0\.0\.0\.0:)?(?:([0-9]{1,5}):)?([0-9]{1,5})(?:/tcp)?")
 _NAMED_VOLUME: Final = re.compile(r"([A-Za-z0-9][\w.-]+):(/[^:]+?)/?(?::([\w,]+))?")
 _MEMORY: Final = re.compile(r"([0-9]{1,15}(?:\.[0-9]+)?) ?([kmg]?)i?b?", re.IGNORECASE)
@@ -69,6 +75,7 @@ class ServiceConverter:
         """Add the documents, or raise UnsupportedService, UnresolvedVariable or Invalid."""
         self._convert_volumes(machine)
         self._convert_program()
+        self._check_keeps_data()
         self._convert_environment()
         self._convert_ports()
         self._convert_deployment(machine)
@@ -88,7 +95,7 @@ class ServiceConverter:
 
         resolved = resolve(self._service.get(key))
         if unset:
-            raise UnsupportedService(f"the variable {min(unset)} is not set")
+            raise UnsupportedService(f"the variable {self._variables.describe_unset(min(unset))}")
         return resolved
 
     def _convert_program(self) -> None:
@@ -107,9 +114,11 @@ class ServiceConverter:
         command, subject = self._read("command"), f"{self._subject}: command"
         if isinstance(command, str):
             try:
-                command = shlex.split(command)
+                text, command = command, shlex.split(command)
             except ValueError:
                 raise MalformedInput(f"{subject} has a quote that is never closed") from None
+            if not _PLAIN_COMMAND.fullmatch(text):
+                raise UnsupportedService("its command has shell syntax: write it as a list")
         words = [require_text(word, subject) for word in require_list(command, subject)]
         has_variables = "$" in str(self._service.get("command"))
         if has_variables and (secret := self._variables.find_secret_in(" ".join(words))):
@@ -149,8 +158,9 @@ class ServiceConverter:
         if "\n" in value or "\r" in value:
             raise UnsupportedService(f"{name} has several lines, which a job's variable cannot")
         if unset and any(map(SECRET_VARIABLE.search, [name, *unset])):
-            raise UnsupportedService(f"the variable {min(unset)} is not set")
-        self.notes += (f"{missing} is not set, and is replaced by nothing" for missing in unset)
+            raise UnsupportedService(f"the variable {self._variables.describe_unset(min(unset))}")
+        for missing in map(self._variables.describe_unset, sorted(unset)):
+            self.notes.append(f"{missing}, and is replaced by nothing")
         has_secret = "$" in text and self._variables.find_secret_in(value)
         if has_secret or SECRET_VARIABLE.search(name) or _has_credential(value):
             path = f"{self._name}/{name}"
@@ -221,6 +231,14 @@ class ServiceConverter:
             raise UnsupportedService("its memory limit is not a size such as 512m")
         size_bytes = float(match[1]) * _UNIT_BYTES[match[2].lower()]
         self._spec["resources"] = {"memory_mb": math.ceil(size_bytes / MIB)}
+
+    def _check_keeps_data(self) -> None:
+        """Report the common images whose data survives a new container only under Compose."""
+        program = re.split("[:@]", self._spec["image"].rpartition("/")[2])[0]
+        if program in _DATABASES and not self.volume_names:
+            self.notes.append("without a volume, its data is lost at each rollout")
+        if program == "rabbitmq" and self.volume_names and "hostname" in self._service:
+            raise UnsupportedService("RabbitMQ finds its data by its host name, which would change")
 
     def _check_keeps_running(self, deploy: dict[str, Any]) -> None:
         """Raise UnsupportedService if the service seems to be meant to exit."""

@@ -31,12 +31,30 @@ class ComposeVariables:
         # A file from someone else must not be able to copy this command's token into a job.
         self._values = {k: v for k, v in environment.items() if not k.startswith("HEROCTL_")}
         self.used: set[str] = set()
+        self._incomplete: set[str] = set()  # These refer to a variable that is not set.
         for name, quote, text in iter_raw_assignments(env_file_text):
             if quote == '"':
                 text = re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), text)
             if name not in environment:
-                is_literal = quote == "'"
-                self._values[name] = text if is_literal else self.interpolate(text, set())
+                self._assign(name, text.replace("$", "$$") if quote == "'" else text)
+
+    def _assign(self, name: str, text: str) -> None:
+        unset: set[str] = set()
+        try:
+            self._values[name] = self.interpolate(text, unset)
+        except UnresolvedVariable as error:
+            raise UnresolvedVariable(f"{name} in .env: {error}") from None
+        (self._incomplete.add if unset else self._incomplete.discard)(name)
+
+    def set_project_name(self, name: str) -> None:
+        """Define COMPOSE_PROJECT_NAME as Compose does, unless it is set."""
+        name = re.sub(r"[^a-z0-9_-]", "", self.interpolate(name, set()).lower()).lstrip("_-")
+        self._values.setdefault("COMPOSE_PROJECT_NAME", name)
+
+    def describe_unset(self, name: str) -> str:
+        """Say what is missing, without quoting .env, where `$word` can be part of a password."""
+        is_incomplete = name in self._incomplete
+        return f"{name} {'refers to a variable that ' * is_incomplete}is not set"
 
     def get(self, name: str) -> str | None:
         """Return the value of a variable, or None if it is not set."""
@@ -74,6 +92,7 @@ class ComposeVariables:
         if operator == "+":
             return self.interpolate(argument, unset, depth + 1) if is_set else ""
         if is_set:
+            unset.update({name} & self._incomplete)
             return value or ""
         if operator == "?":
             raise UnresolvedVariable(f"the required variable {name} is not set")

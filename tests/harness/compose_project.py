@@ -17,7 +17,7 @@ _COMPOSE_FILE = """
 services:
   web:
     image: "ghcr.io/shop/web:${SHOP_TAG:-1}"
-    command: run ${SHOP_NONE:-a b} "$$x" $ 5$ $1
+    command: run ${SHOP_NONE:-a b} "$$x" $ 5$ $1 "a && \\"b\\"" '\\.;' \\;
     ports: ["${SHOP_NONE:-8080}:80"]
     environment:
       DEFAULTS: ${SHOP_EMPTY:-d}|${SHOP_EMPTY-d}|${SHOP_NONE-d}|${SHOP_TAG-d}
@@ -29,7 +29,7 @@ services:
 """
 SPEC = {
     "image": "ghcr.io/shop/web:7",
-    "command": ["run", "a", "b", "$x", "$", "5$", "$1"],
+    "command": ["run", "a", "b", "$x", "$", "5$", "$1", 'a && "b"', "\\.;", ";"],
     "host_ports": {"port_8080": 8080},
     "env": {
         "DEFAULTS": "d||d|7",

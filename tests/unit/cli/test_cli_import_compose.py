@@ -34,6 +34,8 @@ SECRET = "s3cr3tXq9"
         ("environment: {A: '${HEROCTL_TOKEN:?}'}", "required variable HEROCTL_TOKEN"),
         ("environment: {A: '${'}", "never closed"),
         ("command: run $DB_PASSWORD", "would store DB_PASSWORD unencrypted"),
+        ("command: npm install && npm start", "write it as a list"),
+        (r"""command: 'sh -c "grep a\.b"'""", "write it as a list"),
         ("ports: ['53:53/udp']", "not 53:53/udp"),
     ],
 )
@@ -84,3 +86,50 @@ def test_value_of_a_secret_variable_stays_secret(cli: Any, write: Any) -> None:
     done = cli("import", write("compose.yaml", "services: {a: {image: a, environment: [LOGIN]}}"))
     assert "name: a/LOGIN" in done.out and SECRET not in done.out + done.err
     assert "taken from the environment or .env: DB_PASSWORD, LOGIN" in done.err
+
+
+def test_variable_that_is_missing_in_the_env_file_is_not_silently_empty(
+    cli: Any, write: Any
+) -> None:
+    write(".env", "DB_PASSWORD=${SHOP_VAULT}\nPART=a$SHOP_REST\nTEXT=${PART}\n")
+    text = """
+services:
+  db: {image: a, environment: [DB_PASSWORD]}
+  web: {image: a, environment: {A: "${TEXT:-x}"}}
+"""
+    done = cli("import", write("compose.yaml", text))
+    assert "not imported: service db: the variable DB_PASSWORD refers to a variable" in done.err
+    assert "service web: TEXT refers to a variable" in done.err
+    assert "SHOP_" not in done.err, "the text after a dollar sign can be part of a password"
+
+
+def test_error_in_the_env_file_names_its_variable(cli: Any, write: Any) -> None:
+    write(".env", "A=${\n")
+    assert "A in .env: " in cli("import", write("compose.yaml", "services: {a: {image: a}}")).err
+
+
+@pytest.mark.parametrize(("header", "name"), [("", "myshop_1"), ("name: ${NO_VALUE:-x}\n", "x")])
+def test_project_name_is_a_variable(cli: Any, tmp_path: Path, header: str, name: str) -> None:
+    (file := tmp_path / "_My Shop_1" / "compose.yaml").parent.mkdir()
+    file.write_text(header + "services: {a: {image: a, environment: {A: $COMPOSE_PROJECT_NAME}}}")
+    assert json.loads(cli("import", file, "-o", "json").out)[0]["spec"]["env"] == {"A": name}
+
+
+def test_override_file_is_reported(cli: Any, write: Any) -> None:
+    write("compose.override.yml", "services: {a: {volumes: ['./data:/data']}}")
+    text, line = "services: {a: {image: a}}", "not imported: compose.override.yml: "
+    assert line in cli("import", write("compose.yaml", text)).err
+    assert line not in cli("import", write("merged.yaml", text)).err
+
+
+def test_data_that_depends_on_the_container_is_reported(cli: Any) -> None:
+    text = """
+services:
+  db: {image: "postgres:16"}
+  kept: {image: "postgres:16", volumes: ["db:/data"]}
+  metrics: {image: prom/postgres-exporter}
+  queue: {image: rabbitmq, hostname: queue, volumes: ["queue:/var/lib/rabbitmq"]}
+"""
+    done = cli("import", "-", "--machine", "m", stdin=text)
+    assert "warning: service db: without a volume, its data is lost" in done.err
+    assert "not imported: service queue: RabbitMQ finds its data by its host name" in done.err
