@@ -30,7 +30,8 @@ _STATES_BEST_FIRST: Final = tuple(_STATES)
 class BackupRow:
     """One backup in the table, with the state of its copy at each location.
 
-    `is_selectable` means that at least one copy has been verified.
+    `is_selectable` means that at least one copy has been verified. `source` is the location of such
+    a copy, preferably a destination.
     """
 
     name: str
@@ -38,6 +39,7 @@ class BackupRow:
     size_bytes: int
     copies: tuple[StatusBadge, ...]
     is_selectable: bool
+    source: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,10 +98,11 @@ def _build_backup_row(snapshot: RedundancyJson, destinations: list[str]) -> Back
         else _STATES[copies.get(name, "missing")]
         for name in destinations
     )
-    is_verified = _OK in copies.values()
+    verified = [name for name, state in copies.items() if state == _OK]
+    source = min(verified, key=_is_node_disk_location, default="")
     created_at, size_bytes = snapshot["created_at"], snapshot["size_bytes"]
     cells = (_STATES[local], *remote)
-    return BackupRow(snapshot["name"], created_at, size_bytes, cells, is_verified)
+    return BackupRow(snapshot["name"], created_at, size_bytes, cells, bool(verified), source)
 
 
 def _is_node_disk_location(name: str) -> bool:

@@ -37,11 +37,12 @@ class AlertItem:
     subject: str
     since: str = ""
     acknowledgement: str = ""
+    started_at: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class SetupStep:
-    """A setup step for a new cluster. `blocks` are snippets for server.yaml."""
+    """A setup step for a new cluster. `blocks` are snippets of configuration."""
 
     title: str
     text: str
@@ -73,6 +74,7 @@ def _build_alert_item(alert: ActiveAlertJson, now_ms: int) -> AlertItem:
         subject,
         f"Since {format_since_time(started_at, now_ms)}." if started_at else "",
         f"Acknowledged by {ack['by']} since {format_since_time(ack['at'], now_ms)}" if ack else "",
+        started_at or "",
     )
 
 
@@ -116,11 +118,10 @@ alerts:
   - name: chat
     type: slack
     url_file: /etc/heroctl/chat.url"""
-_RELOAD_COMMAND: Final = "systemctl reload heroctl-server"
 
 
 def build_setup_steps(status: StatusJson, backups: BackupStatusJson) -> tuple[SetupStep, ...]:
-    """Return all setup steps for a new cluster, both completed and remaining."""
+    """Return the setup steps for a new cluster, except one that an alert already asks for."""
     confirmed_by = [
         key["by"] or "an unknown user" for key in backups.get("keys", ()) if key["copied_at"]
     ]
@@ -129,9 +130,8 @@ def build_setup_steps(status: StatusJson, backups: BackupStatusJson) -> tuple[Se
         destination["offsite"] for destination in destinations.values()
     )
     channels = status.get("alert_channels", ())
-    has_unit = status.get("has_unit", True)  # Nodes of release 0.4.0 do not report this.
-    reload_instruction = "reload it" if has_unit else "restart the node"
-    return (
+    where, commands = _describe_config_change(status)
+    steps = (
         _build_cluster_size_setup_step(status),
         SetupStep(
             "A copy of the backup key is stored elsewhere",
@@ -153,19 +153,17 @@ def build_setup_steps(status: StatusJson, backups: BackupStatusJson) -> tuple[Se
         if has_offsite_backups
         else SetupStep(
             "Configure backup destinations",
-            "Add these keys to backup: in server.yaml on every node, then "
-            f"{reload_instruction}. One destination must be offsite.",
+            f"Add these keys to {where}. One destination must be offsite.",
             (_DESTINATIONS_EXAMPLE,),
-            (_RELOAD_COMMAND,) if has_unit else (),
+            commands,
         ),
         SetupStep("An alert channel is configured", f"{', '.join(channels)}.", is_done=True)
         if channels
         else SetupStep(
             "Configure an alert channel",
-            f"Add a chat, email or pager channel to server.yaml, {reload_instruction}, "
-            "then test it:",
+            f"Add a chat, email or pager channel to {where}. Test the channel afterward.",
             (_CHANNEL_EXAMPLE,),
-            ("heroctl alert test",),
+            (*commands, "heroctl alert test"),
         ),
         SetupStep(
             "Run a restore test",
@@ -173,6 +171,18 @@ def build_setup_steps(status: StatusJson, backups: BackupStatusJson) -> tuple[Se
             commands=("heroctl backup run && heroctl backup test --run",),
         ),
     )
+    has_key_alert = any(alert["name"] == "key_not_copied" for alert in status.get("alerts", ()))
+    return (steps[0], *steps[2:]) if has_key_alert else steps
+
+
+def _describe_config_change(status: StatusJson) -> tuple[str, tuple[str, ...]]:
+    """Return where this cluster's backup and alert settings are, and how a change takes effect."""
+    if status.get("is_config_shared"):
+        where = "the output of heroctl config show --shared, then share that file"
+        return where, ("heroctl config share FILE",)
+    if status.get("has_unit", True):  # Nodes of release 0.4.0 do not report this.
+        return "server.yaml on every node, then reload it", ("systemctl reload heroctl-server",)
+    return "server.yaml on every node, then restart the node", ()
 
 
 def describe_remaining_steps(setup_steps: Sequence[SetupStep]) -> str:
@@ -186,7 +196,10 @@ def _build_cluster_size_setup_step(status: StatusJson) -> SetupStep:
     names = [member["name"] for member in list_voters(status)]
     if len(names) < 3:
         text = "With three nodes, one can fail without stopping writes. On each new machine, run:"
-        return SetupStep("Run three nodes", text, commands=("heroctl cluster join HOST:PORT",))
+        command = "join HOST" if status.get("is_config_shared") else "cluster join HOST:PORT"
+        return SetupStep("Run three nodes", text, commands=(f"heroctl {command}",))
+    if offline := [member["name"] for member in list_voters(status) if not member["is_connected"]]:
+        return SetupStep(f"Bring {', '.join(offline)} back", facts.summarize_nodes(status).note)
     text = (
         f"{', '.join(names[:-1])} and {names[-1]} are members. {facts.summarize_nodes(status).note}"
     )

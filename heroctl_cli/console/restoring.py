@@ -11,7 +11,7 @@ from heroctl_core.errors import HeroctlError
 from heroctl_core.responses.backups import RestoreTestJson
 from heroctl_core.responses.restores import LossJson, PlanJson
 from heroctl_core.toolkit.kinds import EXTRA_SECTIONS
-from heroctl_core.toolkit.text import format_age, shell_quote
+from heroctl_core.toolkit.text import format_age, quote_last_argument
 
 from .cluster import ClusterApi
 from .copies import BackupRow
@@ -129,10 +129,10 @@ def build_restore_panel(
 ) -> RestorePanel:
     """Build the restore panel for a backup.
 
-    The commands select the backup by its time, which is shorter than its name.
+    The commands name the backup, because its time would also select later writes of that second.
     """
-    seconds, at = find_last_recovery_time_s(tests), shell_quote(backup.created_at)
-    at += f" --timeline {shell_quote(backup.name)}"  # The time alone may select another timeline.
+    seconds = find_last_recovery_time_s(tests)
+    file = quote_last_argument(f"{backup.source}/{backup.name}")
     return RestorePanel(
         backup,
         plan,
@@ -141,17 +141,17 @@ def build_restore_panel(
             RestoreMethod(
                 "Preview the restore",
                 "A dry run changes nothing.",
-                f"heroctl snapshot restore --online --dry-run --at {at}",
+                f"heroctl snapshot restore --online --dry-run {file}",
             ),
             RestoreMethod(
                 "Restore the running cluster",
                 "The previous state is saved, so you can undo the restore.",
-                f"heroctl snapshot restore --online --at {at}",
+                f"heroctl snapshot restore --online {file}",
             ),
             RestoreMethod(
                 "Restore after losing every node",
                 "Run this on a new machine that has server.yaml and the backup key.",
-                f"heroctl snapshot restore --at {at}",
+                f"heroctl snapshot restore {file}",
             ),
         ),
     )

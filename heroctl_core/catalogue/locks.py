@@ -26,7 +26,7 @@ from .access_control.authorization import OPERATOR, Actor, check_actor_type, che
 from .lock_shares import WaiterShares
 from .reads import Consistency, Fields, StateReader
 from .resources.base import ReadOnlyResource
-from .values import check_name, check_new_name, invalid_input
+from .values import check_name, check_new_name, invalid_input, validate_expected_revision
 from .writes import CommandWriter, document_write
 
 _GRACE_S: Final = 1.0
@@ -47,6 +47,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         name: str,
         *,
         now: bool = False,
+        expect: int | None = None,
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
@@ -58,6 +59,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
             name: The name of the lock.
             now: Free the lock immediately, although the holder may still believe that it has it.
                 Use this only if the holder is certainly gone.
+            expect: The fencing token that the lock must have, or None for any holder.
             request_id: An idempotency key. Reuse it when you retry the write.
             actor: The caller whose permissions are checked.
 
@@ -65,16 +67,19 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
             The revision of the write.
         """
         check_permission(actor, "write", self.right, as_text(name))
-        return self._writer.write(self.drop_command(name, now=now), actor, request_id)
+        return self._writer.write(
+            self.drop_command(name, now=now, expect=expect), actor, request_id
+        )
 
     @staticmethod
-    def drop_command(name: str, *, now: bool = False) -> Command:
+    def drop_command(name: str, *, now: bool = False, expect: int | None = None) -> Command:
         """Build the command that breaks a lock, for use with `submit`.
 
         Args:
             name: The name of the lock.
             now: Free the lock immediately, although the holder may still believe that it has it.
                 Use this only if the holder is certainly gone.
+            expect: The fencing token that the lock must have, or None for any holder.
 
         Returns:
             The command. Nothing is written until it is submitted.
@@ -83,7 +88,8 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
             Invalid: An argument is not valid.
         """
         check_name("lock", name)
-        return BreakLock(name, now)
+        validate_expected_revision(expect)
+        return BreakLock(name, now, expect)
 
     def build_value(self, name: str, fields: Fields) -> HeldLock:
         """Build the lock called `name` from the decoded `fields` of its row."""

@@ -73,7 +73,12 @@ class Tasks(Resource[Task], kind="task"):
 
     @document_write
     def run(
-        self, name: str, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
+        self,
+        name: str,
+        *,
+        expect: int | None = None,
+        request_id: bytes | str | None = None,
+        actor: Actor = OPERATOR,
     ) -> TaskRun:
         """Request a manual run of a task.
 
@@ -82,6 +87,7 @@ class Tasks(Resource[Task], kind="task"):
 
         Args:
             name: The name of the task.
+            expect: The revision that the task must have, or None for any.
             request_id: An idempotency key. A repeated request returns its original run, as long as
                 it is among the task's last ten requests.
             actor: The caller whose permissions are checked.
@@ -104,7 +110,10 @@ class Tasks(Resource[Task], kind="task"):
         now_ms, known_id = self._reader.clock_ms(), scope_request_id(request_id, actor)
         try:
             record = self._update_task_record(
-                name, lambda record: request_manual_run(record, actor.name, now_ms, known_id), actor
+                name,
+                lambda record: request_manual_run(record, actor.name, now_ms, known_id),
+                actor,
+                expect=expect,
             )
         except OutcomeUnknown as error:
             error.request_id = request_id  # Report the caller's id, not that of the internal write.
@@ -150,21 +159,25 @@ class Tasks(Resource[Task], kind="task"):
         return result
 
     @document_write
-    def pause(self, name: str, *, actor: Actor = OPERATOR) -> None:
+    def pause(self, name: str, *, expect: int | None = None, actor: Actor = OPERATOR) -> None:
         """Stop starting scheduled runs of a task until `resume`. A run in progress continues.
 
         Args:
             name: The name of the task.
+            expect: The revision that the task must have, or None for any.
             actor: The caller whose permissions are checked.
         """
-        self._update_task_record(name, lambda record: replace(record, paused_by=actor.name), actor)
+        self._update_task_record(
+            name, lambda record: replace(record, paused_by=actor.name), actor, expect=expect
+        )
 
     @document_write
-    def resume(self, name: str, *, actor: Actor = OPERATOR) -> None:
+    def resume(self, name: str, *, expect: int | None = None, actor: Actor = OPERATOR) -> None:
         """Resume a paused task. Runs that were due during the pause are skipped.
 
         Args:
             name: The name of the task.
+            expect: The revision that the task must have, or None for any.
             actor: The caller whose permissions are checked.
         """
         from ..tasks.scheduling import resume_schedule  # Loads croniter.
@@ -173,7 +186,7 @@ class Tasks(Resource[Task], kind="task"):
             is_paused = record.paused_by is not None
             return resume_schedule(record, self._reader.clock_ms()) if is_paused else record
 
-        self._update_task_record(name, resume_if_paused, actor)
+        self._update_task_record(name, resume_if_paused, actor, expect=expect)
 
     @document_write
     def delete(
@@ -320,13 +333,15 @@ class Tasks(Resource[Task], kind="task"):
         change: Callable[[TaskRecord], TaskRecord],
         actor: Actor,
         command: type[PutTask | NoteTask] = PutTask,
+        expect: int | None = None,
     ) -> TaskRecord:
         """Update a task's record with `change`, retrying after concurrent writes.
 
         Raises:
             NotFound: No process has ever registered the task.
+            Conflict: The record would change, but it is not at the revision `expect`.
         """
-        self._authorize_and_validate_write("write", name, None, actor)
+        self._authorize_and_validate_write("write", name, expect, actor)
         for attempt in range(1, _MAX_ATTEMPTS + 1):
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
@@ -335,12 +350,11 @@ class Tasks(Resource[Task], kind="task"):
             if (record := change(before)) == before:
                 break
             try:
-                self._write(
-                    command(name, _encode_task_record(name, record), row["revision"]), actor, None
-                )
+                revision = row["revision"] if expect is None else expect
+                self._write(command(name, _encode_task_record(name, record), revision), actor, None)
                 break
             except CommandRejected as error:
-                if error.reason != "conflict" or attempt == _MAX_ATTEMPTS:
+                if error.reason != "conflict" or expect is not None or attempt == _MAX_ATTEMPTS:
                     raise
         return record
 

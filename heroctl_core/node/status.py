@@ -61,6 +61,7 @@ def gather_status(
         recovery_point=node.backups.recovery_point,
         tested_ms=node.backups.tested_ms,
         has_unit=runs_in_systemd_unit(),
+        _is_config_shared=config.cluster.shared,
         alerts=alerts.current,
         channels=alerts.deliveries,
         dropped_log_lines=count_dropped_lines(),

@@ -164,6 +164,7 @@ class StatusJson(OptionalStatusJson):
     is_paused: bool
     is_rehearsal: NotRequired[Newer[bool]]
     has_unit: NotRequired[Newer[bool]]
+    is_config_shared: NotRequired[Newer[bool]]
     revision: int
     epoch: int
     first_index: int

@@ -63,9 +63,9 @@ _Now = Annotated[bool, flag("free the lock immediately, although its holder may 
 
 
 @operation("DELETE /v1/locks/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
-def break_lock(node: ApiNode, name: str, now: _Now) -> Command:
+def break_lock(node: ApiNode, name: str, expect: int | None, now: _Now) -> Command:
     """Break a lock. It becomes free after its TTL, or immediately with `now=1`."""
-    return node.locks.drop_command(name, now=now)
+    return node.locks.drop_command(name, now=now, expect=expect)
 
 
 @operation(

@@ -116,6 +116,7 @@ class Status:
     dropped_log_lines: int = 0
     process_warnings: tuple[str, ...] = ()
     is_rehearsal: bool = False
+    _is_config_shared: bool = False
 
     @property
     def mode(self) -> Mode:
@@ -216,6 +217,7 @@ class Status:
             "is_paused": self.is_paused,
             "is_rehearsal": self.is_rehearsal,
             "has_unit": self.has_unit,
+            "is_config_shared": self._is_config_shared,
             "revision": self.revision,
             "epoch": self.epoch,
             "first_index": raft.first_index,

@@ -35,15 +35,17 @@ DELETE: Final = declare_delete_route("task", is_nonblocking=False)
 
 # Clients do not repeat this request, because a node of release 0.5.0 ignores its key.
 @operation("POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED, returns=_REQUESTED_RUN)
-def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> TaskRunJson:
+def run_task(
+    node: ApiNode, actor: Actor, name: str, expect: int | None, request_id: bytes | None
+) -> TaskRunJson:
     """Request a manual run of a task, which starts as soon as a process can run it."""
-    return node.tasks.run(name, request_id=request_id, actor=actor).to_json()
+    return node.tasks.run(name, expect=expect, request_id=request_id, actor=actor).to_json()
 
 
 @operation("PUT /v1/task-pause/{name:.+}", body="pause", returns={"paused": bool})
-def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
+def pause_task(node: ApiNode, actor: Actor, name: str, expect: int | None, *, paused: bool) -> Json:
     """Pause or resume the scheduled runs of a task."""
-    (node.tasks.pause if paused else node.tasks.resume)(name, actor=actor)
+    (node.tasks.pause if paused else node.tasks.resume)(name, expect=expect, actor=actor)
     return {"paused": paused}
 
 

@@ -45,7 +45,9 @@ def to_operation(command: Any) -> list[Any]:
     if type(command) not in _FIELD_GETTERS:
         raise TypeError(f"{type(command).__name__} is not a command")
     values = _FIELD_GETTERS[type(command)](command)
-    if type(command) is cluster_commands.CommitRestore and command.is_recorded is False:
+    if (type(command) is cluster_commands.CommitRestore and command.is_recorded is False) or (
+        type(command) is lock_commands.BreakLock and command.expect is None
+    ):
         values = values[:-1]
     return [command.kind, [values] if len(command.__match_args__) == 1 else list(values)]
 

@@ -30,13 +30,14 @@ class DropLocks(Command):
     locks: list[list[str | bytes]]
 
 
-@command(39, since_schema=8)
+@command(39, since_schema=8, added_fields={"expect": 10})
 class BreakLock(Command):
     """Revoke a lock: it can no longer be renewed, and becomes free after its TTL.
 
     With `at_once` it is released immediately, although the holder may still believe that it holds
-    it.
+    it. `expect` is the fencing token that the lock must have, which the log omits if it is None.
     """
 
     name: str
     at_once: bool = False
+    expect: int | None = None

@@ -76,17 +76,17 @@ def release_locks(rows: StateRows, body: list[Any]) -> None:
 
 
 def break_lock(rows: StateRows, body: list[Any]) -> None:
-    """Block the renewal of a lock, or release it immediately. The body is [name, at_once].
+    """Block the renewal of a lock, or release it immediately. The body is that of BreakLock.
 
     The revision does not change, so the holder's fenced writes succeed until the lock is free.
     """
-    name, at_once = body
+    name, at_once, expect = [*body, None][:3]
     check_name("lock", name)
     if type(at_once) is not bool:
         raise RuleViolation(
             "invalid", f"lock {name}: at_once is {quote_field(at_once)}, not true or false"
         )
-    row = rows.require_row(LOCKS, name, None)
+    row = rows.require_row(LOCKS, name, expect)
     if at_once:
         _release_lock_by_lease(rows, row["lease"])
     elif "broken_ms" not in row:

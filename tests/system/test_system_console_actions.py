@@ -138,6 +138,56 @@ def test_lock_is_broken_only_for_the_holder_shown(page: Page, served: ServedNode
     assert locks.get("deploy").is_broken
 
 
+def _seed_versions(served: ServedNode, name: str) -> None:
+    for value in ("one", "two", "three"):
+        served.node.settings.put(name, value)
+
+
+@pytest.mark.parametrize("aim", ["focus", "hover"])
+def test_revert_button_keeps_its_meaning_while_someone_else_saves(
+    page: Page, served: ServedNode, aim: str
+) -> None:
+    _seed_versions(served, aim)
+    _visit(page, f"/settings/{aim}")
+    button = page.get_by_role("button", name="Revert to version 2").element_handle()
+    getattr(button, aim)()
+    served.node.settings.put(aim, "four")
+    expect(page.locator("#changed")).to_contain_text("has changed")
+    assert button.inner_text() == "Revert to version 2"
+    with page.expect_navigation():
+        button.click()
+    expect(page.locator("main")).to_contain_text("rejected")
+    assert served.node.settings.get(aim).value == "four"
+
+
+def test_click_right_after_the_buttons_moved_does_nothing(page: Page, served: ServedNode) -> None:
+    _seed_versions(served, "moved")
+    page.mouse.move(0, 0)
+    _visit(page, "/settings/moved")
+    page.evaluate("performance.now = () => 0")  # No time passes between the change and the click.
+    served.node.settings.put("moved", "four")
+    page.get_by_role("button", name="Revert to version 3").click()
+    assert served.node.settings.get("moved").value == "four"
+    page.evaluate("performance.now = () => 60000")
+    _click(page, "Revert to version 3")
+    assert served.node.settings.get("moved").value == "three"
+
+
+@pytest.mark.parametrize("theirs", ["run", "pause"])
+def test_task_action_is_refused_after_someone_elses(
+    page: Page, served: ServedNode, theirs: str
+) -> None:
+    tasks = served.node.tasks
+    seed_failed_task(served, theirs, "disk full")
+    _visit(page, f"/tasks/{theirs}")
+    page.get_by_role("button", name="Run now").focus()
+    getattr(tasks, theirs)(theirs)
+    revision = tasks.get(theirs).revision
+    _click(page, "Run now")
+    expect(page.locator("main")).to_contain_text("has changed in the meantime")
+    assert tasks.get(theirs).revision == revision
+
+
 def test_rollout_is_shown(page: Page, served: ServedNode) -> None:
     seed_failed_rollout(served.node, "web", "<i>exit code 1</i>")
     _visit(page, "/jobs/web")

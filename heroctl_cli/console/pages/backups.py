@@ -100,7 +100,8 @@ def build_backups_page(
     all_rows = copies.build_backup_table(backup_status, 1, total).rows
     verified = [backup for backup in all_rows if backup.is_selectable]
     requested = request.query.get("of")
-    selected = next((row for row in verified if row.name == requested), next(iter(verified), None))
+    # If the chosen backup is gone, the commands of another one must not take its place.
+    selected = next((row for row in verified if requested in (None, row.name)), None)
     table, name = (
         copies.build_backup_table(backup_status, first, _PER_PAGE),
         selected.name if selected else "",

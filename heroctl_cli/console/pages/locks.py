@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from heroctl_core import Client
 from heroctl_core.client.typed_api import Documents
-from heroctl_core.errors import CommandRejected
+from heroctl_core.errors import CommandRejected, Conflict
 from heroctl_core.responses.cluster import StatusJson
 from heroctl_core.responses.resources import LockJson, TaskJson, TaskRunJson
 
@@ -77,15 +77,13 @@ def load_lock_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def break_lock(client: Client, request: PageRequest) -> None:
-    """Break the lock, unless it has been acquired again since the page was loaded.
-
-    The cluster has no conditional break, so the check is a separate read.
-    """
-    lock = client.locks.get(request.name)
-    if lock.revision != request.read_number("seen"):
+    """Break the lock, unless it has been acquired again since the page was loaded."""
+    try:
+        client.locks.drop(request.name, expect=request.read_number("seen"))
+    except Conflict as error:
+        lock = client.locks.get(request.name)
         message = f"lock {lock.name} was not broken, because {lock.holder} has acquired it since"
-        raise CommandRejected("conflict", message)
-    client.locks.drop(lock.name)
+        raise Conflict(message) from error
 
 
 def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:

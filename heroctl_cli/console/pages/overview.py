@@ -8,6 +8,7 @@ from typing import Final
 
 from heroctl_core import Client
 from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.errors import Conflict
 from heroctl_core.responses.backups import BackupStatusJson, RestoreTestJson, ScheduleJson
 from heroctl_core.responses.cluster import AuditRecordJson, MemberJson, StatusJson
 from heroctl_core.responses.common import ListJson
@@ -90,6 +91,7 @@ class OverviewPage:
     nodes: tuple[MemberRow, ...]
     changes: tuple[RecentChange, ...]
     week: tuple[charts.LineChart, ...]
+    has_jobs: bool
 
 
 def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -127,9 +129,13 @@ def _fetch_items(fetch: Callable[[], ListJson[T]]) -> Sequence[T]:
 
 
 def acknowledge_alert(client: Client, request: PageRequest) -> None:
-    """Acknowledge the alert named in the form on behalf of the user."""
-    form = request.form
-    TypedApi(client).acknowledge_alerts(form.get("alert"), form.get("subject", ""))
+    """Acknowledge the alert named in the form on behalf of the user, unless it has recurred."""
+    api, form = TypedApi(client), request.form
+    name, subject, seen = form.get("alert"), form.get("subject", ""), form.get("seen")
+    for alert in api.get_status().get("alerts", ()) if seen else ():
+        if (alert["name"], alert["subject"]) == (name, subject) and alert.get("since") != seen:
+            raise Conflict("nothing was acknowledged, because the alert ended and has begun again")
+    api.acknowledge_alerts(name, subject)
 
 
 def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:
@@ -159,6 +165,7 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
         _build_member_rows(responses, now_ms),
         tuple(_list_recent_changes(responses.records, now_ms))[:_CHANGE_ROWS],
         _build_weekly_charts(responses, now_ms),
+        bool(status["rows"].get("jobs")),
     )
 
 

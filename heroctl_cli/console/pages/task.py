@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from heroctl_core import Client
-from heroctl_core.errors import UsageError
-from heroctl_core.responses.resources import TaskRunJson
+from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.errors import Conflict, UsageError
+from heroctl_core.responses.resources import TaskJson, TaskRunJson
 
 from ..cluster import ClusterApi
 from ..formatting import describe_cron
@@ -15,6 +19,7 @@ from ..listing import Cell, Column, ListPage
 from ..page import ConsolePage, PageRequest
 from .locks import build_next_run_cell, build_run_state_cell
 
+_MAX_ATTEMPTS: Final = 5
 _COLUMNS: Final = (
     Column("Due"),
     Column("State"),
@@ -35,6 +40,7 @@ class TaskPage:
     next_run: Cell
     is_paused: bool
     runs: ListPage
+    seen: str
 
 
 def load_task_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -48,6 +54,7 @@ def load_task_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
         build_next_run_cell(task, cluster.status),
         bool(task["paused_by"]),
         ListPage("Recent runs", "", _COLUMNS, rows, "It has not run yet.", has_labels=True),
+        _summarize_decisions(task),
     )
     return ConsolePage(request.name, "task.html", model, watch=f"tasks/{request.name}")
 
@@ -62,13 +69,27 @@ def _build_run_cells(run: TaskRunJson) -> tuple[Cell, ...]:
 
 
 def control_task(client: Client, request: PageRequest) -> None:
-    """Run, pause or resume the task, as the submitted form requests."""
-    match request.form.get("do"):
-        case "run":
-            client.tasks.run(request.name)
-        case "pause":
-            client.tasks.pause(request.name)
-        case "resume":
-            client.tasks.resume(request.name)
-        case _:
-            raise UsageError("this page can only run, pause or resume the task")
+    """Run, pause or resume the task, unless someone has changed it since the page was loaded."""
+    tasks = client.tasks
+    actions: dict[str, Callable[..., object]] = {
+        "run": tasks.run,
+        "pause": tasks.pause,
+        "resume": tasks.resume,
+    }
+    if (action := request.form.get("do", "")) not in actions:
+        raise UsageError("this page can only run, pause or resume the task")
+    for _ in range(_MAX_ATTEMPTS):
+        task = TypedApi(client).tasks.get(request.name)
+        if _summarize_decisions(task) != request.form.get("seen"):
+            break
+        with suppress(Conflict):  # A scheduled run changes the revision too.
+            actions[action](request.name, expect=task["meta"]["revision"])
+            return
+    raise Conflict(f"nothing was done, because task {request.name} has changed in the meantime")
+
+
+def _summarize_decisions(task: TaskJson) -> str:
+    """Return a text that changes with the schedule, a pause or a manual run, but no other run."""
+    manual_run = next((run["due_at"] for run in task["runs"] if run["by"]), None)
+    identity = task["meta"]["created_at"], task["cron"], task["zone"]
+    return json.dumps([*identity, task["paused_by"], manual_run])

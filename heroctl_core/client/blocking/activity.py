@@ -36,7 +36,12 @@ class Locks(RemoteCollection[HeldLock]):
     noun, place, value = "lock", "locks", HeldLock
 
     def drop(
-        self, name: str, *, now: bool = False, request_id: bytes | str | None = None
+        self,
+        name: str,
+        *,
+        now: bool = False,
+        expect: int | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Break a lock.
 
@@ -46,6 +51,7 @@ class Locks(RemoteCollection[HeldLock]):
             name: The name of the lock.
             now: Free the lock immediately, although the holder may still believe that it has it.
                 Use this only if the holder is certainly gone.
+            expect: The fencing token that the lock must have, or None for any holder.
             request_id: An idempotency key. Reuse it when you retry the write.
 
         Returns:
@@ -59,7 +65,7 @@ class Locks(RemoteCollection[HeldLock]):
             Unreachable: No node responded.
         """
         path, query = self._build_path(name), {"now": True} if now else {}
-        return self._send_write("DELETE", path, query=query, request_id=request_id)
+        return self._send_write("DELETE", path, query=query, expect=expect, request_id=request_id)
 
 
 class Tasks(RemoteResource[Task]):
@@ -67,7 +73,9 @@ class Tasks(RemoteResource[Task]):
 
     noun, place, value = "task", "tasks", Task
 
-    def run(self, name: str, *, request_id: bytes | str | None = None) -> TaskRun:
+    def run(
+        self, name: str, *, expect: int | None = None, request_id: bytes | str | None = None
+    ) -> TaskRun:
         """Request a manual run of a task.
 
         The run starts as soon as a process holds the task and no other run is in progress, even if
@@ -75,6 +83,7 @@ class Tasks(RemoteResource[Task]):
 
         Args:
             name: The name of the task.
+            expect: The revision that the task must have, or None for any.
             request_id: An idempotency key. Reuse it when you retry the write.
 
         Returns:
@@ -87,7 +96,7 @@ class Tasks(RemoteResource[Task]):
             Unreachable: No node responded.
         """
         path = build_path("task-run", check_name("task", name))
-        response = self._request("POST", path, body={}, request_id=request_id)
+        response = self._request("POST", path, body={}, expect=expect, request_id=request_id)
         return parse_run_document(response.body)
 
     def run_and_wait(self, name: str, *, timeout_s: float = 60.0) -> TaskRun:
@@ -120,11 +129,12 @@ class Tasks(RemoteResource[Task]):
             sleep(POLL_INTERVAL_S)
         return result
 
-    def pause(self, name: str) -> None:
+    def pause(self, name: str, *, expect: int | None = None) -> None:
         """Stop starting scheduled runs of a task until `resume`. A run in progress continues.
 
         Args:
             name: The name of the task.
+            expect: The revision that the task must have, or None for any.
 
         Raises:
             CommandRejected: The request was refused, as Denied, Invalid or NotFound.
@@ -132,13 +142,14 @@ class Tasks(RemoteResource[Task]):
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
         """
-        self._set_paused(name, is_paused=True)
+        self._set_paused(name, expect, is_paused=True)
 
-    def resume(self, name: str) -> None:
+    def resume(self, name: str, *, expect: int | None = None) -> None:
         """Resume a paused task. Runs that were due during the pause are skipped.
 
         Args:
             name: The name of the task.
+            expect: The revision that the task must have, or None for any.
 
         Raises:
             CommandRejected: The request was refused, as Denied, Invalid or NotFound.
@@ -146,11 +157,11 @@ class Tasks(RemoteResource[Task]):
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
         """
-        self._set_paused(name, is_paused=False)
+        self._set_paused(name, expect, is_paused=False)
 
-    def _set_paused(self, name: str, *, is_paused: bool) -> None:
+    def _set_paused(self, name: str, expect: int | None, *, is_paused: bool) -> None:
         path = build_path("task-pause", check_name("task", name))
-        self._request("PUT", path, body={"paused": is_paused})
+        self._request("PUT", path, body={"paused": is_paused}, expect=expect)
 
 
 class Metrics(RemoteService):

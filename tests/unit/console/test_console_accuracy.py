@@ -230,7 +230,7 @@ def test_verdict_of_a_degraded_cluster(status: dict[str, Any], headline: str, en
 def test_first_step_counts_members_that_are_down() -> None:
     for status in (make_status(True, True, False), make_status(True, True, True, False, False)):
         step = next_steps.build_setup_steps(status, {"next_run": None})[0]
-        assert step.is_done and step.text.endswith("They stop if one more node fails.")
+        assert not step.is_done and step.text.endswith("They stop if one more node fails.")
 
 
 def test_backup_without_a_confirmed_copy_is_not_the_newest() -> None:

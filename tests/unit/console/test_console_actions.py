@@ -15,6 +15,7 @@ from heroctl_cli.console.pages.settings import SettingText
 from heroctl_cli.console.restorable import RestorableTimesCache, summarize_timelines
 from heroctl_cli.console.versions import FieldDiff, build_version_entries
 from heroctl_cli.main import run
+from heroctl_core.errors import Conflict
 from heroctl_core.server.route import Route
 from heroctl_core.toolkit.clock import SystemClock
 from heroctl_core.toolkit.values import is_same_json
@@ -278,3 +279,23 @@ def test_malformed_form_leaves_the_setting_unchanged(
     assert served.node.settings.get("shop/limits").value == "old"
     assert browser.post(SETTING, {**form, "value": ""}).status == 303
     assert served.node.settings.get("shop/limits").value == ""
+
+
+def test_conditional_lock_and_task_writes_refuse_another_revision(served: ServedNode) -> None:
+    """The console relies on these to act only on what it showed."""
+    client = served.client()
+    take_lock(served.node, "deploy", "ana")
+    seed_failed_task(served, "report", "disk full")
+    client.tasks.pause("report")
+    for service, name, write in (
+        (client.locks, "deploy", client.locks.drop),
+        (client.tasks, "report", client.tasks.resume),
+        (client.tasks, "report", client.tasks.pause),
+        (client.tasks, "report", client.tasks.run),
+    ):
+        before = service.get(name)
+        with pytest.raises(Conflict):
+            write(name, expect=before.revision + 1)
+        assert service.get(name) == before
+        write(name, expect=before.revision)
+        assert service.get(name) != before

@@ -32,19 +32,18 @@ def test_page_offers_restore_commands_for_the_selected_backup(
     newest, yesterday, *_ = served.node.stored.overview().to_json()["snapshots"]
     page = browser.get("/backups")
     assert "Every backup has a confirmed copy." in page.text and "1–14 of 16" in page.text
-    assert f"heroctl snapshot restore --online --dry-run --at {newest['created_at']}" in page.text
+    assert f"heroctl snapshot restore --online --dry-run near/{newest['name']}" in page.text
     assert "Duration about 35 seconds" in page.text
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
     assert "Restore the backup of yesterday" in chosen
-    assert f"heroctl snapshot restore --online --at {yesterday['created_at']}" in chosen
-    assert f"--at {yesterday['created_at']} --timeline {names[1]}" in chosen
+    assert f"heroctl snapshot restore --online near/{yesterday['name']}" in chosen
     assert "15–16 of 16" in browser.get("/backups?from=15").text
     assert "1–14 of 16" in browser.get("/backups?from=17").text
     assert 'href="?from=2"' in browser.get("/backups?from=16").html
 
 
 def test_unverified_backup_cannot_be_selected(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """The page selects the newest verified backup instead."""
+    """The commands of another backup must not appear in place of its own."""
     names, unread = seed_backups(served.node, days=3), CopyState.UNVERIFIED
 
     def mark_unverified(archive: Any) -> Any:
@@ -56,7 +55,8 @@ def test_unverified_backup_cannot_be_selected(served: ServedNode, browser: Conso
     served.node.backups.change_archive(names[0], mark_unverified)
     page = browser.get(f"/backups?of={names[0]}")
     assert "2 of 3 backups have a confirmed copy" in page.text and "not verified" in page.text
-    assert "Restore the backup of yesterday" in page.text
+    assert "has no verified copy" in page.text and "snapshot restore" not in page.text
+    assert "Restore the backup of yesterday" in browser.get("/backups").text
     assert page.html.count(" disabled>") == 1
 
 

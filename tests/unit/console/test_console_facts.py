@@ -187,7 +187,8 @@ def test_alert_is_formatted_as_sentences() -> None:
 @pytest.mark.parametrize(
     ("overrides", "text", "commands"),
     [({}, "then reload it", ("systemctl reload heroctl-server",)),
-     ({"has_unit": False}, "then restart the node", ())],
+     ({"has_unit": False}, "then restart the node", ()),
+     ({"is_config_shared": True}, "then share that file", ("heroctl config share FILE",))],
 )  # fmt: skip
 def test_reload_command_is_offered_only_under_systemd(
     overrides: dict[str, bool], text: str, commands: tuple[str, ...]
@@ -197,3 +198,13 @@ def test_reload_command_is_offered_only_under_systemd(
         {**make_status(True, True, True), **overrides}, {"next_run": None}
     )
     assert (text in first[2].text, first[2].commands) == (True, commands)
+
+
+def test_setup_steps_neither_tick_an_offline_node_nor_repeat_an_alert() -> None:
+    status = {
+        **make_status(True, True, False),
+        "alerts": [{"name": "key_not_copied", "severity": "warning"}],
+    }
+    nodes, *others = next_steps.build_setup_steps(status, {"next_run": None})
+    assert (nodes.title, nodes.is_done) == ("Bring n back", False)
+    assert not [step for step in others if "backup key" in step.title]
