@@ -9,12 +9,12 @@ from .. import limits
 from ..base.clock import rfc3339
 from ..base.files import is_nearly_full
 from ..base.formatting import format_age, format_size
+from ..catalogue.backups import NEW_MEMBER_MS
 from .alert import AlertProblem, ProblemsBySubject
-from .facts import DAY_MS, HOUR_MS, AlertFacts
+from .facts import DAY_MS, AlertFacts
 
 READ_ONLY_MS: Final = 60_000  # An election takes about a second.
 SILENT_S: Final = 300.0  # This is longer than a reboot.
-NEW_MEMBER_MS: Final = HOUR_MS
 CERTIFICATE_WARNING_MS: Final = 14 * DAY_MS
 CLOCK_SKEW_MAX_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
 STATE_AHEAD_S: Final = 180.0  # A brief clock jump causes a smaller offset.

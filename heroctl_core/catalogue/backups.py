@@ -57,6 +57,7 @@ KEY_STATE: Final = "keys"  # See crypto/key_state.py.
 RESEALED: Final = "resealed"  # The `revision` at which nothing was left to seal with `key_id`.
 TRUST_PREFIX: Final = "trust/"  # The tokens whose clients trust the CA of `key_id`.
 MEMBERS: Final = "members"  # See node/new_members.py.
+NEW_MEMBER_MS: Final = 3_600_000  # How long that record and its alert call a member new.
 ALERT_PREFIX: Final = "alert/"  # Acknowledgements of alerts.
 TEST_HOST_RECORD: Final = "drill"  # The member that is hosting a restore test for another cluster.
 _MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.

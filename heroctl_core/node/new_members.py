@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 
-from ..alerts.node_rules import NEW_MEMBER_MS
 from ..catalogue.access_control.authorization import LEADER
-from ..catalogue.backups import MEMBERS
+from ..catalogue.backups import MEMBERS, NEW_MEMBER_MS
 from ..catalogue.catalogue import Catalogue
 from ..raft.interface import Replicator
 from ..state.audit import NEW_MEMBER_PREFIX
