@@ -132,6 +132,8 @@ class Supervisor:
             self._forget(job, order)
             return None
         retiring = select_retiring(order, replica.instances, replica.ready) if order else set()
+        if step is not None and step.action is Action.STOP and step.digest in replica.health:
+            retiring.add(step.digest)  # It must get no traffic even if it becomes ready meanwhile.
         version = None if replica.digest is None else replica.get_version(replica.digest)
         replica.update_holds(retiring)
         report = replica.build_report(retiring, is_busy=not is_settled)
