@@ -203,3 +203,16 @@ def check_list_permission(actor: Actor, resource: str, prefix: str = "") -> None
         if is_allowed and not is_denied:
             return
     raise actor.build_denial(f"read any {resource} under {quote(prefix)}")
+
+
+def check_prefix_is_granted(actor: Actor, resource: str, prefix: str) -> None:
+    """Raise CommandRejected unless a rule was written for `prefix`, so that it can be called empty.
+
+    A rule such as `*-staging` can match under any prefix, but says nothing about the other names.
+    """
+    rules = (rule for policy in actor.policies for rule in policy.rules if rule.effect != "deny")
+    globs = [r.name for r in rules if any(r.covers_action(a, resource) for a in ("read", "list"))]
+    if not actor.operator and not any(
+        glob.startswith(prefix) or matches_all_under(glob, prefix) for glob in globs
+    ):
+        raise actor.build_denial(f"read every {resource} under {quote(prefix)}, and sees none")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from .. import limits
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.reads import check_list_permission
+from ..catalogue.reads import check_list_permission, check_prefix_is_granted
 from ..catalogue.values import check_name
 from ..errors import CommandRejected, NoLeader
 from ..kinds import KINDS
@@ -83,4 +83,7 @@ def _select_rows(
             yield name, row
     for prefix in set(prefixes):
         check_list_permission(actor, kind, prefix)
-        yield from (item for item in view.items(table, prefix) if actor.may_see(kind, item[0]))
+        visible = [item for item in view.items(table, prefix) if actor.may_see(kind, item[0])]
+        if not visible:
+            check_prefix_is_granted(actor, kind, prefix)
+        yield from visible

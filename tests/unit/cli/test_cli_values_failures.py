@@ -58,6 +58,20 @@ def test_prefix_that_no_rule_covers_is_refused_by_every_reader(
                 read()
 
 
+@pytest.mark.parametrize(
+    ("glob", "is_empty"), [("*-staging", False), ("s*", True), ("shop/a", True)]
+)
+def test_prefix_is_empty_only_for_a_token_that_was_granted_it(
+    served: ServedNode, glob: str, is_empty: bool
+) -> None:
+    client, selection = served.client(served.token(allow(glob))), {"setting_prefixes": ["shop/"]}
+    if is_empty:
+        assert fetch_value_documents(client, selection) == []
+    else:
+        with pytest.raises(Denied, match="sees none"):
+            fetch_value_documents(client, selection)
+
+
 def test_watcher_hears_of_a_changed_policy(served: ServedNode) -> None:
     """Changes that a broken policy hid are not delivered after its repair."""
     client, heard = served.client(served.token(allow("shp/*"))), queue.Queue()
