@@ -110,10 +110,8 @@ def read_job_status(cp: Client | ControlPlane, job: Job) -> JobStatus:
     with suppress(Denied, NotFound):
         if _read_digest(cp, spec) != status.version:
             change = "a changed secret"
-    prefix = f"{status.version} ready"
-    ready = [name for name, text in status.machines.items() if text.startswith(prefix)]
     with suppress(Denied):
-        if status.state == "stable" and _select_drained(cp, spec, ready):
+        if status.state == "stable" and _select_drained(cp, spec, status._ready_on):
             change = "a drain"
     if change is None:
         return status

@@ -50,7 +50,8 @@ def describe_progress(
     counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
     revision, version = allocation.job_revision, allocation.target
     status = JobStatus(state, revision, *counts, version, message, machines, warnings)
-    return _add_restarts(replace(status, failed_on=allocation.failed_on), seen)
+    ready_on = tuple(name for name in sorted(wanted) if seen.is_ready(name, version))
+    return _add_restarts(replace(status, failed_on=allocation.failed_on, _ready_on=ready_on), seen)
 
 
 def _add_restarts(status: JobStatus, seen: Observation) -> JobStatus:

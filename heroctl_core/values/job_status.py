@@ -48,6 +48,8 @@ class JobStatus:
     restarts: Mapping[str, int] = field(default_factory=dict, kw_only=True)
     crash_loop: str | None = field(default=None, kw_only=True)
     failed_on: str | None = field(default=None, kw_only=True)
+    # The machines on which `version` is ready.
+    _ready_on: tuple[str, ...] = field(default=(), kw_only=True, repr=False, compare=False)
     _is_from_backup: bool = field(default=False, kw_only=True, repr=False, compare=False)
 
     @property
@@ -59,7 +61,7 @@ class JobStatus:
         """Return the status as a JSON object."""
         document: dict[str, Any] = {name: getattr(self, name) for name in self.__match_args__}
         document |= {name: getattr(self, name) for name in _OPTIONAL_KEYS if getattr(self, name)}
-        return document | {"warnings": list(self.warnings)}
+        return document | {"warnings": list(self.warnings), "ready_on": list(self._ready_on)}
 
     @classmethod
     def from_json(cls, document: object) -> JobStatus | None:
@@ -89,6 +91,10 @@ class JobStatus:
                     for key, kind in _OPTIONAL_KEYS.items()
                     if type(more.get(key)) is kind
                 }
+                if not isinstance(ready := more.get("ready_on"), list):
+                    # A scheduler of release 0.6.0 says this only in its descriptions.
+                    ready = [name for name, text in machines.items() if text == f"{version} ready"]
+                optional["_ready_on"] = tuple(map(str, ready))
                 counts = (revision, desired, running)
                 return cls(state, *counts, version, message, machines, warnings, **optional)
         return None

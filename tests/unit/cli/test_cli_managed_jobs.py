@@ -71,6 +71,22 @@ def test_status_is_not_stable_before_the_scheduler_sees_a_secret_or_drain(
         assert cli("job", "wait", "web").code == 0
 
 
+@pytest.mark.parametrize("is_from_0_6_0", [False, True])
+def test_drain_is_noticed_whatever_the_description_of_a_replica(
+    cli: Cli, fleet: SimulatedFleet, is_from_0_6_0: bool
+) -> None:
+    fleet.put("web")
+    fleet.settle()
+    status = dict(fleet.cp.jobs.get("web").status or {})
+    if is_from_0_6_0:
+        del status["ready_on"], status["warnings"]
+    else:
+        status["machines"] = {"a": "serving"}
+    fleet.cp.jobs.put_status("web", status)
+    cli("node", "drain", "a")
+    assert cli("job", "status", "web").out.startswith("job web: waiting")
+
+
 @real_node_only
 def test_resume_all_moves_nothing_off_a_restored_drain(cli: Cli, fleet: SimulatedFleet) -> None:
     fleet.put("web")
