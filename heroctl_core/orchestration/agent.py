@@ -140,7 +140,7 @@ def _build_drivers(
         # These directories hold secrets, and the one above them may have been created by the user.
         path = directory / (PROCESSES_DIRECTORY if name == "process" else "containers")
         if name == "process":
-            user = choose_job_user(directory.resolve(), job_user, is_new=not path.exists())
+            user = choose_job_user(directory, job_user, is_new=not path.exists())
             drivers["process"] = ProcessDriver(path, user)
         else:
             drivers["container"] = ContainerDriver(name, machine, path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
@@ -108,16 +109,28 @@ def _look_up(name: str, data_dir: Path) -> JobUser | None:
     if os.geteuid() != 0:
         hint = "run the agent as root, or omit --job-user"
         raise UsageError(f"only root can run jobs as the user {name}", hint=hint)
-    directory = data_dir.parent / f"{data_dir.name}-jobs"
+    private = data_dir.resolve()
+    directory = private.with_name(f"{private.name}-jobs")
     with suppress(FileExistsError):
         directory.mkdir()
         directory.chmod(0o711)
-    for path in (data_dir, directory):
-        if (status := path.stat()).st_uid or path.lstat().st_uid or status.st_mode & 0o002:
+    ids = entry.pw_uid, entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+    for path in (private, directory):
+        if (status := path.stat()).st_uid or path.lstat().st_uid or _is_writable(status, ids):
             hint = "make root its owner and its only writer"
             raise FileFault(f"{path} can be changed by a user other than root", hint=hint)
-    groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
-    return JobUser(entry.pw_name, (entry.pw_uid, entry.pw_gid, groups), directory)
+    # A job that swapped a directory for a link would be given the ownership of its target.
+    for path in (*data_dir.parents, *private.parents, *directory.resolve().parents):
+        is_sticky = (status := path.stat()).st_mode & stat.S_ISVTX
+        if status.st_uid == entry.pw_uid or (_is_writable(status, ids) and not is_sticky):
+            hint = "choose a --data-dir outside it, such as /var/lib/heroctl-agent"
+            raise FileFault(f"the job user {name} can replace what is in {path}", hint=hint)
+    return JobUser(entry.pw_name, ids, directory)
+
+
+def _is_writable(status: os.stat_result, ids: Credentials) -> bool:
+    """Return whether a user may write to a directory that belongs to another."""
+    return bool(status.st_mode & (stat.S_IWOTH | stat.S_IWGRP * (status.st_gid in ids[2])))
 
 
 def _shares_user_with_node() -> bool:

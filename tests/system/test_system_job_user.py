@@ -137,6 +137,18 @@ def test_directory_of_another_user_is_refused(data_dir: Path, name: str) -> None
         build_driver(data_dir)
 
 
+@pytest.mark.parametrize(
+    ("uid", "gid", "mode"), [(NOBODY.pw_uid, 0, 0o755), (0, NOBODY.pw_gid, 0o775), (0, 0, 0o777)]
+)
+def test_parent_in_which_jobs_could_swap_the_directories_is_refused(
+    data_dir: Path, uid: int, gid: int, mode: int
+) -> None:
+    os.chown(data_dir.parent, uid, gid)
+    data_dir.parent.chmod(mode)
+    with pytest.raises(FileFault, match=f"nobody can replace what is in {data_dir.parent}"):
+        build_driver(data_dir)
+
+
 def test_unprivileged_agent_keeps_its_user_and_warns_if_a_node_has_it_too(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
