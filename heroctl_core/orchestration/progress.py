@@ -44,10 +44,15 @@ def describe_progress(
         has_begun = target != allocation.stable and target in allocation.machines.values()
         state = "rolling" if has_begun and state != "waiting" else "waiting"
         message = f"{message}; {problem}" if message else problem
+    counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
+    if spec.replicas and (problem := seen.proxies.find_missing_port(spec.ports.values())):
+        if state == "stable" and seen.proxies.records:
+            state, message = "waiting", problem
+        else:
+            warnings += (problem,)
     machines = {
         name: _describe_replica(name, digest, seen) for name, digest in allocation.machines.items()
     }
-    counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
     revision, version = allocation.job_revision, allocation.target
     status = JobStatus(state, revision, *counts, version, message, machines, warnings)
     ready_on = tuple(name for name in sorted(wanted) if seen.is_ready(name, version))

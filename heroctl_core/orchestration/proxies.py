@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from ..toolkit.jobs import ProxyRecord
@@ -15,12 +15,23 @@ class JobProxies:
     Attributes:
         records: The record of each of these proxies, by name.
         route_revision: The revision of the newest route to the job, or 0 if it has no route.
+        ports: The port of each route to the job, by name.
         awaited: For each machine, a revision at which it reported its present endpoints.
     """
 
     records: Mapping[str, ProxyRecord] = field(default_factory=dict)
     route_revision: int = 0
+    ports: Mapping[str, int] = field(default_factory=dict)
     awaited: Mapping[str, int] = field(default_factory=dict)
+
+    def find_missing_port(
+        self, offered: Collection[int], among: Collection[int] | None = None
+    ) -> str | None:
+        """Describe a route whose port is not `offered`. With `among`, only those ports count."""
+        for name, port in sorted(self.ports.items()):
+            if port not in offered and (among is None or port in among):
+                return f"route {name} needs port {port}: add it to ports, or change the route"
+        return None
 
     def list_behind(self, machine: str) -> list[str]:
         """Return the proxies that have not loaded a file since the report of `machine`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ..errors import Invalid, NotFound
@@ -38,7 +38,7 @@ class ClusterState:
     view: View
     restored_revision: int
     machines: Mapping[str, Machine]
-    route_revisions: Mapping[str, int]  # of the newest route to each job
+    routes: Mapping[str, JobProxies]  # of each job that has any, without the proxies' records
     proxies: Mapping[str, ProxyRecord]
 
     def find_managed_job(self, name: str) -> Job | None:
@@ -60,9 +60,9 @@ class ClusterState:
                 allocation = Allocation.from_json(job, row.value)
         if allocation and not allocation.is_order(restored) and allocation != Allocation(restored):
             allocation = None
-        routed, revision = self.route_revisions.get(job, 0), row.revision if row else 0
+        routed, revision = self.routes.get(job), row.revision if row else 0
         records = {name: each for name, each in self.proxies.items() if routed or job in each.jobs}
-        proxies = JobProxies(records, routed)
+        proxies = replace(routed or JobProxies(), records=records)
         return Observation(job, self.machines, restored, allocation, revision, proxies)
 
     def stamp_secrets(self, job: str, spec: JobSpec) -> JobVersion:
@@ -114,7 +114,7 @@ class ClusterReader:
         self._cp = cp
         self._last_restore = (-1, -1), 0  # a term and an epoch, and their restored revision
         self._parsed: Mapping[tuple[str, bytes, int, bool], Machine] = {}
-        self._routes: tuple[int | None, Mapping[str, int]] = None, {}  # with their fingerprint
+        self._routes: tuple[int | None, Mapping[str, JobProxies]] = None, {}  # with a fingerprint
 
     def read(self, term: int) -> ClusterState:
         """Return this node's state, which includes each change that its watches have delivered.
@@ -132,13 +132,17 @@ class ClusterReader:
         machines, routes = self._read_machines(view, restored), self._read_routes(view)
         return ClusterState(cp, view, restored, machines, routes, self._read_proxies(view))
 
-    def _read_routes(self, view: View) -> Mapping[str, int]:
-        ingress, (known, revisions) = self._cp.ingress, self._routes
+    def _read_routes(self, view: View) -> Mapping[str, JobProxies]:
+        ingress, (known, by_job) = self._cp.ingress, self._routes
         if known != (fingerprint := view.fingerprint(ingress.table)):
             routes = [ingress.decode_row(*item) for item in view.items(ingress.table)]
             revisions = {r.job: r.revision for r in sorted(routes, key=lambda r: r.revision)}
-            self._routes = fingerprint, revisions
-        return revisions
+            ports: dict[str, dict[str, int]] = {job: {} for job in revisions}
+            for route in routes:
+                ports[route.job][route.name] = route.port
+            by_job = {job: JobProxies({}, revisions[job], ports[job]) for job in revisions}
+            self._routes = fingerprint, by_job
+        return by_job
 
     def _read_proxies(self, view: View) -> dict[str, ProxyRecord]:
         settings = self._cp.settings

@@ -100,6 +100,25 @@ def test_rejected_route_makes_only_its_job_wait(fleet: SimulatedFleet) -> None:
     assert fleet.read_status("shop").message == "proxy edge: route shop: no certificate"
 
 
+def test_change_that_removes_a_routed_port_replaces_nothing(fleet: SimulatedFleet) -> None:
+    deploy(fleet, "web")
+    fleet.cp.ingress.put("site", host="web.test", job="web", port=80)
+    assert deploy(fleet, "web", "v2", ports={"http": 81}) == []
+    assert "route site needs port 80" in fleet.read_status("web").message
+    fleet.cp.ingress.put("site", host="web.test", job="web", port=81)
+    assert "start web v2 on a" in fleet.settle()
+
+
+def test_route_to_a_missing_port_is_not_stable_behind_a_proxy(fleet: SimulatedFleet) -> None:
+    fleet.put("web")
+    fleet.cp.ingress.put("site", host="web.test", job="web", port=81)
+    assert fleet.settle() and (status := fleet.read_status("web")).state == "stable"
+    assert "route site needs port 81" in status.warnings[-1]
+    confirm(fleet)
+    assert (status := fleet.read_status("web")).state == "waiting"
+    assert "route site needs port 81" in status.message
+
+
 def test_agents_raise_alerts_and_that_of_a_second_agent_expires(fleet: SimulatedFleet) -> None:
     deploy(fleet, "web")
     fleet.cp.nodes.put_status("a", MachineReport(warnings=("the disk is full",)).to_json())
