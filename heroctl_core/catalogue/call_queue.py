@@ -80,7 +80,12 @@ class CallQueue:
         self, call: CallExtension, actor: Actor, request_id: bytes | str | None
     ) -> Future[Outcome]:
         """Queue a call without waiting. The thread's later writes wait behind it."""
-        queued = self._caller.last = self.enqueue(call, actor, request_id)
+        return self._record_submission(self.enqueue(call, actor, request_id))
+
+    def _record_submission(self, queued: QueuedWrite) -> Future[Outcome]:
+        if (last := getattr(self._caller, "last", None)) is not None:
+            last.successor = queued
+        self._caller.last = queued
         return queued.future
 
     def enqueue(
@@ -103,8 +108,7 @@ class CallQueue:
             return None
         if will_wait:
             self.check_may_wait()
-        queued = self._caller.last = self._append(write, None, may_read=False)
-        return queued.future
+        return self._record_submission(self._append(write, None, may_read=False))
 
     def check_may_wait(self) -> None:
         """Raise UsageError on a thread that a call needs in order to finish."""
@@ -257,6 +261,9 @@ class CallQueue:
             elif isinstance(future.result(), Stale):
                 queued.was_stale, queued.is_proposed = True, False
             else:
+                # A thread's writes may need a round each, so their timeouts run one after another.
+                if queued.successor is not None:
+                    queued.successor.deadline_s = self._clock_s() + WRITE_TIMEOUT_S
                 _complete(queued, future.result())
 
 

@@ -37,6 +37,7 @@ class QueuedWrite:
         is_proposed: Whether the engine has the write now.
         was_stale: Whether an attempt missed its conditions. A resent copy of it may still commit.
         run: The latest run of `apply`.
+        successor: The write that the same thread submitted next.
     """
 
     write: PreparedWrite
@@ -47,10 +48,11 @@ class QueuedWrite:
     is_proposed: bool = False
     was_stale: bool = False
     run: CallRun | None = None
+    successor: QueuedWrite | None = None
 
 
 class Round:
-    """The writes that a node proposes together. They all carry effects, or none does.
+    """The writes that a node proposes together. Those that carry effects come last.
 
     `old_members` names the members that cannot apply effects. If there are any, `view` must be
     linearizable, because a failure is then reported without going through the log.
@@ -84,7 +86,7 @@ class Round:
             if self.writes:  # The error may be due to an earlier call that does not commit.
                 return False
             raise
-        if self.writes and has_effects != self._has_effects:
+        if self._has_effects and not has_effects:
             return False  # Only effects can require the outcome of their predecessor.
         self._has_effects = has_effects
         self.writes.append((queued, queued.write._replace(envelope=envelope)))

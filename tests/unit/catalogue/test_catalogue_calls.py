@@ -332,6 +332,18 @@ def test_submitted_calls_and_later_writes_keep_their_order(a: Node, b: Node) -> 
     assert [future.result().revision for future in futures] + [last.revision] == [2, 3, 4, 5, 6]
 
 
+def test_long_sequence_of_calls_and_writes_does_not_expire(
+    a: Node, raft: LoggingReplicator, clock: ManualClock
+) -> None:
+    a.catalogue.calls._clock_s, may_continue = clock.monotonic_s, threading.Event()
+    a.interfere = lambda: may_continue.wait(5)
+    raft.after_proposal = lambda: clock.advance(1)
+    commands = [a.table.call_command(b"add n"), a.catalogue.settings.put_command("s", 1)] * 10
+    futures = list(map(a.catalogue.submit, commands))
+    may_continue.set()
+    assert [future.result(5).revision for future in futures] == list(range(1, 21))
+
+
 def test_call_does_not_overtake_a_stale_call_of_its_round(a: Node, b: Node) -> None:
     futures: list[Future[Outcome]] = []
 
