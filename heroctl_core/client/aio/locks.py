@@ -70,14 +70,13 @@ class PendingEntry(_LazyCoroutine[T]):
 class _LossWait(_LazyCoroutine[bool]):
     """The awaitable that `lock.lost.wait()` returns inside an event loop.
 
-    If a caller forgets `await` and tests the object itself, it is true only if the lock was already
-    lost.
+    If a caller forgets `await` and tests the object itself, `is_lost` gives the answer.
     """
 
-    is_lost = False
+    is_lost: Callable[[], bool]
 
     def __bool__(self) -> bool:
-        return self.is_lost
+        return self.is_lost()
 
 
 class LostEvent(threading.Event):
@@ -110,8 +109,11 @@ class LostEvent(threading.Event):
         except RuntimeError:
             return self._lock.lost.wait(timeout)
         waiting = _LossWait(partial(self._await_lock_loss, timeout))
-        waiting.is_lost = self.is_set()
+        waiting.is_lost = partial(self._answer_unawaited_wait, timeout)
         return waiting
+
+    def _answer_unawaited_wait(self, _timeout_s: float | None) -> bool:
+        return self.is_set()
 
     async def _await_lock_loss(self, timeout_s: float | None) -> bool:
         lost = asyncio.Event()

@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -24,11 +25,13 @@ from heroctl_core import (
     Client,
     ControlPlane,
     Invalid,
+    Lock,
     NotFound,
     OutcomeUnknown,
     TaskRunState,
     UsageError,
 )
+from heroctl_core.base.portable import seconds_since_boot
 from heroctl_core.client.remote_locks import RemoteTasks
 from heroctl_core.locks import election
 from heroctl_core.tasks import runner, scheduling
@@ -209,6 +212,24 @@ def test_coroutine_awaits_the_loss_of_its_lock(served: ServedNode) -> None:
             assert await asyncio.wait_for(results.get(), WAIT_S) is False
 
     asyncio.run(main())
+
+
+def test_lock_of_a_coroutine_can_be_used_without_await() -> None:
+    released: list[Lock] = []
+    lock = Lock("tasks/a", b"lease", 15, seconds_since_boot(), released.append)
+    run = AsyncActiveRun(Mock(lock=lock))
+
+    async def work() -> None:
+        with patch.object(lock.lost, "wait", return_value=False) as wait_for_loss:
+            assert not run.lock.lost.wait(60)
+        wait_for_loss.assert_called_once_with(60)
+        assert isinstance(run.lock, Lock) and run.lock.is_held and run.lock.ttl_s == 15
+        await asyncio.to_thread(run.lock.release)
+        assert released == [lock] and not run.lock.is_held and not run.lock.lost.is_set()
+        run.lock.lose("it was revoked")
+        assert lock.lost.is_set() and run.lock.lost.is_set()
+
+    asyncio.run(work())
 
 
 FORKING_PROGRAM = """
