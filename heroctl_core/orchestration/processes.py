@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from .. import limits
+from ..base.hosts import find_interpreter
 from ..errors import FileFault
 from ..toolkit.files import write_atomic
 from . import launcher
@@ -34,7 +35,7 @@ _KILL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.02
 # The launcher is sent to the interpreter as text, so it still starts after the package is replaced.
 _LAUNCHER_SOURCE: Final = inspect.getsource(launcher)
-_LAUNCHER_COMMAND: Final = (os.path.realpath(sys.executable), "-Xutf8", "-IS", "-")
+_LAUNCHER_COMMAND: Final = (os.path.realpath(find_interpreter()), "-Xutf8", "-IS", "-")
 
 
 class ProcessDriver:
