@@ -68,6 +68,7 @@ api: {{listen: "{api}"}}
 backup: {{encryption_key_file: {folder}/key}}
 """
 NAMES = ("n0", "n1", "n2")
+HAS_ADDED = Event()
 
 
 class Service:
@@ -232,8 +233,14 @@ def check_cluster_with_server(service: Service) -> None:
 
 def count_calls(rows: TableView, payload: bytes, stamp: CallStamp) -> Reply[bytes, bytes]:
     value = b"%d" % (int(rows.get("count") or 0) + 1)
+    if payload == b"add":
+        HAS_ADDED.set()
     if payload == b"scan" and rows.count:
-        Event().wait(0.1)  # Without turns, another node always changes the table meanwhile.
+        # The scan lasts until another node has run three calls, which only a turn can prevent.
+        for _ in range(3):
+            HAS_ADDED.clear()
+            if not HAS_ADDED.wait(0.1):
+                break
     if payload == b"time":
         return Reply({"count": value}, b"%d" % stamp.time_ms)
     return Reply({} if payload == b"read" else {"count": value}, value)

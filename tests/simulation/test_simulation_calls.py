@@ -21,7 +21,7 @@ VIOLATIONS = {
 
 def test_seeds_keep_all_invariants_and_exercise_every_kind_of_call() -> None:
     stats: Counter[str] = Counter()
-    for run in map(run_calls, range(8)):
+    for run in map(run_calls, range(14)):
         assert run.violation is None, run.command()
         stats.update(run.stats)
     events = ["applied", "refused", "unknown", "not applied", "run on every node"]
