@@ -109,6 +109,15 @@ def _declare_get_route(kind: str, document: Any) -> Callable[[Handler], Route]:
     )
 
 
+def must_search_allocations(route: Route, actor: Actor, names: Mapping[str, str]) -> bool:
+    """Return whether an agent reads a secret for its jobs, which waits for the Raft thread."""
+    return (
+        route.id == "get_secret"
+        and not actor.may("read", "secret", names["name"])
+        and actor.may_some("run", "node")
+    )
+
+
 def read_page_limit(call: ApiCall) -> int:
     """Return the number of items that a list request asks for."""
     return call.parse_integer("limit", maximum=PAGE_ITEMS) or PAGE_ITEMS

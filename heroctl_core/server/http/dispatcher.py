@@ -25,6 +25,7 @@ from ..batches import write_batch
 from ..locks import is_waiter_report
 from ..monitoring import require_token_for_metrics
 from ..node_interface import ApiNode
+from ..resource_routes import must_search_allocations
 from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
 from .admission import MAX_WAIT_S, FairQueue, QueueFull
@@ -281,7 +282,7 @@ class RequestDispatcher:
     def _call_route_handler(
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
-        if route.is_point_read:
+        if route.is_point_read and not must_search_allocations(route, exchange.actor, names):
             read = partial(self._read_on_loop, exchange, route, exchange.build_call(names))
             return self._queue_on_loop(self._loop_queue, exchange, read)
 

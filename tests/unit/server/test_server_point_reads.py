@@ -10,6 +10,7 @@ import pytest
 from test_server_api import raw
 from test_server_lagging_node import copy_state
 
+from heroctl_core.catalogue.access_control import allocations
 from heroctl_core.errors import Denied, NoLeader, NotApplied
 from heroctl_core.server.http import barriers
 from heroctl_core.server.http.pool import EventLoopInbox
@@ -99,3 +100,15 @@ def test_point_read_checks_permissions_and_needs_no_thread(
     with pytest.raises(Denied):
         served.client(token).secrets.get("db", consistency=consistency)
     assert set(threading.enumerate()) <= threads
+
+
+def test_agent_reading_a_secret_does_not_block_the_event_loop(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its permission depends on a view of the allocations, which waits for the engine."""
+    served.node.secrets.put("db", b"hunter2", metadata={"jobs": "web"})
+    agent = served.client(served.token({"resource": "node", "name": "n1", "actions": ["run"]}))
+    monkeypatch.setattr(
+        allocations, "may_read_for_job", lambda *_: asyncio._get_running_loop() is None
+    )
+    assert agent.secrets.get("db").value == b"hunter2"
