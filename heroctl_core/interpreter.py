@@ -17,6 +17,8 @@ from functools import cache, partial
 from typing import Any, Final
 
 SWITCH_INTERVAL_S: Final = 0.0005
+# This differs slightly, so that an application's own choice of SWITCH_INTERVAL_S is never undone.
+_STARVED_INTERVAL_S: Final = 0.00049
 _STARVED_LAG_S: Final = 0.05
 _CALM_LAG_S: Final = 0.01
 _CALM_S: Final = 5.0
@@ -55,9 +57,8 @@ class GilPriority:
     """
 
     def __init__(self) -> None:
-        self._intervals_s: tuple[float, float] | None = (
-            None  # The application's, and the short one.
-        )
+        # The application's interval, and the short one that replaces it.
+        self._intervals_s: tuple[float, float] | None = None
         self._until_s = 0.0
 
     def record_lag(self, lag_s: float, now_s: float) -> None:
@@ -65,7 +66,7 @@ class GilPriority:
         if lag_s > _CALM_LAG_S:
             self._until_s = now_s + _CALM_S
         if lag_s > _STARVED_LAG_S and (own_s := sys.getswitchinterval()) > SWITCH_INTERVAL_S:
-            let_threads_alternate()
+            sys.setswitchinterval(_STARVED_INTERVAL_S)
             self._intervals_s = own_s, sys.getswitchinterval()
         elif self._intervals_s and now_s > self._until_s:
             self.restore()

@@ -264,6 +264,7 @@ class Runtime:
         if not self._has_ended:
             self._has_ended = True
             self._transport.reset_after_fork()
+            self._gil_priority.restore()
 
     # -- Forced bootstrap of a running node (docs/explanation/generations.md). Engine thread only.
 

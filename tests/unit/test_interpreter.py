@@ -45,13 +45,25 @@ def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> Non
         assert sys.getswitchinterval() == pytest.approx(0.004)
         for lag_s, now_s in ((0.2, 1.0), (0.2, 2.0), (0.02, 6.0), (0.0, 10.0)):
             priority.record_lag(lag_s, now_s)
-            assert sys.getswitchinterval() == pytest.approx(interpreter.SWITCH_INTERVAL_S)
+            assert sys.getswitchinterval() == pytest.approx(interpreter.SWITCH_INTERVAL_S, rel=0.05)
         priority.record_lag(0.0, 12.0)
         assert sys.getswitchinterval() == pytest.approx(0.004)
         priority.record_lag(0.2, 13.0)
         sys.setswitchinterval(0.002)
         priority.restore()
         assert sys.getswitchinterval() == pytest.approx(0.002)
+    finally:
+        sys.setswitchinterval(original_s)
+
+
+def test_application_keeps_the_short_interval_that_it_chose_while_the_node_was_starved() -> None:
+    original_s, priority = sys.getswitchinterval(), interpreter.GilPriority()
+    try:
+        sys.setswitchinterval(0.004)
+        priority.record_lag(0.2, 0.0)
+        interpreter.let_threads_alternate()
+        priority.record_lag(0.0, 10.0)
+        assert sys.getswitchinterval() == pytest.approx(interpreter.SWITCH_INTERVAL_S)
     finally:
         sys.setswitchinterval(original_s)
 
