@@ -34,7 +34,7 @@ DEADLINE_S = 60.0
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
     """Run three nodes with TLS, and set the environment as `heroctl dev` does."""
-    with ForkedCluster(tmp_path / "cluster", tls=True) as nodes:
+    with ForkedCluster(tmp_path / "cluster", tls=True, blocks={"log": {"requests": True}}) as nodes:
         nodes.start()
         nodes.wait_for_all_voters()
         addresses = ",".join(f"https://{node.api}" for node in nodes.nodes.values())
