@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import os
 import subprocess
 import sys
 from collections import Counter
 from functools import cache
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from heroctl_core.raft import catch_up
+from heroctl_core.raft.node import RaftNode
+from heroctl_core.raft.stalls import StallDetector
 from tests.harness.simulate import Run, main, run_seed, run_seeds
 
 pytestmark = pytest.mark.slow
@@ -76,6 +81,25 @@ def test_seeds_exercise_every_fault() -> None:
     }
     missing = {what: stats[what] for what, count in least.items() if stats[what] < count}
     assert not missing
+
+
+def test_excused_stalls_and_early_snapshots_keep_all_invariants(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Every node counts as embedded, and a follower that missed any entry gets a new snapshot."""
+    create_detector, shortcut = StallDetector.__init__, Mock(wraps=catch_up.SnapshotShortcut)
+
+    def create_patient_detector(self: StallDetector, node: RaftNode, _: object) -> None:
+        create_detector(self, node, lambda member: 0.0 if member in node.connected else math.inf)
+
+    monkeypatch.setattr(StallDetector, "__init__", create_patient_detector)
+    monkeypatch.setattr(StallDetector, "_is_embedded", lambda *_: True)
+    monkeypatch.setattr(catch_up, "MISSED_BYTES_MIN", 0)
+    monkeypatch.setattr(catch_up, "_MISSED_TO_STATE_RATIO", 0)
+    monkeypatch.setattr(catch_up, "SnapshotShortcut", shortcut)
+    runs = list(map(run_seed, range(12)))
+    assert not {run.seed: run.violation for run in runs if run.violation}
+    assert shortcut.call_count >= 20 and any(run.stats["stalls"] for run in runs)
 
 
 @pytest.mark.parametrize("seed", [2, 9, 13])
