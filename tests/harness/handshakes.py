@@ -10,7 +10,9 @@ from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.network.handshake import Hello
 
 
-def open_end(hello: Hello, trust: PeerCredentials, *, dialed: bool) -> PeerHandshake:
+def open_end(
+    hello: Hello, trust: PeerCredentials, *, dialed: bool, is_redial: bool = False
+) -> PeerHandshake:
     """Return one end of a connection without TLS."""
     return PeerHandshake(
         lambda: hello,
@@ -20,6 +22,7 @@ def open_end(hello: Hello, trust: PeerCredentials, *, dialed: bool) -> PeerHands
         nonce=bytes([dialed]) * NONCE_BYTES,
         also_accepted=trust.also_accepted,
         newer_ids=trust.newer_ids,
+        is_redial=is_redial,
     )
 
 

@@ -101,7 +101,8 @@ class KeyLinks(Links):
             return
         remote = target.running.build_hello()
         dialed, accepted = shake_hands(
-            open_end(local, trust, dialed=True), open_end(remote, target.trust, dialed=False)
+            open_end(local, trust, dialed=True, is_redial=is_redial),
+            open_end(remote, target.trust, dialed=False),
         )
         if dialed.hello is None or accepted.hello is None:
             if not is_redial:

@@ -102,6 +102,7 @@ class PeerHandshake:
         nonce: bytes,
         also_accepted: Mapping[str, bytes] | None = None,
         newer_ids: Collection[str] = (),
+        is_redial: bool = False,
     ) -> None:
         """Prepare the handshake for a new connection.
 
@@ -113,11 +114,13 @@ class PeerHandshake:
             nonce: Fresh random bytes.
             also_accepted: The other keys that the peer may prove instead, by id.
             newer_ids: Those of them that this node proves to have, too.
+            is_redial: Whether this node presents another key than its usual one.
         """
         self._get_local_hello = get_local_hello
         self._key = self._remote_key = key
         self._also_accepted = also_accepted or {}
         self._newer_ids = newer_ids
+        self._is_redial = is_redial
         self._dialed = dialed
         self._certificate = certificate
         self._nonce = nonce
@@ -186,6 +189,9 @@ class PeerHandshake:
                 other_key=other_key,
                 is_other_cluster=remote.cluster_name != local.cluster_name,
             )
+        # After this node's hello, an empty node would join with that key and make all follow it.
+        if self._is_redial and not remote.has_cluster:
+            return HandshakeResult(refusal=f"it is empty, and key {remote.key_id} may be unused")
         return HandshakeResult((self._build_hello_frame(),) if self._dialed else greeting)
 
     def _handle_refusal(self, reason: object) -> HandshakeResult:

@@ -335,6 +335,7 @@ class Transport:
             nonce=os.urandom(NONCE_BYTES),
             also_accepted=trust.also_accepted,
             newer_ids=trust.newer_ids,
+            is_redial=channel.redial_key_id is not None,
         )
         if channel.address is not None:
             self._queue_frame(channel, channel.handshake.build_greeting_frame())
