@@ -205,7 +205,7 @@ def _iter_desired_membership_changes(
     A removed member never returns.
     """
     for member_id, spec in sorted(current.members.items()):
-        may_vote = member_id not in candidates or candidates[member_id].may_vote
+        may_vote = member_id in candidates and candidates[member_id].may_vote
         if not spec.voter and member_id in ready_members and may_vote:
             yield current.with_member(member_id, replace(spec, voter=True))
     by_name = {spec.name: m for m, spec in current.members.items()}

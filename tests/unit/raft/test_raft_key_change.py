@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from transport_ends import End, connect, hello, run
 
 from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
+from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.node.keys import derive_proof_key
 from heroctl_core.raft.members.membership import (
@@ -87,16 +89,20 @@ def test_refused_node_adopts_the_key_that_the_dialed_member_proves(start: Start)
     assert behind.adopted == [NEW.key_id] and not behind.peers
 
 
-@pytest.mark.parametrize(
-    "changes", [{"cluster_id": "", "lineage": (), "header": {}}, {"member_id": "a"}]
-)
-def test_only_a_member_of_the_cluster_advances_a_node(
-    start: Start, changes: dict[str, object]
-) -> None:
-    behind, other = start("a", "installed"), start("b", "retired", **changes)
+def test_only_a_member_of_the_cluster_advances_a_node(start: Start) -> None:
+    behind, other = start("a", "installed"), start("b", "retired", member_id="a")
     behind.transport.set_dial_addresses({other.address})
     run([behind, other], lambda: len(other.relations) >= 2)
     assert not behind.adopted
+
+
+def test_empty_node_cannot_join_with_a_key_that_is_only_installed(start: Start) -> None:
+    """As a member, it would make the others switch, and cut off those without the kit."""
+    member = start("a", "installed")
+    empty = start("b", "retired", cluster_id="", lineage=(), header={})
+    member.transport.set_dial_addresses({empty.address})
+    run([member, empty], lambda: empty.relations or "it is empty" in "".join(member.refusals))
+    assert not empty.relations and not member.adopted
 
 
 def test_incoming_connection_never_advances_a_node(start: Start) -> None:
@@ -106,8 +112,16 @@ def test_incoming_connection_never_advances_a_node(start: Start) -> None:
     assert not behind.adopted
 
 
-def test_certificate_of_the_old_key_cannot_carry_a_handshake_with_the_new_one() -> None:
-    member = End(replace(hello("a"), key_id=NEW.key_id), trust=build_trust("in use", tls=True))
+@pytest.mark.parametrize("is_in_ca_file", [False, True])
+def test_certificate_of_the_old_key_cannot_carry_a_handshake_with_the_new_one(
+    tmp_path: Path, is_in_ca_file: bool
+) -> None:
+    trust = build_trust("in use", tls=True)
+    if is_in_ca_file:
+        (ca_file := tmp_path / "ca.crt").write_bytes(export_ca_certificate(OLD, "prod"))
+        source = DerivedTls(NEW, Certificate("prod", "node-a"), ca_file=ca_file)
+        trust = PeerCredentials(trust.key, TlsCredentials(source, SystemClock()))
+    member = End(replace(hello("a"), key_id=NEW.key_id), trust=trust)
     old_tls = build_trust("installed", "b", tls=True).credentials
     relay = End(
         replace(hello("b"), key_id=NEW.key_id),
@@ -146,11 +160,13 @@ def test_installed_key_cannot_be_claimed_or_borrowed(forgery: str) -> None:
     assert result.hello is not None and not result.hello.has_key(NEW.key_id)
 
 
-@pytest.mark.parametrize("has_key", [True, False])
-def test_learner_is_promoted_only_with_the_installed_key(has_key: bool) -> None:
+@pytest.mark.parametrize("has_key", [True, False, None])
+def test_learner_is_promoted_only_with_the_installed_key(has_key: bool | None) -> None:
+    """A learner that has just reconnected is not among the candidates yet."""
     members = {"a": MemberSpec("a", "a:1", voter=True), "b": MemberSpec("b", "b:1", voter=False)}
-    candidates, both = {"b": Candidate("b", "b:1", may_vote=has_key)}, frozenset("ab")
+    candidates = {} if has_key is None else {"b": Candidate("b", "b:1", may_vote=has_key)}
+    both = frozenset("ab")
     change = plan_next_membership_change(
         Configuration(members), candidates, both, both, frozenset(), 9
     )
-    assert (change is not None) is has_key
+    assert (change is not None) is bool(has_key)

@@ -73,14 +73,14 @@ def test_candidate_joins_as_a_learner() -> None:
 
 
 def test_responsive_caught_up_learner_is_promoted() -> None:
-    current = members("abc", learners="d")
-    assert change(current, {}, caught_up="d") == members("abcd")
-    assert change(current, {}) is None
-    assert change(current, {}, caught_up="d", answering="abc") is None
+    current, learner = members("abc", learners="d"), {"d": "node-d"}
+    assert change(current, learner, caught_up="d") == members("abcd")
+    assert change(current, learner) is None
+    assert change(current, learner, caught_up="d", answering="abc") is None
 
 
 def test_promotion_precedes_the_next_join() -> None:
-    after = change(members("abc", learners="d"), {"e": "node-e"}, caught_up="d")
+    after = change(members("abc", learners="d"), {"d": "node-d", "e": "node-e"}, caught_up="d")
     assert after == members("abcd")
 
 
