@@ -16,10 +16,15 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.crypto.keys import combine_keys, expand_keys, generate_key_file, load_key_file
 from heroctl_core.errors import UsageError
-from heroctl_core.node.key_cache import choose_offline_backup_key
 
 from ..cluster import connection
-from ..setup.keys import format_kit, load_node_config, read_backup_key, read_external_copy
+from ..setup.keys import (
+    format_kit,
+    load_keys_for_kit,
+    load_node_config,
+    read_backup_key,
+    read_external_copy,
+)
 from ..terminal import output
 from .key_change import finish_key_change, install_kit, write_new_kit
 from .key_rotate import rotate_secrets_key
@@ -101,8 +106,7 @@ def _write_recovery_kit(file: Path) -> None:
     if str(file) == "-":
         raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
     config = load_node_config()
-    keys = [load_key_file(path) for path in config.backup.encryption_key_file]
-    choose_offline_backup_key(config.node.data_dir, keys)  # This refuses a retired key.
+    keys = load_keys_for_kit(config)
     key, path = combine_keys(keys[0], keys), config.secrets.key_file
     write_atomic(file, format_kit(key, config), overwrite=False)
     if path is not None and not (path.exists() and load_key_file(path) in expand_keys(keys)):

@@ -15,12 +15,18 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Config
-from heroctl_core.crypto.keys import combine_keys, generate_key, list_key_ids, load_key_file
+from heroctl_core.crypto.keys import combine_keys, generate_key, list_key_ids
 from heroctl_core.errors import Busy, NotApplied, OutcomeUnknown, UsageError
 
 from ..cluster import connection
 from ..setup.key_install import install_key
-from ..setup.keys import format_kit, load_node_config, read_backup_key, read_external_copy
+from ..setup.keys import (
+    format_kit,
+    load_keys_for_kit,
+    load_node_config,
+    read_backup_key,
+    read_external_copy,
+)
 from ..terminal import output
 
 if TYPE_CHECKING:
@@ -78,7 +84,7 @@ def write_new_kit(kit: Path) -> None:
     if str(kit) == "-":
         raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
     config = _load_changeable_config()
-    key = combine_keys(generate_key(), map(load_key_file, config.backup.encryption_key_file))
+    key = combine_keys(generate_key(), load_keys_for_kit(config))
     write_atomic(kit, format_kit(key, config), overwrite=False)
     name = shell_quote(kit)
     steps = ["store the kit in your vault", f"on each node in turn: heroctl key install {name}"]

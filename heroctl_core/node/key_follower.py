@@ -71,10 +71,13 @@ class KeyFollower:
 
     def refresh(self) -> None:
         """Apply the record, once the node has caught up and no longer replays earlier stages."""
-        if math.isfinite(self._host.status().last_contact_s):
+        has_caught_up = math.isfinite(self._host.status().last_contact_s)
+        if has_caught_up:
             self._keys.state = self._keys.get_latest_state()
-        state = self._keys.state
-        if state != self._cached and self._data_dir.header is not None:
+        state, cached = self._keys.state, self._cached
+        # A key file without the cached key may be a mistake, until the node has served with it.
+        is_trusted = has_caught_up or cached is None or cached.presented in self._keys.chain
+        if state != cached and is_trusted and self._data_dir.header is not None:
             with suppress(FileFault):  # A full disk must not keep the old key accepted.
                 write_key_cache(self._data_dir.path, state)
                 self._cached = state

@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_cli.setup.key_install import _may_stop, install_key
-from heroctl_cli.setup.keys import format_kit
+from heroctl_cli.setup.keys import format_kit, load_keys_for_kit
 from heroctl_cli.setup.node_files import NodeFiles
 from heroctl_core import ControlPlane
 from heroctl_core.config import model
@@ -25,8 +25,8 @@ from heroctl_core.crypto.keys import (
     format_key_file,
     load_key_file,
 )
-from heroctl_core.errors import Unreachable, WrongKey
-from heroctl_core.node.key_cache import write_key_cache
+from heroctl_core.errors import NotApplied, Unreachable, WrongKey
+from heroctl_core.node.key_cache import read_key_cache, write_key_cache
 from tests.harness.polling import wait
 
 OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
@@ -79,6 +79,41 @@ def test_installed_key_can_be_replaced_only_until_it_is_used(
     assert expand_keys([load_key_file(path)]) == [NEW, OLD]
 
 
+def test_node_without_a_quorum_accepts_a_kit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It cannot know the releases of the others, and the kit may be what it lacks to rejoin."""
+    status, keys = {"mode": "NORMAL"}, {"key_ids": [OLD.key_id], "outdated_members": ["b"]}
+    monkeypatch.setattr("heroctl_cli.setup.key_install._ask_node", lambda: (status, keys))
+    monkeypatch.setattr("heroctl_cli.setup.key_install._is_service", lambda: False)
+    path = write_key(tmp_path / "backup.key", OLD)
+    backup = model.Backup(encryption_key_file=(path,))
+    config = model.Config(node=model.Node(data_dir=tmp_path), backup=backup)
+    with pytest.raises(NotApplied, match="not known to run this release: b"):
+        install_key(config, KIT)
+    status["mode"] = "READ_ONLY"
+    assert not install_key(config, KIT)
+    assert load_key_file(path) == NEW
+
+
+def test_new_kit_names_the_earlier_keys_that_it_lacks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr("heroctl_cli.terminal.output.warn", warnings.append)
+    path = write_key(tmp_path / "backup.key", KIT)
+    backup = model.Backup(encryption_key_file=(path,))
+    config = model.Config(node=model.Node(data_dir=tmp_path), backup=backup)
+    write_key_cache(tmp_path, KeyState(OLD.key_id).with_next_stage([NEW.key_id, OLD.key_id]))
+    assert load_keys_for_kit(config) == [NEW] and not warnings
+    write_key(path, NEW)
+    load_keys_for_kit(config)
+    assert f"lacks the earlier key {OLD.key_id}" in "".join(warnings)
+    write_key(path, OLD)
+    with pytest.raises(WrongKey, match="is retired"):
+        load_keys_for_kit(config)
+
+
 @pytest.mark.parametrize(
     ("mode", "others", "may_stop"),
     [
@@ -129,3 +164,17 @@ def test_node_with_only_a_retired_key_makes_no_backup_and_alerts(tmp_path: Path)
         with pytest.raises(WrongKey, match=f"current key {NEW.key_id}"):
             node.snapshot.save(tmp_path / "snapshot.tar.gz")
         wait(lambda: any(alert.name == "key_outdated" for alert in node.alerts.current))
+
+
+@pytest.mark.process
+def test_start_with_a_wrong_key_file_is_not_remembered(tmp_path: Path) -> None:
+    """The last line of a kit alone looks like a manual key change."""
+    data_dir, path = tmp_path / "data", tmp_path / "backup.key"
+    with ControlPlane.open(data_dir=data_dir, key_file=write_key(path, OLD)) as node:
+        node.secrets.put("password", b"secret")
+    with pytest.raises(WrongKey):
+        ControlPlane.open(data_dir=data_dir, key_file=write_key(path, NEW)).close()
+    with ControlPlane.open(data_dir=data_dir, key_file=write_key(path, KIT)) as node:
+        assert node.secrets.get("password").value == b"secret"
+    state = read_key_cache(data_dir)
+    assert state is not None and state.presented == OLD.key_id
