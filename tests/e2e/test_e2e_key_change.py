@@ -1,4 +1,4 @@
-"""A key change on real nodes that are killed at each stage, and a total loss at each stage."""
+"""A key change on real nodes, with a killed node, a new member and a total loss at each stage."""
 
 from __future__ import annotations
 
@@ -112,7 +112,10 @@ class Change:
 
 @pytest.fixture
 def change(tmp_path: Path) -> Iterator[Change]:
-    with Site(tmp_path, find_loopback_addresses(*MEMBERS, "d", *STAGES)) as site:
+    with Site(
+        tmp_path,
+        find_loopback_addresses(*MEMBERS, "d", *STAGES, *(f"joins-{stage}" for stage in STAGES)),
+    ) as site:
         change = Change(site)
         change.create_cluster()
         yield change
@@ -136,6 +139,7 @@ def test_each_stage_survives_a_killed_node_and_a_total_loss(change: Change) -> N
         change.write_and_back_up(stage)
         ca_kit = change.kit if stage == "done" else change.old_kit
         change.check_secrets_over_tls(victim, ca_kit, change.written)
+        _check_join(change, f"joins-{stage}", stage)
         shutil.copytree(
             change.store,
             site.directory / f"store-{stage}",
@@ -153,6 +157,16 @@ def test_each_stage_survives_a_killed_node_and_a_total_loss(change: Change) -> N
         shutil.rmtree(change.store)
         (site.directory / f"store-{stage}").rename(change.store)
         _check_recovery(change, stage, change.written[:count])
+
+
+def _check_join(change: Change, name: str, stage: str) -> None:
+    change.join(name, change.kit)
+    change.start(name)
+    change.wait_for_voters(4)
+    change.site.wait(lambda: change.get_stage(name) == stage, f"{name} is at stage {stage}")
+    change.site.stop(name)
+    with change.site.nodes["a"].client() as client:
+        client.members.remove(name)
 
 
 def _check_old_key_is_locked_out(change: Change) -> None:

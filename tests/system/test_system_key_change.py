@@ -19,16 +19,21 @@ ADDRESSES = ",".join(f"https://127.0.0.1:{port}" for port in (7100, 7200, 7300))
 CA_FILE = "/etc/heroctl/ca.crt"
 # It ends with the first write that fails, or else prints how many were acknowledged.
 WRITER = f"""
-import itertools, pathlib, time
+import pathlib, runpy
 from heroctl_core import Client
+from heroctl_core.errors import HeroctlError
+wait, names = runpy.run_path("/source/tests/harness/polling.py")["wait"], []
+def write():
+    names.append(f"written/{{len(names)}}")
+    try:
+        client.settings.put(names[-1], True)
+    except HeroctlError as error:
+        raise SystemExit(repr(error))
+    return pathlib.Path("/root/stop").exists()
 with Client("{ADDRESSES}".split(","), token_file="/root/token", ca_file="{CA_FILE}") as client:
-    for count in itertools.count(1):
-        client.settings.put(f"written/{{count}}", count)
-        if pathlib.Path("/root/stop").exists():
-            break
-        time.sleep(0.05)
-    assert len(client.settings.list("written/")) == count
-    pathlib.Path("/root/written").write_text(str(count))
+    wait(write, timeout_s=3600, every_s=0.05)
+    assert len(client.settings.list("written/")) == len(names)
+    pathlib.Path("/root/written").write_text(str(len(names)))
 """
 JOB = {"kind": "job", "name": "web", "spec": {"run_by": "heroctl", "command": ["sleep", "7777"]}}
 
