@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -142,6 +143,38 @@ def test_failed_checks_withdraw_a_replica_without_restarting_it(machine: Machine
     sick.unlink()
     machine.wait_for(lambda report: report.is_ready)
     assert machine.journal.read() == ["start web m1 1"]
+
+
+def test_replica_that_becomes_ready_while_it_stops_gets_no_traffic(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checks: list[int] = []  # the port of each
+    problems: dict[int, str | None] = {}
+    is_stopping, may_stop, stop = threading.Event(), threading.Event(), ProcessDriver.stop
+
+    def check(_address: str, port: int, *_: object) -> str | None:
+        checks.append(port)
+        return problems.get(port, "starting")
+
+    def stop_slowly(*arguments: Any) -> None:
+        is_stopping.set()
+        may_stop.wait()
+        stop(*arguments)
+
+    monkeypatch.setattr(replica, "run_check", check)
+    monkeypatch.setattr(ProcessDriver, "stop", stop_slowly)
+    try:
+        machine.order("1")
+        old = wait(lambda: checks)[0]
+        machine.order("2")
+        wait(lambda: is_stopping.is_set() and len(set(checks)) == 2)
+        (new,), problems[old] = set(checks) - {old}, None
+        count = checks.count(old)
+        wait(lambda: checks.count(old) > count + 2)
+        problems[new] = "still starting"
+        assert not machine.wait_for(lambda report: "still" in (report.error or "")).endpoints
+    finally:
+        may_stop.set()
 
 
 def test_old_version_runs_until_the_cluster_knows_the_new_one(

@@ -164,3 +164,10 @@ def test_crash_loop_raises_an_alert_while_all_replicas_are_ready() -> None:
     jobs = {"web": JobStatus("waiting", 1, 1, 1, crash_loop="it keeps restarting on m1")}
     (alert,) = evaluate_rules(AlertFacts(now_ms=10**6, since_ms=0, node="n1", jobs=jobs))
     assert (alert.name, alert.subject) == ("job_crash_loop", "web")
+
+
+def test_warning_of_an_agent_raises_an_alert_without_control_characters() -> None:
+    facts = AlertFacts(now_ms=10**6, since_ms=0, node="n1", agent_warnings={"m1": ["full\x1b"]})
+    (alert,) = evaluate_rules(facts)
+    assert (alert.name, alert.subject) == ("agent_warning", "m1")
+    assert "full" in repr(alert) and "x1b" not in repr(alert)
