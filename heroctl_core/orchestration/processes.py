@@ -21,9 +21,8 @@ from pathlib import Path
 from typing import Final
 
 from .. import limits
-from ..base.hosts import find_interpreter
 from ..errors import FileFault
-from ..toolkit.files import write_atomic
+from ..toolkit.files import find_interpreter, write_atomic
 from . import launcher
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
 from .job_user import JobUser
