@@ -59,6 +59,7 @@ class KeyFollower:
         self._lock = threading.Lock()
         self._cached = read_key_cache(data_dir.path)
         self._applied: KeyState | None = None
+        self._peer_keys: tuple[str, ...] = ()
         source = self._get_tls_source(config)
         self.credentials = None if source is None else TlsCredentials(source, clock)
         self._tls_source = source
@@ -140,7 +141,10 @@ class KeyFollower:
         # A voter without the installed key would be cut off by the next stage. In a manual change,
         # the newest key already encrypts backups, and members need not have it in this file.
         voter_key_id = state.presented if state.backup in newer else keys.chain[0]
-        self._host.switch_keys(trust, state.presented, voter_key_id)
+        peer_keys = (state.presented, state.also_accepted, voter_key_id, *trust.alternatives)
+        if peer_keys != self._peer_keys:  # A switch also breaks off the handshakes in progress.
+            self._host.switch_keys(trust, state.presented, voter_key_id)
+            self._peer_keys = peer_keys
         if self._applied is not None:
             log.info("key %s is at stage %s", keys.chain[0], state.get_stage(keys.chain[0]))
         self._applied = state

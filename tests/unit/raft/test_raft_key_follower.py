@@ -94,3 +94,13 @@ def test_retiring_builds_tls_contexts_without_the_old_ca(directory: DataDirector
     for context in (credentials.contexts.server, credentials.contexts.client):
         assert context not in (before.server, before.client)
         assert list(list_derived_key_ids(context)) == [NEW.key_id]
+
+
+def test_record_that_changes_no_peer_key_closes_no_connection(directory: DataDirectory) -> None:
+    installed = KeyState(OLD.key_id)
+    write_key_cache(directory.path, installed)
+    node = Node(directory)
+    before, node.last_contact_s = node.trust, 0.0
+    node.keys.read_record = lambda: installed.with_backup_key(OLD.key_id, [FIRST.key_id])
+    node.follower.refresh()
+    assert node.keys.state.backup == OLD.key_id and node.trust is before
