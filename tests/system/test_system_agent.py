@@ -87,6 +87,9 @@ def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: 
 
 
 def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
+    def count_containers() -> int:
+        return len(site.engine.must("podman", "ps", "-aq", "--filter=name=-talker-").split())
+
     site.put("talker", "1", "m1")
     site.wait_for("talker", "m1 1")
     lines: list[str] = []
@@ -96,11 +99,11 @@ def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
         site.wait_for("talker", "m1 2")
         wait(lambda: lines.extend(reader.read_lines()) or len(lines) >= 4, every_s=0.2)
     assert sorted(lines) == ["on m1", "on m1", "version 1", "version 2"]
-    wait(lambda: len(site.inspect("-talker-")) == 1, every_s=0.5)
+    wait(lambda: count_containers() == 1, every_s=0.5)
     previous = run_cli(site, "job", "logs", "talker", "--previous")
     assert sorted(previous.splitlines()) == ["on m1", "version 1"]
     site.client.jobs.delete("talker")
-    wait(lambda: not site.inspect("-talker-"), every_s=0.5)
+    wait(lambda: count_containers() == 0, every_s=0.5)
 
 
 def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: Site) -> None:
