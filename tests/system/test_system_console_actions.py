@@ -173,6 +173,20 @@ def test_click_right_after_the_buttons_moved_does_nothing(page: Page, served: Se
     assert served.node.settings.get("moved").value == "three"
 
 
+def test_notice_of_an_ignored_click_outlasts_the_next_update(
+    page: Page, served: ServedNode
+) -> None:
+    _seed_versions(served, "busy")
+    page.mouse.move(0, 0)
+    _visit(page, "/settings/busy")
+    page.evaluate("performance.now = () => 0")
+    served.node.settings.put("busy", "four")
+    page.get_by_role("button", name="Revert to version 3").dispatch_event("click")
+    served.node.settings.put("busy", "five")
+    page.get_by_role("heading", name="Version 5").wait_for()
+    assert "nothing was done" in page.locator("#changed").inner_text()
+
+
 @pytest.mark.parametrize("theirs", ["run", "pause"])
 def test_task_action_is_refused_after_someone_elses(
     page: Page, served: ServedNode, theirs: str

@@ -1,10 +1,10 @@
 // Refreshes the page every few seconds, and immediately when something changes. Typed text and
 // selections are preserved, because only the nodes that differ are replaced. A hidden tab does not
 // refresh, because all tabs share the browser's limit of six connections.
-const REFRESH_INTERVAL_MS = 5000, MIN_PAUSE_MS = 300, STALE_AFTER_MS = 10000, REACTION_MS = 1000;
+const REFRESH_INTERVAL_MS = 5000, MIN_PAUSE_MS = 300, STALE_AFTER_MS = 10000, REACTION_MS = 1000, NOTICE_MS = 10000;
 const LIVE_SELECTORS = ['title', 'link[rel=icon]', '.rail', 'main']; // Elements added by browser extensions are kept.
 
-let lastResponseMs = Date.now(), actionsChangedMs = -Infinity, changes = null, isRefreshRequested = false, endWait = () => {};
+let lastResponseMs = Date.now(), actionsChangedMs = -Infinity, ignoredClickMs = -Infinity, changes = null, isRefreshRequested = false, endWait = () => {};
 const requestRefresh = () => { isRefreshRequested = true; endWait(); };
 
 const showError = message => { document.querySelector('#stale span').textContent = message; };
@@ -21,7 +21,7 @@ async function refreshPage() {
   if (forms.some((form, at) => form.matches(':hover, :focus-within') && isChanged(form, at))) {
     return showChangeNotice('Something on this page has changed. Move away from the button to update it.');
   }
-  showChangeNotice('');
+  if (performance.now() - ignoredClickMs > NOTICE_MS) showChangeNotice('');
   if (forms.some(isChanged)) actionsChangedMs = performance.now();
   for (const part of LIVE_SELECTORS) patchNode(document.querySelector(part), page.querySelector(part));
 }
@@ -36,6 +36,7 @@ function showChangeNotice(text) {
 document.addEventListener('submit', event => {
   if (event.target.method !== 'post' || performance.now() - actionsChangedMs > REACTION_MS) return;
   event.preventDefault();
+  ignoredClickMs = performance.now();
   showChangeNotice('The page changed just before your click, so nothing was done. Check it, then click again.');
 });
 
