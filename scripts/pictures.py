@@ -3,7 +3,7 @@
 
 They show three real nodes with the example catalog. The nodes are restarted repeatedly, each time
 with the clock a day later. Only the restore tests are synthetic. The script needs the tools that
-scripts/test --system installs.
+scripts/test --system installs, and the font Inter (fonts-inter on Debian).
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ from heroctl_core.toolkit.schedules import Schedule, find_cron_error
 from heroctl_core.toolkit.text import format_age
 
 _DAY_MS = 86_400_000
+_LONG_WORD = re.compile(r"([!-~]{19,})")  # Other scripts have their own rules for wrapping.
+_WORD_PART = re.compile(r"[^-_./:@=]{1,16}[-_./:@=]{0,3}|.")
 _UNBREAKABLE_PART = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
 _THOUSANDS_SEPARATOR = "\N{NARROW NO-BREAK SPACE}"
 
@@ -52,6 +54,19 @@ def split_for_wrapping(command: str) -> list[str]:
     consecutive spaces.
     """
     return _UNBREAKABLE_PART.findall(command)
+
+
+def split_long_words(text: str) -> list[str]:
+    """Split `text` at the points where a line may wrap inside a long word, such as a name.
+
+    With `overflow-wrap: anywhere`, a table would break short words too to make room for a long one.
+    """
+    parts = [""]
+    for index, piece in enumerate(_LONG_WORD.split(text)):
+        first, *others = _WORD_PART.findall(piece) if index % 2 else [piece]
+        parts[-1] += first
+        parts += others
+    return parts
 
 
 def build_detail_url(page: str, name: str) -> str:

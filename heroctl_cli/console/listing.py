@@ -37,13 +37,10 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A table column. `kind` is its CSS class; `less` hides the column on narrow screens.
-
-    The text of a `long` column may wrap anywhere.
-    """
+    """A table column. `kind` is its CSS class; `less` hides the column on narrow screens."""
 
     title: str
-    kind: Literal["", "nowrap", "less", "long"] = "nowrap"
+    kind: Literal["", "nowrap", "less"] = "nowrap"
 
 
 @dataclass(frozen=True, slots=True)

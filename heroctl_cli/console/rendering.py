@@ -57,6 +57,7 @@ def _create_environment() -> jinja2.Environment:
         "query": lambda parameters: formatting.build_query_string(**parameters),
         "size": format_size,
         "split_for_wrapping": formatting.split_for_wrapping,
+        "split_long_words": formatting.split_long_words,
     }
     return environment
 

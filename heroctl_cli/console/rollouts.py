@@ -22,7 +22,7 @@ from .page import StatusBadge, Tone
 
 _TONES: Final[Mapping[str, Tone]] = {"stable": "ok", "failed": "bad"}
 _OUTPUT_REUSE_S: Final = 60  # The page refreshes often, and each request for output is audited.
-_COLUMNS: Final = (Column("Machine"), Column("Replica", "long"), Column("Last error", "long"))
+_COLUMNS: Final = (Column("Machine"), Column("Replica", ""), Column("Last error", ""))
 
 
 @dataclass(frozen=True, slots=True)

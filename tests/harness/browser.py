@@ -20,11 +20,22 @@ _OFFLINE_FLAGS: Final = [
     "--disable-component-update",
 ]
 _FIND_OVERFLOW_JS: Final = """() => {
-  const room = document.documentElement.clientWidth;
-  if (document.documentElement.scrollWidth <= room) return [];
-  return [...document.querySelectorAll('body *')]
-    .filter(each => each.getBoundingClientRect().right > room + 1)
-    .map(each => each.outerHTML.slice(0, 80));
+  const right = element => element.getBoundingClientRect().right;
+  const isShown = element => !element.closest('.hidden, .stack thead, svg, pre[tabindex]');
+  const describe = problem => element => `${problem}: ${element.outerHTML.slice(0, 80)}`;
+  const select = selector => [...document.querySelectorAll(selector)].filter(isShown);
+  const { clientWidth, scrollWidth } = document.documentElement;
+  return [
+    ...select('body *')
+      .filter(each => scrollWidth > clientWidth && right(each) > clientWidth + 1)
+      .map(describe('wider than the window')),
+    ...select('table')
+      .filter(each => right(each) > right(each.parentElement) + 1)
+      .map(describe('wider than its column')),
+    ...select('main :is(h1, h2, h3, p, dt, dd, th, td)')
+      .filter(each => each.scrollWidth > each.clientWidth + 1)
+      .map(describe('narrower than its text')),
+  ];
 }"""
 
 
@@ -81,5 +92,10 @@ def find_accessibility_problems(page: Page) -> list[str]:
     results = page.evaluate("rules => axe.run(document, { runOnly: rules })", _RULES)
     return [
         *(f"{item['id']}: {item['nodes'][0]['failureSummary']}" for item in results["violations"]),
-        *(f"wider than the window: {item}" for item in page.evaluate(_FIND_OVERFLOW_JS)),
+        *find_overflows(page),
     ]
+
+
+def find_overflows(page: Page) -> list[str]:
+    """Return the elements that extend beyond the window, their column or their cell."""
+    return list(page.evaluate(_FIND_OVERFLOW_JS))

@@ -34,12 +34,19 @@ def seed_failed_task(served: ServedNode, name: str, error: str) -> None:
     )
 
 
-def seed_failed_rollout(node: MemoryNode, name: str, error: str) -> None:
-    """Write a job whose rollout has failed with `error` on m-1, and drain m-2."""
+def seed_failed_rollout(
+    node: MemoryNode, name: str, error: str, *, failed_on: str | None = None
+) -> None:
+    """Write a job whose rollout has failed with `error` on m-1, and drain m-2.
+
+    With `failed_on`, the console asks that machine for the output of the failed version.
+    """
     revision = node.jobs.put(name, SPEC).revision
     machines = {"m-1": "75f27eb43f5e not ready", "m-2": "75f27eb43f5e ready"}
     message = "version 5d41402abc4b failed 3 times on m-1; rollback to 75f27eb43f5e"
-    status = JobStatus("failed", revision, 2, 1, "5d41402abc4b", message, machines)
+    status = JobStatus(
+        "failed", revision, 2, 1, "5d41402abc4b", message, machines, failed_on=failed_on
+    )
     node.jobs.put_status(name, status.to_json())
     for machine, last_error in (("m-1", error), ("m-2", None)):
         node.nodes.put(machine, address="10.0.0.1")

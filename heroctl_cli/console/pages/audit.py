@@ -18,7 +18,7 @@ _KINDS_WITH_PAGE = ("job", "secret", "setting")
 _COLUMNS = (
     Column("Time"),
     Column("Actor", ""),
-    Column("Action", "long"),
+    Column("Action", ""),
     Column("Source", "less"),
     Column("Result"),
     Column("Revision"),

@@ -18,7 +18,7 @@ _COLUMNS = (
     Column("Host and path", ""),
     Column("Target", "less"),
     Column("Changed"),
-    Column("By"),
+    Column("By", ""),
 )
 
 

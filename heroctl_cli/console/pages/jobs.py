@@ -27,7 +27,7 @@ _COLUMNS = (
     Column("Image", ""),
     Column("Labels", "less"),
     Column("Changed"),
-    Column("By"),
+    Column("By", "less"),
 )
 
 _FILTER_TITLES = {"": "All", "lacking": "Too few replicas", "today": "Changed today"}

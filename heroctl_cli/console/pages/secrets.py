@@ -25,7 +25,7 @@ _COLUMNS = (
     Column("Version", "less"),
     Column("Metadata", "less"),
     Column("Changed"),
-    Column("By"),
+    Column("By", ""),
 )
 
 

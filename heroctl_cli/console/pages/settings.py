@@ -34,9 +34,9 @@ from ..versions import (
 _COLUMNS: Final = (
     Column("Setting", ""),
     Column("Version", "less"),
-    Column("Value", "long"),
+    Column("Value", ""),
     Column("Changed"),
-    Column("By"),
+    Column("By", ""),
 )
 _PREVIEW_CHARACTERS: Final = 60
 

@@ -24,9 +24,9 @@ _COLUMNS: Final = (
     Column("Due"),
     Column("State"),
     Column("Ended"),
-    Column("Process", "long"),
+    Column("Process", ""),
     Column("Requested by", ""),
-    Column("Error", "long"),
+    Column("Error", ""),
 )
 
 

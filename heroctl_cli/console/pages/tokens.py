@@ -16,9 +16,9 @@ from .access import is_expired
 _COLUMNS: Final = (
     Column("Token", ""),
     Column("Expires"),
-    Column("Policies and roles", "long"),
+    Column("Policies and roles", ""),
     Column("Changed"),
-    Column("By"),
+    Column("By", ""),
 )
 
 

@@ -9,6 +9,7 @@ from heroctl_cli.console.formatting import (
     format_time,
     format_time_ago,
     split_for_wrapping,
+    split_long_words,
 )
 from heroctl_cli.console.pages import access, jobs
 from heroctl_cli.console.versions import FieldDiff, diff_field
@@ -93,3 +94,16 @@ def test_rules_are_described_in_plain_language() -> None:
     assert access.describe_rule(any_kind) == "must not do anything with anything named pay-*"
     assert access.describe_rule({**any_kind, "name": "*"}) == "must not do anything"
     assert access.describe_rule({**rule, "effect": "deny"}) == "must not read or write job pay-*"
+
+
+@pytest.mark.parametrize(
+    ("text", "parts"),
+    [
+        ("", [""]),
+        ("put job 10.0.0.1-7101", ["put job 10.0.0.1-7101"]),
+        ("put job billing_export_worker now", ["put job billing_", "export_", "worker now"]),
+        ("a" * 40, ["a" * 16, "a" * 16, "a" * 8]),
+    ],
+)
+def test_only_long_words_get_wrapping_points(text: str, parts: list[str]) -> None:
+    assert split_long_words(text) == parts
