@@ -9,10 +9,12 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 from engine_site import EngineSite, run_engine_site
 
+from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.toolkit.jobs import PROXIES_PREFIX
 from tests.harness.polling import wait
@@ -65,6 +67,16 @@ def test_adopted_container_is_replaced_by_a_rollout(site: EngineSite) -> None:
 def test_failed_start_is_reported_with_the_reason_of_the_engine(site: EngineSite) -> None:
     status = site.deploy("web", "3", state="failed", command=["/bin/misspelled"])
     assert "/bin/misspelled" in status.message
+
+
+def test_output_of_a_failed_version_outlives_its_container(site: EngineSite) -> None:
+    status = site.deploy("web", "4", state="failed", command=["sh", "-c", "echo broken >&2; false"])
+    wait(lambda: (site.directory / "agent/output/web" / f"{status.version}.log").exists())
+    wait(lambda: len(site.identify("web")) == 1, every_s=0.5)
+    lines: list[str] = []
+    with closing(OutputReader(site.client, "web", "m1", version="previous")) as reader:
+        wait(lambda: lines.extend(reader.read_lines()) or reader.ending, every_s=0.2)
+    assert set(lines) == {"broken"}
 
 
 def test_container_is_created_again_after_a_failed_start(site: EngineSite) -> None:
