@@ -279,7 +279,7 @@ class _DecodedRows(Mapping[str, R]):
         self, extension: TypedExtension[Any, R, Any], rows: TableView, *, is_old: bool
     ) -> None:
         self._extension, self._rows, self._is_old = extension, rows, is_old
-        self._values: dict[str, tuple[R, str]] = {}  # Each value and its original `repr`.
+        self._values: dict[str, tuple[R, str]] = {}  # Each value and its original description.
 
     def __getitem__(self, key: str) -> R:
         if key in self._values:
@@ -291,13 +291,22 @@ class _DecodedRows(Mapping[str, R]):
         except KeyError as error:  # Otherwise `get` would report that the row does not exist.
             raise ValueError(f"row {key} cannot be decoded: {error!r}") from error
         if not self._is_old:
-            self._values[key] = value, repr(value)
+            self._values[key] = value, self._describe(value)
         return value
+
+    def _describe(self, value: R) -> str:
+        """Return a text that covers every stored field, even one that the class's `repr` omits."""
+        try:
+            return repr(self._extension._converters.row.dump(value))
+        except (TypeError, ValueError, AttributeError):  # A row that cannot be stored can be read.
+            return repr(value)
 
     def find_lost_change(self, changes: Mapping[str, object]) -> str | None:
         """Return the key of a row that was changed in place but is not among `changes`."""
-        values = self._values.items()
-        return next((k for k, (v, old) in values if k not in changes and repr(v) != old), None)
+        for key, (value, original) in self._values.items():
+            if key not in changes and self._describe(value) != original:
+                return key
+        return None
 
     def __iter__(self) -> Iterator[str]:
         return (key for key, _ in self._rows.by_name())

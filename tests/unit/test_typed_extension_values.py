@@ -200,6 +200,26 @@ def test_change_in_place_that_is_not_returned_is_refused(bind: Bind) -> None:
 
 
 @dataclass
+class Login:
+    attempts: list[int] = field(default_factory=list, repr=False)
+
+
+@pytest.mark.parametrize("item", [2, "not storable"])
+def test_unreturned_change_that_repr_hides_is_refused(bind: Bind, item: object) -> None:
+    def forget(rows: Mapping[str, Login], items: list[int], _: CallStamp) -> dict[str, Login]:
+        if "a" not in rows:
+            return {"a": Login()}
+        rows["a"].attempts += items
+        return {}
+
+    table = bind(TypedExtension("logins", forget, row_type=Login))
+    table.call([])
+    table.call([])  # Reading a row is not a change.
+    with pytest.raises(Invalid, match="changed row a but did not return it"):
+        table.call([item])
+
+
+@dataclass
 class Tagged:
     tags: set[str] = field(default_factory=set, init=False)
     guard: object = field(default_factory=threading.Lock, init=False, compare=False)
