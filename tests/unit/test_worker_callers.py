@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core import UsageError
 from heroctl_core.node.workers.callers import choose_request, complete_request
-from heroctl_core.node.workers.request import drop_deleted_extensions
+from heroctl_core.node.workers.request import check_no_module_is_hidden, drop_deleted_extensions
 from heroctl_core.node.workers.run_directory import (
     Caller,
     NodeRequest,
@@ -93,3 +94,23 @@ def test_callers_of_release_0_6_count_while_the_node_has_users(tmp_path: Path) -
     os.close(fd)
     with directory.lock_callers() as callers:
         assert not callers
+
+
+def test_program_cannot_hide_a_module_of_another_programs_extension(tmp_path: Path) -> None:
+    shop, reports = tmp_path.resolve() / "shop", tmp_path.resolve() / "reports"
+    for directory in (shop, reports):
+        directory.mkdir()
+        (directory / "rules.py").write_text("PRICE = 1")
+    (shop / "tables.py").write_text("import rules")
+    imported = [str(shop / "tables.py"), str(shop / "rules.py")]
+    service, program = make_caller("a", release=str(shop)), make_caller("b", release=str(reports))
+    check_no_module_is_hidden(program, service, imported)  # The modules are equal.
+
+    (reports / "rules.py").write_text("PRICE = 2")
+    with pytest.raises(UsageError, match=r"extension a .* would import .*reports/rules\.py"):
+        check_no_module_is_hidden(program, service, imported)
+
+    # A deployment has the same extension, or its module.
+    check_no_module_is_hidden(make_caller("a", release=str(reports)), service, imported)
+    (reports / "tables.py").write_text("import rules")
+    check_no_module_is_hidden(program, service, imported)

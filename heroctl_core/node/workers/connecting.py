@@ -23,7 +23,7 @@ from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
 from ..opening import MemberArguments, resolve_config
 from .callers import choose_request, find_omitted
-from .request import describe_caller, drop_deleted_extensions
+from .request import check_no_module_is_hidden, describe_caller, drop_deleted_extensions
 from .run_directory import DIRECTORY_NAME, Caller, NodeRequest, RunDirectory
 from .supervisor import NODE_PROGRAM, NodeSupervisor
 
@@ -195,7 +195,11 @@ def _choose_request(directory: RunDirectory, caller: Caller, others: list[Caller
     current, outcome = directory.read_request(), directory.read_outcome()
     if current and outcome and outcome.problem and outcome.fingerprint == current.fingerprint:
         current = None
-    return choose_request(caller, others, current, directory.find_changed_modules())
+    request = choose_request(caller, others, current, directory.find_changed_modules())
+    if current is None or request.fingerprint != current.fingerprint:
+        for other in others:
+            check_no_module_is_hidden(caller, other, directory.read_modules())
+    return request
 
 
 def _start_node(

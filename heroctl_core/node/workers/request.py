@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from importlib import import_module
 from inspect import getattr_static
@@ -82,6 +82,39 @@ def drop_deleted_extensions(caller: Caller) -> Caller:
         return hasattr(module, attribute) if is_same_file else Path(file).exists()
 
     return replace(caller, sources={k: v for k, v in caller.sources.items() if exists(*v)})
+
+
+def check_no_module_is_hidden(caller: Caller, other: Caller, imported: Collection[str]) -> None:
+    """Raise UsageError if another program's extension would import one of the caller's modules.
+
+    The node has one import path, in which the caller's directories come first. A caller that has
+    the same extensions or their modules is a deployment of that program, so it may replace them.
+    """
+
+    def find_replacement(file: Path, root: Path) -> Path | None:
+        if not file.is_relative_to(root):
+            return None
+        relative = file.relative_to(root)
+        if not all(map(str.isidentifier, relative.parent.parts)):  # Such as a virtual environment.
+            return None
+        candidates = (Path(entry, relative).resolve() for entry in caller.request.import_path)
+        return next((path for path in candidates if path.is_file()), None)
+
+    if caller.sources.keys() & other.sources.keys():
+        return
+    files = [Path(name).resolve() for name in imported]
+    for name, (_, source) in other.sources.items():
+        for root in (Path(entry).resolve() for entry in other.request.import_path):
+            if not Path(source).is_relative_to(root) or find_replacement(Path(source), root):
+                continue
+            for file in files:
+                found = find_replacement(file, root)
+                if found and _describe_file(found)[1] != _describe_file(file)[1]:
+                    raise UsageError(
+                        f"extension {name} of a connected program would import {found} "
+                        f"instead of {file}",
+                        hint="rename one of the modules, because the programs share one node",
+                    )
 
 
 def list_new_modules(known: Mapping[str, object]) -> dict[str, list[int] | None]:

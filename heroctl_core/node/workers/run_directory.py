@@ -120,9 +120,13 @@ class RunDirectory:
     def write_modules(self, versions: dict[str, list[int] | None]) -> None:
         self._write_json("modules.json", versions)
 
+    def read_modules(self) -> dict[str, list[int] | None]:
+        """Return the version of each file that the node has imported."""
+        return self._read_json("modules.json") or {}
+
     def find_changed_modules(self) -> dict[str, list[int] | None]:
         """Return the new version of each file that has changed since the node imported it."""
-        imported = self._read_json("modules.json") or {}
+        imported = self.read_modules()
         versions = {path: read_file_version(path) for path in imported}
         return {path: version for path, version in versions.items() if version != imported[path]}
 
