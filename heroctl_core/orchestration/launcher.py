@@ -11,8 +11,11 @@ import ctypes
 import os
 import signal
 import sys
+import threading
 
 _PR_SET_CHILD_SUBREAPER = 36
+_CHUNK_BYTES = 65_536
+_FLUSH_TIMEOUT_S = 2.0  # A process outside the job may still have the pipe open.
 _libc = ctypes.CDLL(None, use_errno=True)
 
 Credentials = tuple[int, int, list[int]]  # the ids of a user, its group and its other groups
@@ -22,7 +25,8 @@ def launch(command: list[str], env: dict[str, str], work: str, ids: Credentials 
     """Run `command` in the directory `work`, and return once all of its processes have exited.
 
     The files `pid` and `exit` are written to the current directory. Standard output receives the
-    reason if the command cannot be started, and is then closed.
+    reason if the command cannot be started, and is then closed. Standard error receives the
+    command's output through a pipe, because `echo text > /dev/stderr` would truncate a file.
     """
     signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, lambda *_: None)  # Some systems drop a signal without a handler.
@@ -33,14 +37,23 @@ def launch(command: list[str], env: dict[str, str], work: str, ids: Credentials 
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     try:
         _write_number("pid", os.getpid())
+        read_fd, write_fd = os.pipe()
+        if ids is not None:  # Only the owner can open /dev/stdout.
+            os.fchown(write_fd, *ids[:2])
         if (child := os.fork()) == 0:
+            os.dup2(write_fd, 1)
+            os.dup2(write_fd, 2)
             _execute(command, env, work, ids)
     except OSError as error:
         os.write(failure_fd, os.fsencode(f"{error.filename or 'system call'}: {error.strerror}"))
         return
     os.close(failure_fd)
+    os.close(write_fd)
     try:
-        _write_number("exit", _await_processes(child))
+        (copier := threading.Thread(target=_copy_output, args=(read_fd,))).start()
+        code = _await_processes(child)
+        copier.join(_FLUSH_TIMEOUT_S)
+        _write_number("exit", code)
     finally:
         os.killpg(0, signal.SIGKILL)  # Without a subreaper, only the group is known.
 
@@ -78,6 +91,12 @@ def _execute(command: list[str], env: dict[str, str], work: str, ids: Credential
     arguments = (ctypes.c_char_p * (len(command) + 1))(*map(os.fsencode, command))
     _libc.execvp(arguments[0], arguments)  # Unlike os.execvp, this runs a script without a #! line.
     raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), command[0])
+
+
+def _copy_output(read_fd: int) -> None:
+    """Copy a pipe to standard error until it ends, and drop what a full disk refuses."""
+    while chunk := os.read(read_fd, _CHUNK_BYTES):
+        _libc.write(2, chunk, len(chunk))
 
 
 def _await_processes(child: int) -> int:

@@ -166,8 +166,6 @@ class ProcessDriver:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 for name in ("pid", "exit"):
                     (directory / name).unlink(missing_ok=True)
-                if self._user is not None:  # Only the owner could open /dev/stdout.
-                    os.fchown(log.fileno(), *self._user.ids[:2])
                 child = subprocess.Popen(
                     [*_LAUNCHER_COMMAND, directory.name],  # The name is shown by ps.
                     cwd=directory,

@@ -144,10 +144,30 @@ def test_command_starts_as_from_a_shell(driver: ProcessDriver, tmp_path: Path) -
 
 
 @pytest.mark.process
+def test_reopening_the_output_erases_nothing(driver: ProcessDriver) -> None:
+    config = start_script(driver, "echo cause >&2; echo failed > /dev/stderr; echo end")
+    wait(lambda: not driver.list_instances()[0].is_running)
+    assert driver.read_output(config, None)[0] == b"cause\nfailed\nend\n"
+
+
+@pytest.mark.process
+def test_output_that_cannot_be_stored_does_not_block_the_job(
+    driver: ProcessDriver, tmp_path: Path
+) -> None:
+    config = start_script(driver, "head -c 1000000 /dev/zero")
+    wait(lambda: not driver.list_instances()[0].is_running)
+    (log := tmp_path / config.name / "output.log").unlink()
+    log.symlink_to("/dev/full")
+    driver.start(config)
+    wait(lambda: not driver.list_instances()[0].is_running)
+    assert driver.list_instances()[0].exit_code == 0
+
+
+@pytest.mark.process
 def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Path) -> None:
-    script = f"head -c {2 * LOG_LIMIT_BYTES} /dev/zero; echo end; touch written"
+    script = f"head -c {2 * LOG_LIMIT_BYTES} /dev/zero; echo end"
     directory = tmp_path / start_script(driver, script).name
-    wait((directory / "work" / "written").exists)
+    wait((directory / "exit").exists)
     driver.list_instances()
     logs = b"".join(path.read_bytes() for path in directory.glob("output.log*"))
     assert len(logs) <= LOG_LIMIT_BYTES and logs.endswith(b"end\n")
