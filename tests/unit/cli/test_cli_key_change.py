@@ -16,6 +16,7 @@ from heroctl_cli.setup.key_install import _may_stop, install_key
 from heroctl_cli.setup.keys import format_kit, load_keys_for_kit
 from heroctl_cli.setup.node_files import NodeFiles
 from heroctl_core import ControlPlane
+from heroctl_core.base.codec import unpack
 from heroctl_core.config import model
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import (
@@ -25,8 +26,10 @@ from heroctl_core.crypto.keys import (
     format_key_file,
     load_key_file,
 )
+from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import NotApplied, Unreachable, WrongKey
 from heroctl_core.node.key_cache import read_key_cache, write_key_cache
+from heroctl_core.state.secrets import KEYRING_KEY
 from tests.harness.polling import wait
 
 OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
@@ -178,3 +181,23 @@ def test_start_with_a_wrong_key_file_is_not_remembered(tmp_path: Path) -> None:
         assert node.secrets.get("password").value == b"secret"
     state = read_key_cache(data_dir)
     assert state is not None and state.presented == OLD.key_id
+
+
+@pytest.mark.process
+def test_leader_replaces_the_data_key_after_adopting_a_key_without_finish(tmp_path: Path) -> None:
+    data_dir, path = tmp_path / "data", tmp_path / "backup.key"
+
+    def read_keyring(node: ControlPlane, key: BackupKey) -> Keyring:
+        row = node._runtime.machine.get("keyring", KEYRING_KEY)
+        assert row is not None
+        return Keyring.unwrap(unpack(row)["wrapped"], [key])
+
+    with ControlPlane.open(data_dir=data_dir, key_file=write_key(path, OLD)) as node:
+        node.secrets.put("password", b"secret")
+        exposed = read_keyring(node, OLD)
+    adopted = KeyState(OLD.key_id, retired=(OLD.key_id,)).with_presented(NEW.key_id)
+    write_key_cache(data_dir, adopted)
+    with ControlPlane.open(data_dir=data_dir, key_file=write_key(path, KIT)) as node:
+        wait(lambda: node.backups.record("resealed") and node.rotation.progress().is_done)
+        assert read_keyring(node, NEW).active != exposed.active
+        assert node.secrets.get("password").value == b"secret"
