@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from heroctl_core import limits
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.errors import Denied, HeroctlError, NotApplied, NotFound, Overloaded, Unreachable
+from heroctl_core.errors import (
+    Denied,
+    HeroctlError,
+    NotApplied,
+    NotFound,
+    OutcomeUnknown,
+    Overloaded,
+    Unreachable,
+)
 
 if TYPE_CHECKING:
     from heroctl_core import Client
@@ -45,12 +53,12 @@ class OutputReader:
                 raise
             message = "the node that was asked runs release 0.6.0, which cannot relay logs"
             raise NotFound(message, hint="upgrade it, or choose another with --addr") from error
-        except (NotApplied, Unreachable) as error:
+        except (NotApplied, OutcomeUnknown, Unreachable) as error:
             if self._answered_s is None or isinstance(error, Overloaded):
                 raise
             if time.monotonic() - self._answered_s > limits.OUTPUT_EXPIRY_S:
                 raise
-            return []  # An election does not end the request.
+            return []  # A poll is safe to repeat, so a failover does not end the request.
         data, self.ending = b64decode(chunk["data"]), chunk["ending"]
         self._offset, self._answered_s = self._offset + len(data), time.monotonic()
         self.is_idle = not data and self.ending is None
