@@ -239,6 +239,9 @@ def _find_refusal_reason(local: Hello, remote: Hello) -> str:
             "stop it, move its data directory aside, and run heroctl cluster join HOST:PORT there "
             "with the other node's address"
         )
+    # Members may present different keys during a key change, but a cluster is formed with one.
+    if remote.key_id != local.key_id and not (local.cluster_id or remote.cluster_id):
+        return describe_key_mismatch(remote.key_id, local.key_id)
     return ""
 
 

@@ -91,9 +91,9 @@ JOINING = {
         GenerationStep(StepKind.WAIT),
     ),
     "it said so too long ago": (situation(A, HOST, age_s=3.1), GenerationStep(StepKind.WAIT)),
-    "it has another key": (
+    "it presents another key, which the handshake has accepted": (
         situation(A, hello("b", G1, key_id="other")),
-        GenerationStep(StepKind.WAIT),
+        GenerationStep(StepKind.ADOPT, hello("b", G1, key_id="other")),
     ),
     "it has another name": (
         situation(A, hello("b", G1, cluster_name="dev")),
