@@ -7,7 +7,7 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from ..crypto.pem import TRUSTED_KEYS_HEADER, list_derived_key_ids
+from ..crypto.pem import TRUSTED_KEYS_HEADER, list_derived_cas
 from ..errors import ConfigError, HeroctlError, UsageError
 from .dialing import NodeAddress, convert_connect_error
 from .discovery import ConnectionSettings, read_token_file
@@ -59,8 +59,9 @@ class ClientCredentials:
             status = path.stat()
             if (version := (status.st_ino, status.st_mtime_ns, status.st_size)) != self._ca_version:
                 context = self._context = self._tls.build_context()
-                key_ids = ",".join(filter(str.isalnum, list_derived_key_ids(context)))
-                self._trust_header = f"{TRUSTED_KEYS_HEADER}: {key_ids}\r\n" if key_ids else ""
+                names = filter(str.isascii, list_derived_cas(context))
+                cas = ",".join(filter(str.isprintable, names))
+                self._trust_header = f"{TRUSTED_KEYS_HEADER}: {cas}\r\n" if cas else ""
                 self._ca_version, self._header_cache = version, {}
 
     def refresh_token(self, token: str | None) -> bool:

@@ -21,7 +21,7 @@ CERTIFICATE_SCHEME: Final = "heroctl://"
 # The name of a derived CA is this prefix and the key id. No cluster name contains a space, so it
 # differs from the name of every CA that `heroctl tls init` creates.
 DERIVED_CA_PREFIX: Final = "HeroCtl key "
-# Clients list the key ids of the derived CAs in their CA file, separated by commas.
+# Clients list the derived CAs in their CA file as CLUSTER/KEY_ID, separated by commas.
 TRUSTED_KEYS_HEADER: Final = "X-Heroctl-Trusted-Keys"
 # Certificates are backdated by this much, so that a clock that is slightly behind accepts them.
 CERTIFICATE_SLACK_S: Final = 300
@@ -36,6 +36,21 @@ def find_derived_key_id(name: Any) -> str | None:
 def list_derived_key_ids(context: SSLContext) -> list[str]:
     """Return the ids of the keys whose derived CAs `context` trusts."""
     return list(filter(None, (find_derived_key_id(ca["subject"]) for ca in context.get_ca_certs())))
+
+
+def list_derived_cas(context: SSLContext) -> list[str]:
+    """Return the derived CAs that `context` trusts, as CLUSTER/KEY_ID.
+
+    The key id alone is not enough, because one key gives each cluster name a different CA.
+    """
+    cas: list[Any] = context.get_ca_certs()
+    return [
+        f"{uri.removeprefix(CERTIFICATE_SCHEME)}/{key_id}"
+        for ca in cas
+        if (key_id := find_derived_key_id(ca["subject"]))
+        for kind, uri in ca.get("subjectAltName", ())
+        if kind == "URI"
+    ]
 
 
 def diagnose_pem_files(files: Iterable[tuple[str, Path, str]]) -> str | None:

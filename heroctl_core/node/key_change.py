@@ -74,9 +74,10 @@ class KeyChange:
         """Return the work that needs no operator, for one background thread."""
         return [self._record_keys, self._reseal, self._clients.record]
 
-    def note_client(self, actor: Actor, key_ids: list[str]) -> None:
-        """Remember that a token's client trusts the CAs of these keys. Never blocks."""
-        if self._newest in key_ids and self._keys.state.get_stage(self._newest) != KeyStage.DONE:
+    def note_client(self, actor: Actor, cas: list[str]) -> None:
+        """Remember that a token's client trusts these CAs, each CLUSTER/KEY_ID. Never blocks."""
+        new_ca = f"{self._get_config().cluster.name}/{self._newest}"
+        if new_ca in cas and self._keys.state.get_stage(self._newest) != KeyStage.DONE:
             self._clients.note(actor.name)
 
     def describe(self, actor: Actor) -> KeyChangeJson:

@@ -174,8 +174,8 @@ class KeyChangeInterface(Protocol):
     def advance(self, key_ids: list[str], actor: Actor, *, cut_off_clients: bool) -> KeyChangeJson:
         """Begin the next stage if the cluster is ready for it, or report what is missing."""
 
-    def note_client(self, actor: Actor, key_ids: list[str]) -> None:
-        """Remember that a token's client trusts the CAs of these keys. Never blocks."""
+    def note_client(self, actor: Actor, cas: list[str]) -> None:
+        """Remember that a token's client trusts these CAs, each CLUSTER/KEY_ID. Never blocks."""
 
 
 class ApiNode(Protocol):

@@ -101,6 +101,15 @@ class Change:
         with Client(address, token=self.token, ca_file=ca_file) as client:
             assert [client.secrets.get(each).value for each in names] == [*map(str.encode, names)]
 
+    def append_ca(self, kit: Path, cluster: str) -> None:
+        with (self.site.directory / "ca.crt").open("ab") as file:
+            file.write(export_ca_certificate(load_key_file(kit), cluster))
+
+    def use_token(self, name: str) -> None:
+        address, ca_file = f"https://{self.site.nodes[name].api}", self.site.directory / "ca.crt"
+        with Client(address, token=self.token, ca_file=ca_file) as client:
+            client.secrets.list()
+
     def create_cluster(self) -> None:
         self.set_up("a", "init", "--cluster", "prod", "--backup", self.store, "--kit", self.old_kit)
         self.start("a")
@@ -215,9 +224,17 @@ def test_machines_that_missed_a_stage_catch_up(change: Change) -> None:
     site.destroy("b")
     change.start("b")  # Its new disk says nothing about the key, so it begins with the newest.
     change.wait_for_voters(3)
+    change.append_ca(change.old_kit, "prod")
+    change.append_ca(change.kit, "mistyped")  # It has the new key's id, but verifies no node.
+    change.use_token("a")
     refusal = change.run("a", "key", "finish", change.kit, code=Busy.exit_code)
     assert "stopped at stage retired" in refusal and "trusted the new CA: operator" in refusal
 
     change.start("d")  # It was set up with the old key as the current one.
     change.wait_for_voters(4)
     assert change.get_stage("d") == "retired"
+
+    change.append_ca(change.kit, "prod")
+    change.use_token("d")
+    assert "refuses the earlier keys" in change.run("a", "key", "finish", change.kit)
+    change.use_token("a")

@@ -182,8 +182,8 @@ class RequestAuthenticator:
         if now_s >= expires_at_s:
             acl = self._node.acl
             actor = authenticate_bearer_token(acl, header, source=source)
-            if key_ids := request.headers.get(TRUSTED_KEYS_HEADER.lower()):
-                self._node._key_change.note_client(actor, key_ids.split(","))
+            if cas := request.headers.get(TRUSTED_KEYS_HEADER.lower()):
+                self._node._key_change.note_client(actor, cas.split(","))
             ttl_s = _CACHE_TTL_S
             if actor.expires_ms is not None:
                 # The clock is truncated, so the real time may be almost a millisecond later.
