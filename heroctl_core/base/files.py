@@ -242,7 +242,8 @@ class AtomicFile:
     def _check_target_absent(self) -> None:
         if not self._overwrite and os.path.lexists(self.path):
             raise UsageError(
-                f"{self.path} already exists", hint="choose another name, or pass --overwrite"
+                f"{self.path} already exists",
+                hint="choose another name, or pass --overwrite if the command has that option",
             )
 
     def _build_busy_error(self) -> Busy:

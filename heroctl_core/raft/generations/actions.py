@@ -192,7 +192,8 @@ class GenerationActions:
             raise WrongKey(
                 f"cluster {remote.cluster_name} uses the secrets key {remote.key_id}, "
                 f"but this node has {self.settings.key_id}",
-                hint="give this node the cluster's key file (secrets.key_file)",
+                hint="give this node the cluster's key file (secrets.key_file); if its kit "
+                "already contains that key, run heroctl join MEMBER --key-file KIT again",
             )
 
     def switch_keys(self, key_id: str, voter_key_id: str) -> None:
