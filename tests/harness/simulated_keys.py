@@ -17,10 +17,11 @@ from heroctl_core.catalogue.backups import KEY_STATE
 from heroctl_core.crypto.key_state import KeyStage
 from heroctl_core.crypto.keys import BackupKey, combine_keys, list_key_ids
 from heroctl_core.errors import NodeFault
-from heroctl_core.node.key_cache import load_key_state
+from heroctl_core.node.key_cache import load_key_state, read_key_cache
 from heroctl_core.node.key_change import find_unready_members
 from heroctl_core.node.key_follower import KeyFollower, read_key_record
 from heroctl_core.node.keys import NodeKeys, derive_proof_key
+from heroctl_core.node.offline import read_cluster_id
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.network.handshake import Hello, Relation, classify_peer, may_adopt_key
@@ -189,6 +190,8 @@ class KeyWorld(GenerationWorld):
         if self.rng.random() > 0.08:
             return
         if machine.kit != kit:
+            if read_key_cache(machine.path) is None and read_cluster_id(machine.path) is not None:
+                return  # `heroctl key install` refuses until the node has recorded its key.
             self.stats["installs"] += 1
             machine.kit = kit
             machine.stop()
