@@ -155,6 +155,8 @@ class RetryState:
         self._node = None if not self.may_be_done else self._node
         self._unreachable[node] = error.why
         self._nodes.mark_failed(node, now_s)
+        if self._call.is_bound and self.may_be_done and len(self._nodes.order) > 1:
+            self._raise_final_error()  # This request cannot move, but the caller's next one can.
         self._excluded |= {node} if error.is_lasting or not self._is_patient else set()
         self._extend_attempt_timeout(error)
         return self._schedule_retry(now_s)

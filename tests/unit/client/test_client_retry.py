@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TypeVar
 
 import pytest
@@ -168,6 +169,15 @@ def test_closed_idle_connection_does_not_mark_the_node_failed() -> None:
         retry.handle_lost_response(retry.next_node(0), ResponseLost("closed", is_old=True), 0) == 0
     )
     assert retry.next_node(0) == A
+
+
+def test_parked_poll_ends_as_soon_as_its_node_has_died() -> None:
+    """Its waiters must report through another node before they miss their turns."""
+    poll = replace(build_call("POST", "/v1/lock-turns", body={}), may_repeat=True, is_bound=True)
+    retry, _ = start_call(poll, A, B)
+    retry.handle_lost_response(retry.next_node(0), ResponseLost("closed", is_old=True), 0)
+    with pytest.raises(OutcomeUnknown, match="refused"):
+        retry.handle_connect_failure(retry.next_node(0), ConnectFailed(Unreachable("refused")), 0)
 
 
 def test_permanent_failure_at_all_nodes_ends_the_call() -> None:
