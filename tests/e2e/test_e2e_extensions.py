@@ -44,15 +44,22 @@ def test_call_that_every_node_runs_requires_the_extension_everywhere(tmp_path: P
         cluster.stop("n2")
         cluster.extensions["n2"] = [FLAGS]
         cluster.start("n2")
-        row = b"%d" % wait(lambda: flags.call(b"dark=revision")).revision
-        for plane in cluster.nodes.values():
-            wait(lambda table=plane.extensions["flags"]: table.get("dark") == row)
+        wait(lambda: cluster.nodes["n2"].extensions["flags"].call(b"dark=off"))
+        wait(lambda: all(member.connected for member in cluster.nodes["n0"].status().raft.members))
 
+        # The node stops before the call, because it could not replay its own log otherwise.
         cluster.stop("n2")
         row = b"%d" % wait(lambda: flags.call(b"dark=revision")).revision
         cluster.extensions["n2"] = []
         cluster.start("n2")
         wait(lambda: cluster.nodes["n2"].view().get("ext-flags", "dark") == row)
+
+        cluster.stop("n2")
+        cluster.extensions["n2"] = [FLAGS]
+        cluster.start("n2")
+        row = b"%d" % wait(lambda: flags.call(b"dark=revision")).revision
+        for plane in cluster.nodes.values():
+            wait(lambda table=plane.extensions["flags"]: table.get("dark") == row)
     finally:
         cluster.close()
 

@@ -174,6 +174,8 @@ class GenerationActions:
         same_generation = judgement.relation in (Relation.PEER, Relation.SUSPENDED_PEER)
         if same_generation and self.host.node is not None:
             self.host.node.last_contact_s[remote.member_id] = now_s
+            # A restarted member must not be sent a call of an extension that it no longer has.
+            self.host.node.extensions[remote.member_id] = dict(remote.extensions)
         if same_generation and remote.confirmed and not self.confirmed:
             markers.confirm_generation(self.directory, f"reported by node {remote.name}")
         return judgement
