@@ -194,6 +194,9 @@ class Acquisition:
                 self.cancel(_WITHDRAWAL_TIMEOUT_S if is_held else 0.0)
                 if is_held:
                     raise LockHeld(error.message, hint=error.hint) from None
+                if isinstance(error, OutcomeUnknown):  # The session releases a late grant.
+                    name = self._request.name
+                    raise NotApplied(f"lock {name} was not acquired: {error.message}") from error
                 raise
             # Compare types, because the message may contain a changing duration.
             if not is_held and type(error) is not self._logged_type:

@@ -175,6 +175,21 @@ def test_lost_outcome_is_retried_with_the_same_lease_and_id(
     assert len(set(service.taken)) == 1 and not service.released
 
 
+def test_request_without_a_response_leaves_the_caller_without_the_lock(
+    service: FakeLeaseService, locks: LockSession, clock: ManualClock
+) -> None:
+    """The caller can simply try again, because a grant that arrives later is released."""
+
+    def time_out(*_: object) -> int:
+        clock.advance(60)
+        raise OutcomeUnknown("no response")
+
+    service.take = time_out  # type: ignore[method-assign]
+    with pytest.raises(NotApplied, match="lock a was not acquired"):
+        locks.acquire("a", wait_s=0)
+    wait(lambda: service.released)
+
+
 def test_lock_granted_too_late_is_released(
     service: FakeLeaseService, locks: LockSession, clock: ManualClock
 ) -> None:
