@@ -199,6 +199,7 @@ class Overloaded(NotApplied):
 
     reason, http_status = "overloaded", 429
     default_hint = "slow down and retry"
+    _is_shed = False  # The node refused the request because its caller has too many waiting.
 
 
 class OutcomeUnknown(HeroctlError):

@@ -9,6 +9,7 @@ import click
 
 from heroctl_core.errors import Conflict, UsageError
 from heroctl_core.toolkit.jobs import is_run_by_heroctl
+from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
 from ..cluster.job_status import RESTART_VARIABLE, get_managed_job
@@ -32,7 +33,8 @@ def restart_job(addr: str | None, name: str) -> None:
         spec = {**job.spec, "env": env}
         written = client.jobs.put(name, spec, labels=job.labels, expect=job.revision)
     result = {"kind": "job", "name": name, **written.to_json()}
-    text = f"job {name}: restart requested; follow it with heroctl job wait {name}"
+    text = f"job {name}: restart requested; follow it with "
+    text += f"heroctl job wait {quote_last_argument(name)}"
     output.print_result(result, text=lambda: output.print_line(text))
 
 

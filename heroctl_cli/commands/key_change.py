@@ -75,8 +75,8 @@ def _load_changeable_config() -> Config:
 
 @click.command(
     "change",
-    help="Write a recovery kit with a new key and all earlier ones to KIT. Run it on one node. "
-    "Nothing else changes until heroctl key install.",
+    help="Write a recovery kit with a new key to KIT. It also has all earlier keys. Run it on one "
+    "node. Nothing else changes until heroctl key install.",
 )
 @click.argument("kit", type=click.Path(path_type=Path))
 @output.add_output_option
@@ -121,8 +121,8 @@ def install_kit(kit: str) -> None:
 
 @click.command(
     "finish",
-    help="Switch the cluster to the installed key and lock out the old one. COPY is the kit from "
-    "your vault; omit it to paste the kit. Only key ids are sent. Run it again to continue.",
+    help="Switch the cluster to the installed key. This locks out the old one. COPY is the kit "
+    "from your vault; omit it to paste the kit. Only key ids are sent. Run it again to continue.",
 )
 @click.argument("copy", type=click.Path(allow_dash=True), default="-")
 @click.option(

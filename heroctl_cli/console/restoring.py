@@ -11,7 +11,7 @@ from heroctl_core.errors import HeroctlError
 from heroctl_core.responses.backups import RestoreTestJson
 from heroctl_core.responses.restores import LossJson, PlanJson
 from heroctl_core.toolkit.kinds import EXTRA_SECTIONS
-from heroctl_core.toolkit.text import format_age, quote_last_argument
+from heroctl_core.toolkit.text import format_age, shell_quote
 
 from .cluster import ClusterApi
 from .copies import BackupRow
@@ -132,7 +132,7 @@ def build_restore_panel(
     The commands name the backup, because its time would also select later writes of that second.
     """
     seconds = find_last_recovery_time_s(tests)
-    file = quote_last_argument(f"{backup.source}/{backup.name}")
+    file = shell_quote(f"{backup.source}/{backup.name}")
     return RestorePanel(
         backup,
         plan,

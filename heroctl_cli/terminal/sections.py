@@ -13,7 +13,8 @@ Sections = Mapping[str, str]
 RESTORE_OPTIONS: Final[Sections] = {
     "Choose the state": "--latest --at --before --deleted",
     "Review and confirm": "--dry-run --yes --confirm-cluster --others-destroyed --overwrite",
-    "Choose the target": "--online --address --start --rehearsal --name --config --data-dir",
+    "Choose the target": "--online --address --advertise --start --rehearsal --name --config "
+    "--data-dir",
     "Read the backups": "--key-file --cluster --dest --endpoint --region --s3-credentials "
     "--s3-role --s3-ca-file --expect-sha256 --unencrypted",
     "Adjust the result": "--paused --revoke-tokens --without",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import Collection
 from contextlib import suppress
 from queue import Empty, SimpleQueue
@@ -34,6 +35,8 @@ def reap_orphans(own_children: Collection[int]) -> None:
 
     The exit status of `own_children` is left for their `Popen` objects.
     """
+    if sys.platform != "linux":
+        return
     with suppress(ChildProcessError):
         while os.getpid() == 1:
             exited = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)

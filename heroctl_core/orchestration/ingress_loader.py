@@ -24,6 +24,8 @@ _PROXY_RETRY_S: Final = 3.0
 class MixedAnswers(HeroctlError):
     """The proxy serves some connections from an earlier file, and will until it is restarted."""
 
+    reason = "mixed_answers"
+
 
 class Proxy(Protocol):
     """A reverse proxy, as seen from its own machine."""

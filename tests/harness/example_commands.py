@@ -115,7 +115,7 @@ _EXAMPLES: list[c.Command] = [
     cluster.AbortRestore("restore"),
     locks.TakeLock("mails", b"m" * 16, "web-1", 15_000, "note"),
     locks.DropLocks([["invoices", LEASE]]),
-    locks.BreakLock("invoices"),
+    locks.BreakLock("invoices", False, 1),
 ]
 EXAMPLE_BODIES: dict[int, list[Any]] = dict(map(to_operation, _EXAMPLES))
 

@@ -69,7 +69,9 @@ def test_node_without_the_route_is_called_too_old(
 ) -> None:
     client = served.client()
     request = client.request
-    monkeypatch.setattr(client, "request", lambda method, _, body: request(method, "/v1/absent"))
+    monkeypatch.setattr(
+        client, "request", lambda method, _, **options: request(method, "/v1/absent")
+    )
     with pytest.raises(NotApplied, match="too old") as raised:
         HeroctlSettingsSource(Service, "shop/", client=client)()
     assert isinstance(raised.value.__cause__, NotFound)

@@ -10,7 +10,13 @@ from typing import Any
 
 from ...base.quoting import quote
 from ...catalogue.reads import validate_page_arguments
-from ...catalogue.values import check_name, check_type, invalid_input, validate_text_map
+from ...catalogue.values import (
+    check_name,
+    check_type,
+    invalid_input,
+    validate_expected_revision,
+    validate_text_map,
+)
 from ...errors import CommandRejected
 from ...state.points import Sample
 from ...tasks.waiting import POLL_INTERVAL_S, RunWaiter
@@ -64,6 +70,7 @@ class Locks(RemoteCollection[HeldLock]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
+        validate_expected_revision(expect)
         path, query = self._build_path(name), {"now": True} if now else {}
         return self._send_write("DELETE", path, query=query, expect=expect, request_id=request_id)
 
@@ -95,6 +102,7 @@ class Tasks(RemoteResource[Task]):
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
         """
+        validate_expected_revision(expect)
         path = build_path("task-run", check_name("task", name))
         response = self._request("POST", path, body={}, expect=expect, request_id=request_id)
         return parse_run_document(response.body)
@@ -160,6 +168,7 @@ class Tasks(RemoteResource[Task]):
         self._set_paused(name, expect, is_paused=False)
 
     def _set_paused(self, name: str, expect: int | None, *, is_paused: bool) -> None:
+        validate_expected_revision(expect)
         path = build_path("task-pause", check_name("task", name))
         self._request("PUT", path, body={"paused": is_paused}, expect=expect)
 

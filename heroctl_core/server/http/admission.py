@@ -23,11 +23,7 @@ _RETURNS_PER_S: Final = 200
 _RETRY_AFTER_MAX_S: Final = 10
 
 
-class QueueFull(Overloaded):
-    """A request was refused because its caller already has too many waiting."""
-
-
-Job = Callable[[QueueFull | None], object]  # Called once: with None to start, or with the refusal.
+Job = Callable[[Overloaded | None], object]  # Called once: with None to start, or with the refusal.
 
 
 @dataclass(slots=True)
@@ -104,10 +100,10 @@ class FairQueue:
         self._schedule_slice()
 
     def reserve_slot(self, caller: str) -> asyncio.Future[None]:
-        """Return a future for one slot, which may fail with QueueFull. Always call `free_slot`."""
+        """Return a future for one slot, which may fail with Overloaded. Always call `free_slot`."""
         turn = asyncio.get_running_loop().create_future()
 
-        def grant_slot(refusal: QueueFull | None) -> None:
+        def grant_slot(refusal: Overloaded | None) -> None:
             if turn.cancelled():
                 return
             if refusal is None:
@@ -172,6 +168,7 @@ class FairQueue:
         share, now_s = self.burst // len(self._backlogs), self._clock()
         capacity = int(max(1, share, backlog.estimate_capacity(self._max_wait_s, now_s)))
         while len(backlog.jobs) > capacity:
-            refusal = QueueFull(f"the request queue is full: {capacity} of {caller} are waiting")
+            refusal = Overloaded(f"the request queue is full: {capacity} of {caller} are waiting")
+            refusal._is_shed = True
             refusal.retry_after_s = backlog.schedule_return(now_s)
             backlog.jobs.pop()(refusal)

@@ -28,7 +28,7 @@ from ..node_interface import ApiNode
 from ..resource_routes import must_search_allocations
 from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
-from .admission import MAX_WAIT_S, FairQueue, QueueFull
+from .admission import MAX_WAIT_S, FairQueue
 from .auth import RequestAuthenticator
 from .barriers import SharedReadBarriers
 from .batches import BatchExecution, BatchServices, explain_uncertain_denial
@@ -185,7 +185,7 @@ class RequestDispatcher:
 
     def _refuse_request(self, exchange: HttpExchange, error: Overloaded) -> None:
         self._node._refusals.record(exchange.route)
-        is_shed = isinstance(error, QueueFull)
+        is_shed = isinstance(error, Overloaded) and error._is_shed
         if is_shed and (delay_s := exchange.request.connection.schedule_refusal()):
             self._loop.call_later(delay_s, self._send_error_or_disconnect, exchange, error)
         else:
@@ -322,7 +322,7 @@ class RequestDispatcher:
     ) -> StepResult:
         """Run a step that does not block in its caller's turn, which is now unless others wait."""
 
-        def start_step(refusal: QueueFull | None) -> None:
+        def start_step(refusal: Overloaded | None) -> None:
             if refusal is None:
                 self._run_request_step(exchange, step)
             else:

@@ -50,7 +50,7 @@ class BoundedThreadPool:
         previous.shutdown(wait=False)
 
     async def run(self, caller: str, function: Callable[[], T]) -> T:
-        """Run `function` in a worker thread in the caller's turn, or raise QueueFull."""
+        """Run `function` in a worker thread in the caller's turn, or raise Overloaded."""
         turn = self._queue.reserve_slot(caller)
         try:
             await turn

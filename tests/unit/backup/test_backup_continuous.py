@@ -169,12 +169,12 @@ def test_undecryptable_former_keyring_triggers_a_snapshot(
     node: ContinuousNode, tmp_path: Path
 ) -> None:
     keyring, old = node.node._keyring, BackupKey(bytes(range(1, 33)))
-    keyring._keys = [old]
+    keyring._keys = lambda: [old]
     store_first_backup(node)
     node.node.secrets.put("pw", b"x")
-    keyring._keys = [KEY, old]
+    keyring._keys = lambda: [KEY, old]
     node.node.rotation.begin()
-    keyring._keys, keyring._last = [KEY], None
+    keyring._keys, keyring._cached = lambda: [KEY], None
     node.begin()
     node.advance()
     assert is_snapshot_requested(node)

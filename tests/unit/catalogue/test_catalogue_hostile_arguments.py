@@ -6,7 +6,7 @@ import inspect
 import json
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
@@ -164,26 +164,23 @@ def test_hostile_actor_is_refused_or_recorded(plane: ControlPlane, field: str) -
 
 @pytest.mark.process
 def test_no_payload_depth_overflows_the_stack_of_the_engine(tmp_path: Path) -> None:
-    """A thread with a shorter stack than the engine's must not get a deeper payload through."""
+    """The trial run has a shorter stack than the engine, but must not get a deeper payload through.
+
+    This `apply` reads the revision, so the engine runs it too.
+    """
     parser = Extension(
-        "json", lambda _rows, payload, _stamp: {"a": bytes(len(json.loads(payload)))}
+        "json", lambda _rows, payload, stamp: {str(stamp.revision): bytes(len(json.loads(payload)))}
     )
     with ControlPlane.open(data_dir=tmp_path, extensions=[parser]) as plane:
-        table = plane.extensions["json"]
-
-        def find_deepest_command() -> Any:
-            accepted, refused = 1, 100_000
-            while refused - accepted > 1:
-                depth = (accepted + refused) // 2
-                try:
-                    command = table.call_command(b"[" * depth + b"]" * depth)
-                    accepted = depth
-                except CommandRejected:
-                    refused = depth
-            return command
-
-        with ThreadPoolExecutor(1) as pool:
-            assert plane.submit(pool.submit(find_deepest_command).result()).result().revision
+        accepted, refused = 0, 100_000
+        while refused - accepted > 1:
+            depth = (accepted + refused) // 2
+            try:
+                plane.extensions["json"].call(b"[" * depth + b"]" * depth)
+                accepted = depth
+            except CommandRejected:
+                refused = depth
+        assert accepted > 100
         assert plane.fault is None
 
 

@@ -148,7 +148,8 @@ def test_repeated_join_needs_no_running_member(cli: Cli, first: Machine, tmp_pat
         assert run(join(second, first)) == 0
     done = cli(*join(second, first, "--if-needed"))
     assert done.code == 0 and "did not confirm" in done.err
-    assert cli(*join(second, stranger, "--if-needed", "--key-file", first.kit_file)).code == 3
+    stranger.kit_file.hardlink_to(first.kit_file)
+    assert cli(*join(second, stranger, "--if-needed")).code == 3
 
 
 def test_repeated_join_refuses_another_cluster_with_the_same_name_and_key(

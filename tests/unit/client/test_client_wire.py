@@ -25,6 +25,8 @@ HARMLESS = {  # Repeating these has no further effect.
     ("POST", "/v1/values"),
     ("POST", "/v1/batch"),  # Each of its writes has a key.
     ("POST", "/v1/backup/findings/{dest}"),  # A known finding is not added again.
+    ("POST", "/v1/job-logs/{name:.+}"),  # Both name the offset of the output.
+    ("POST", "/v1/node-logs/{name:.+}"),
     ("POST", "/v1/lock-renewals"),
     ("POST", "/v1/lock-withdrawals"),
     ("POST", "/v1/task-claim/{name:.+}"),

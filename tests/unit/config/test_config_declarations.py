@@ -18,7 +18,8 @@ S3 = "backup: {storage: {type: s3, %s}}"
 ERRORS = {
     "log: {level: loud}": "1:14: log.level: is 'loud'; allowed: 'debug', 'info', 'warning' or "
     "'error'",
-    "log: {levl: info}": "1:7: log.levl: unknown key; did you mean level?; allowed: level, format",
+    "log: {levl: info}": "1:7: log.levl: unknown key; did you mean level?; "
+    "allowed: level, format, requests",
     "log: [info]": "1:6: log: is a list; allowed: a mapping",
     "node: {name: 1.10}": "1:14: node.name: is 1.10; allowed: text: quote this",
     "node: {data_dir: 5}": "1:18: node.data_dir: is 5; allowed: text",

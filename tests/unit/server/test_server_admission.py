@@ -15,7 +15,8 @@ from test_server_limits import connect
 
 from heroctl_core.base import refusals
 from heroctl_core.config.model import Limits
-from heroctl_core.server.http.admission import FairQueue, QueueFull
+from heroctl_core.errors import Overloaded
+from heroctl_core.server.http.admission import FairQueue
 from tests.harness.clock import ManualClock
 from tests.harness.memory_node import ServedNode
 from tests.harness.polling import wait
@@ -36,7 +37,7 @@ class Jobs:
         for _ in range(count):
             self.queue.submit(caller, partial(self._run, caller))
 
-    def _run(self, caller: str, refusal: QueueFull | None) -> None:
+    def _run(self, caller: str, refusal: Overloaded | None) -> None:
         (self.started if refusal is None else self.refused).append(caller)
         if refusal is None:
             self.clock.advance(self._cost_s)
@@ -161,7 +162,7 @@ def test_overload_ends_after_a_minute_without_refusals(monkeypatch: pytest.Monke
 
 def test_retry_after_grows_with_the_number_of_refused_clients() -> None:
     async def run() -> None:
-        queue, refused = FairQueue(1, 1, 0.0, ManualClock().monotonic_s), list[QueueFull | None]()
+        queue, refused = FairQueue(1, 1, 0.0, ManualClock().monotonic_s), list[Overloaded | None]()
         queue.hold("fleet")
         for _ in range(2600):
             queue.submit("fleet", refused.append)

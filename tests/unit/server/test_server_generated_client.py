@@ -57,8 +57,8 @@ REFUSED: Final = {
     "pause_task revert_job revert_secret revert_setting restore_backup acknowledge_alerts "
     "prune_backups run_task end_task get_backup_run get_task delete_task delete_cluster_member "
     "delete_backup_archive export_backup",
-    409: "transfer_leader delete_job",
-    422: "confirm_backup_key",
+    409: "transfer_leader delete_job poll_job_logs",
+    422: "confirm_backup_key advance_key_change",
 }
 
 
