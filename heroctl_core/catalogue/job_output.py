@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 
 from .. import limits
 from ..base.codec import unpack
+from ..base.text import from_base64
 from ..errors import CommandRejected, Conflict, NoLeader, NotFound, OutcomeUnknown
 from ..kinds import KINDS
 from ..raft.interface import AdminOperation, Replicator
@@ -72,6 +73,10 @@ class OutputRelay:
         actor.check("run", "node", request.machine)
         if len(data) + len(json.dumps(ending)) > _MAX_POST_CHARACTERS:
             raise invalid_input(f"a chunk has at most {limits.OUTPUT_CHUNK_BYTES} bytes")
+        try:
+            from_base64(data)
+        except ValueError:
+            raise invalid_input("data must be base64") from None
         window = self._ask_leader("post", _build_key(request), offset, data, ending)
         return cast("OutputWindowJson", window)
 

@@ -19,7 +19,7 @@ from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_cli.console.cluster import ClusterApi
 from heroctl_cli.console.rollouts import fetch_rollout
-from heroctl_core import Client, Denied, Rule, limits
+from heroctl_core import Client, Denied, Invalid, Rule, limits
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.polling import wait
 
@@ -107,6 +107,8 @@ def test_only_the_asked_machine_can_answer(site: Site) -> None:
         assert not other.request("POST", "/v1/node-logs/m2", body=body).body["is_open"]
         with pytest.raises(Denied):
             other.request("POST", "/v1/node-logs/m1", body=body)
+        with pytest.raises(Invalid, match="data must be base64"):
+            other.request("POST", "/v1/node-logs/m2", body=body | {"data": "[z-a]"})
     site.client.request("POST", "/v1/job-logs/asked", body=request | {"close": True})
 
 

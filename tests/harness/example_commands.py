@@ -61,6 +61,8 @@ _SETUP: list[c.Command] = [
     locks.TakeLock("invoices", LEASE, "web-1", 15_000),
     cluster.StageRows("restore", "", []),
 ]
+# The revision at which the lock was taken.
+_LOCK_TOKEN = 1 + [type(command) for command in _SETUP].index(locks.TakeLock)
 _TRANSACTED: list[c.Command] = [
     c.PutJob("web", pack({"image": "web:2"}), _LABELS),
     c.DeleteJob("old"),
@@ -115,7 +117,7 @@ _EXAMPLES: list[c.Command] = [
     cluster.AbortRestore("restore"),
     locks.TakeLock("mails", b"m" * 16, "web-1", 15_000, "note"),
     locks.DropLocks([["invoices", LEASE]]),
-    locks.BreakLock("invoices", False, 1),
+    locks.BreakLock("invoices", False, _LOCK_TOKEN),
 ]
 EXAMPLE_BODIES: dict[int, list[Any]] = dict(map(to_operation, _EXAMPLES))
 

@@ -186,7 +186,11 @@ class InMemoryReplicator:
             if fault is not None:
                 future.set_exception(fault)
             elif order is AdminOperation.OUTPUT:
-                future.set_result(self._output.handle_request(member, 0))  # type: ignore[arg-type]
+                response = self._output.handle_request(member, 0)
+                if isinstance(response, Exception):
+                    future.set_exception(response)
+                else:
+                    future.set_result(response)  # type: ignore[arg-type]
             elif member not in ("", SYNC_TIME, only.name, only.member_id):
                 future.set_exception(CommandRejected("not_found", f"{member} is no member"))
             elif order in (AdminOperation.MEMBERS, AdminOperation.TRANSFER) and (
