@@ -71,9 +71,9 @@ def test_key_is_changed_while_clients_and_jobs_keep_running(tmp_path: Path) -> N
 
 
 def _create_cluster(machine: Machine) -> None:
-    machine.must(
-        "install -d -m 1777 /srv/store; mkdir /etc/systemd/system/heroctl-server.service.d"
-    )
+    # The other nodes run as root, and give their files to the owner of the directory.
+    machine.must("install -d -o heroctl -g heroctl /srv/store")
+    machine.must("mkdir /etc/systemd/system/heroctl-server.service.d")
     writable = "/etc/systemd/system/heroctl-server.service.d/store.conf"
     machine.must(
         f"printf '[Service]\nReadWritePaths=/srv/store' > {writable}; systemctl daemon-reload"
