@@ -215,7 +215,7 @@ def is_election_stalled(node: RaftNode) -> bool:
 
 
 def fail_requests_without_quorum(node: RaftNode) -> None:
-    """Fail pending requests that need a quorum (docs/explanation/generations.md, "Quorum loss")."""
+    """Fail requests that need a quorum (docs/explanation/guarantees.md, "High availability")."""
     reason, hint = "no majority of voters is reachable", None
     if is_election_stalled(node):
         reason = "the reachable voters cannot elect a leader"
