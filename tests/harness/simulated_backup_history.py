@@ -1,7 +1,21 @@
 """Draw a random history of one production cluster, its recoveries and its rivals.
 
-docs/explanation/testing.md lists the situations that are never drawn, because no stored object can
-decide them.
+The model (docs/explanation/testing.md) leaves out what the stored objects cannot decide:
+
+- A rehearsal before production has stored another change, or, if the rehearsal recorded nothing,
+  one over five minutes later. In that window, only the running cluster is asked.
+- Wrong clocks together with a write-only key or release 0.5.0, which record no `replaces` entries.
+- An unreadable object after an unrecorded disk revert, or when a time is requested and clocks are
+  wrong.
+- A time or a revision during an outage, if two clusters share a name.
+- A reverted disk before its next snapshot.
+- Loss of the segment that reveals a conflict, of the objects that reveal a reverted disk or a
+  forced bootstrap, or of a snapshot when two clusters share a name.
+- A time before production's first state when another cluster or timeline also wrote to the
+  destination.
+
+With wrong clocks, `--at` is judged by audit log time only. If that time occurred twice, either
+state passes.
 """
 
 from __future__ import annotations
