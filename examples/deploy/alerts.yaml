@@ -1,4 +1,4 @@
-# Prometheus alerting rules. docs/how-to/monitoring.md describes the metrics.
+# Prometheus alerting rules. docs/reference/alerts-and-metrics.md describes the metrics.
 # One Prometheus can monitor several clusters, which the `cluster` label distinguishes.
 groups:
   - name: heroctl
@@ -83,7 +83,7 @@ groups:
           summary: No restore test has passed for two months, so the backups may not be restorable
           description: Run heroctl backup test --run, and read its failed checks
 
-  # Alerts that HeroCtl also sends to its own channels. docs/how-to/monitoring.md explains each one.
+  # Alerts that HeroCtl also sends to its own channels. docs/reference/alerts-and-metrics.md explains each one.
   - name: heroctl-own
     rules:
       - alert: HeroCtlAlert  # keeps the severity that HeroCtl assigns

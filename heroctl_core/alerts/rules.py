@@ -89,7 +89,7 @@ _START_WITH_SYSTEMD: Final = "systemctl start heroctl-server"
 _START_MANUALLY: Final = "heroctl server --config FILE"
 _DOCTOR: Final = "heroctl backup doctor"
 
-# docs/how-to/monitoring.md has a row for each rule, and a test compares the two.
+# docs/reference/alerts-and-metrics.md has a row for each rule, and a test compares the two.
 RULES: Final = (
     AlertRule(
         "backup_overdue",

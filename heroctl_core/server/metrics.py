@@ -1,7 +1,7 @@
 """A node's own metrics in the Prometheus text format.
 
 The format is simple enough to write without a library. The metric names are documented in
-docs/how-to/monitoring.md. The only I/O is reading process statistics.
+docs/reference/alerts-and-metrics.md. The only I/O is reading process statistics.
 """
 
 from __future__ import annotations

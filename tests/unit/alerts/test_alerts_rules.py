@@ -277,8 +277,8 @@ def test_overdue_alert_gives_the_upload_error_as_cause() -> None:
     assert (alert.cause, alert.since_ms) == ("near: denied", NOW_MS - DAY_MS)
 
 
-def test_monitoring_page_lists_every_rule() -> None:
-    page = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text(encoding="utf-8")
+def test_reference_lists_every_rule() -> None:
+    page = (Path(__file__).parents[3] / "docs/reference/alerts-and-metrics.md").read_text("utf-8")
     rows = re.findall(r"^\| `(\w+)` \| (critical|warning) \|", page, re.MULTILINE)
     assert rows == [(rule.name, str(rule.severity)) for rule in RULES]
     assert all(rule.advice for rule in RULES) and len(dict(rows)) == len(rows)

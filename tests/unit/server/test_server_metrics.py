@@ -191,6 +191,6 @@ def test_process_metrics_are_plausible() -> None:
 
 
 def test_documented_metrics_match_the_exported_ones() -> None:
-    page = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs/reference/alerts-and-metrics.md").read_text("utf-8")
     page = page.partition("## Prometheus metrics")[2].partition("\n## ")[0]
     assert set(re.findall(r"^\| `(\w+)`", page, re.MULTILINE)) == FAMILIES.keys()

@@ -1,4 +1,4 @@
-"""The permissions and examples in docs/how-to/access-control.md match a running server."""
+"""The manual's permissions and access control examples match a running server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from heroctl_core.state.permissions import ACTIONS, RESOURCES
 from tests.harness.memory_node import ServedNode, serve
 
 PAGE = (Path(__file__).parents[3] / "docs/how-to/access-control.md").read_text("utf-8")
-CALLS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+) \|$", PAGE, re.MULTILINE)
+HTTP_PAGE = (Path(__file__).parents[3] / "docs/reference/http.md").read_text("utf-8")
+SECTION = HTTP_PAGE.partition("## Permissions by route")[2]
+CALLS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+) \|$", SECTION, re.MULTILINE)
 # A table row with KIND applies to each of these paths and its resource.
 KINDS = {"jobs": "job", "secrets": "secret", "settings": "setting"}
 KINDS |= {"ingress": "ingress", "nodes": "node"} | {
