@@ -250,6 +250,12 @@ class AdminRequests:
             request.future.set_result(tuple(m for m in members if m.member_id == leader))
         return done
 
+    def end_parked_polls(self) -> None:
+        """Make parked waiters report again, because a connection may have lost their turns."""
+        for request in list(self._pending.values()):
+            if isinstance(request, PendingRenewal) and request.is_parked:
+                request.future.set_result(Renewal(frozenset(request.leases)))
+
     def handle_response(self, leader: str, number: int, response: bytes) -> str | None:
         """Process the leader's response. Return a reason to disconnect it, or None."""
         request = self._pending.get(number)

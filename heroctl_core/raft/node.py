@@ -250,6 +250,7 @@ class RaftNode:
                     self._heartbeat_due_s = 0.0  # It drops snapshot chunks from an unknown leader.
             elif member_id == self.core.leader_id:
                 self._resend_pending_requests()  # The old connection may have lost them.
+                self.admin_requests.end_parked_polls()
             self.clocks.send_local_time(member_id)
             if acknowledged_index := self.replication.acknowledged_indexes.get(member_id):
                 self.send(member_id, ["held", self.core.term, acknowledged_index])
@@ -263,6 +264,7 @@ class RaftNode:
         """Handle a closed incoming connection, which suggests a crash if it was the leader's."""
         if member_id == self.core.leader_id and not self.leading:
             self.elections.on_leader_disconnected()
+            self.admin_requests.end_parked_polls()
 
     def stop(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending calls and discard the deferred responses."""

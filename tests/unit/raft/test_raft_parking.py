@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import Future
 
+import pytest
+
 from heroctl_core.raft.interface import TURN_WAIT_S, Renewal, Waiter
 from heroctl_core.raft.lock_queues import PARKING_SESSIONS_MIN, TURN_S, WAITER_TIMEOUT_S
 from heroctl_core.raft.waiter_ids import PARK_OFFER, PARK_S, make_turn_request, make_waiter_id
@@ -76,4 +78,20 @@ def test_new_leader_ends_parked_polls_so_that_their_waiters_report() -> None:
     poll = bench.poll(1)
     bench.run(0.1)
     bench.elect("c")
+    assert not poll.result(0).may_try and PARK_OFFER not in poll.result(0).alive
+
+
+@pytest.mark.parametrize("direction", ["incoming", "outgoing"])
+def test_dropped_connection_to_the_leader_ends_parked_polls(direction: str) -> None:
+    """The connection may have lost the poll or its response."""
+    bench = Cluster()
+    poll, follower = bench.poll(1), bench.nodes["b"]
+    bench.run(0.1)
+    follower.on_peer_disconnected("c")
+    assert not poll.done()
+    if direction == "incoming":
+        follower.on_peer_disconnected("a")
+    else:
+        follower.set_connected("a", connected=False)
+        follower.set_connected("a", connected=True)
     assert not poll.result(0).may_try and PARK_OFFER not in poll.result(0).alive
