@@ -37,6 +37,11 @@ from heroctl_core import Extension
 logging.getLogger("tables").warning("using https://user:hush@example.org/")
 MARK = Extension("mark", lambda rows, payload, stamp: {"release": b"%s"}, 1)
 """
+CALLER_ONLY_EXTENSION = """
+import sys, heroctl_core
+if "pytest" not in sys.modules: raise ImportError("only in the caller")
+OTHER = heroctl_core.Extension("other", lambda *_: {})
+"""
 
 
 @pytest.fixture
@@ -72,15 +77,35 @@ def test_node_is_shared_restarted_and_replaced_once(state: Path) -> None:
         assert old.extensions["mark"].get("release") == b"newer"
         assert len(list_started_nodes(state)) == 3
 
-        # A caller whose node cannot start gets the error, and the others get their node back.
         with pytest.raises(WrongKey):
             connect(data_dir="state", **{**options, "key_file": "other.key"})
-        assert wait(lambda: old.secrets.get("password")).value == b"x"
+        assert old.secrets.get("password").value == b"x"
+        assert len(list_started_nodes(state)) == 3
+
+        # A caller whose node cannot start gets the error, and the others get their node back.
+        # Repeating the call does not interrupt them again.
+        Path("caller_only.py").write_text(CALLER_ONLY_EXTENSION)
+        for _ in range(2):
+            with pytest.raises(UsageError, match="only in the caller"):
+                connect(data_dir="state", key_file="key", extensions=["caller_only:OTHER"])
+            assert wait(lambda: old.secrets.get("password")).value == b"x"
+            assert len(wait(lambda: list_started_nodes(state)[3:])) == 1
         assert old.locks.get("held").revision == lock.fence
         os.kill(list_started_nodes(state)[-1], signal.SIGTERM)
     wait(lambda: not find_node_processes(state))
     with ControlPlane.open(data_dir=state, key_file="key") as node:
         assert not node.locks.list()  # The node stayed until the lock was released.
+
+
+def test_key_can_be_added_to_a_shared_node_but_not_replaced(state: Path) -> None:
+    """Without secrets, the node would start with the other key, and use it for new backups."""
+    generate_key_file("key")
+    generate_key_file("other.key")
+    with connect(data_dir=state), connect(data_dir=state, key_file="key") as service:
+        service.settings.put("a", 1)
+        with pytest.raises(WrongKey):
+            connect(data_dir=state, key_file="other.key")
+        assert len(list_started_nodes(state)) == 2
 
 
 def test_omitted_arguments_are_kept_while_their_caller_is_connected(

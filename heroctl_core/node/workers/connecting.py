@@ -21,6 +21,7 @@ from ...config.model import Config
 from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
+from ..key_cache import check_has_key_in_use
 from ..opening import MemberArguments, resolve_config
 from .callers import choose_request, find_omitted
 from .request import check_no_module_is_hidden, describe_caller, drop_deleted_extensions
@@ -29,6 +30,8 @@ from .supervisor import NODE_PROGRAM, NodeSupervisor
 
 START_TIMEOUT_S: Final = 120.0  # A node with a large state needs a while to load it.
 _LAUNCHES_MAX: Final = 5
+# A request that has failed does not interrupt the node of other callers again for this long.
+_REPLACEMENT_DELAY_S: Final = 60.0
 _POLL_S: Final = 0.05
 _PROBE_TIMEOUT_S: Final = 1.0
 
@@ -101,6 +104,7 @@ def connect(
         ConfigError: The configuration is invalid.
         UsageError: An argument is invalid, or the data directory belongs to another user.
         Busy: A process that has no Unix socket is using the data directory.
+        WrongKey: Other callers are connected, and their node uses another key.
         NodeFault: The node's process could not be started.
         Unreachable: The node did not start within two minutes.
     """
@@ -125,7 +129,7 @@ def connect(
             load_key_file(key_file)  # The request is stored, so it must not hold the key itself.
         _create_run_directory(directory.path)
         with directory.lock_callers() as others:
-            request = _choose_request(directory, caller, others)
+            request = _choose_request(directory, caller, others, node_config)
             _raise_recent_failure(directory, request)
             if config is None and (kept_config := request.arguments["config"]):
                 socket_path = resolve_config(kept_config, None, None)[0].socket_path().absolute()
@@ -183,7 +187,9 @@ def _create_run_directory(path: Path) -> None:
         )
 
 
-def _choose_request(directory: RunDirectory, caller: Caller, others: list[Caller]) -> NodeRequest:
+def _choose_request(
+    directory: RunDirectory, caller: Caller, others: list[Caller], config: Config
+) -> NodeRequest:
     """Return the request to run, and log what it keeps for other callers."""
     others = list(map(drop_deleted_extensions, others))
     if omitted := find_omitted(caller, others):
@@ -196,10 +202,26 @@ def _choose_request(directory: RunDirectory, caller: Caller, others: list[Caller
     if current and outcome and outcome.problem and outcome.fingerprint == current.fingerprint:
         current = None
     request = choose_request(caller, others, current, directory.find_changed_modules())
-    if current is None or request.fingerprint != current.fingerprint:
+    if others and (current is None or request.fingerprint != current.fingerprint):
         for other in others:
             check_no_module_is_hidden(caller, other, directory.read_modules())
+        check_has_key_in_use(config)
+        if all(other.request.fingerprint != caller.request.fingerprint for other in others):
+            _raise_failed_replacement(directory, request)
     return request
+
+
+def _raise_failed_replacement(directory: RunDirectory, request: NodeRequest) -> None:
+    """Keep a program that is restarted after each failure from stopping the node every time."""
+    failure = directory.read_failure()
+    is_own = failure is not None and failure.fingerprint == request.fingerprint
+    if failure and is_own and failure.is_recent_failure(time.time(), _REPLACEMENT_DELAY_S):
+        error = parse_problem(failure.problem)
+        error.add_note(
+            "other programs use the node, so this call is tried again only "
+            f"{_REPLACEMENT_DELAY_S:g} s after it failed"
+        )
+        raise error
 
 
 def _start_node(

@@ -2,6 +2,7 @@
 
     request.json   the release and arguments of the newest caller of `connect`
     status.json    the outcome of the latest start
+    failure.json   the outcome of the latest start that failed
     modules.json   the source files that a node with extensions has imported
     callers/       what each caller has passed, in a file that it keeps locked, shared
     callers.lock   locked while a process reads or changes callers/
@@ -88,9 +89,9 @@ class NodeOutcome:
     time_s: float
     problem: ProblemJson | None = None
 
-    def is_recent_failure(self, now_s: float) -> bool:
+    def is_recent_failure(self, now_s: float, delay_s: float = RETRY_DELAY_S) -> bool:
         """Check whether the node failed so recently that it should not be started again yet."""
-        return self.problem is not None and 0 <= now_s - self.time_s < RETRY_DELAY_S
+        return self.problem is not None and 0 <= now_s - self.time_s < delay_s
 
 
 class RunDirectory:
@@ -112,7 +113,13 @@ class RunDirectory:
         return None if fields is None else NodeOutcome(**fields)
 
     def write_outcome(self, outcome: NodeOutcome) -> None:
+        if outcome.problem is not None:
+            self._write_json("failure.json", asdict(outcome))
         self._write_json("status.json", asdict(outcome))
+
+    def read_failure(self) -> NodeOutcome | None:
+        fields = self._read_json("failure.json")
+        return None if fields is None else NodeOutcome(**fields)
 
     def clear_outcome(self) -> None:
         (self.path / "status.json").unlink(missing_ok=True)
