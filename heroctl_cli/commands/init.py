@@ -10,11 +10,13 @@ import click
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.redaction import redact
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.shared import SharedConfig
 from heroctl_core.crypto.keys import generate_key
-from heroctl_core.errors import RecoveryError, UsageError
+from heroctl_core.errors import RecoveryError, StorageError, UsageError
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.node import offline
 from heroctl_core.node.destination_check import check_new_destinations
 from heroctl_core.node.first_start import refuse_while_members_dial
@@ -24,6 +26,7 @@ from heroctl_core.recovery.shared_config import (
     store_initial_shared_config,
 )
 
+from ..cluster import connection
 from ..setup import existing
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination
 from ..setup.keys import KIT_FILE_NAME, format_kit
@@ -79,6 +82,7 @@ def create_cluster(
         output.warn("backups are off without --backup; to turn them on: heroctl config share FILE")
     else:
         storage = (build_destination(url, bucket),)
+        _check_service_owns(storage[0].path, node)
         backup = replace(
             config.backup, enabled=True, storage=storage, continuous=model.Continuous()
         )
@@ -103,6 +107,33 @@ def create_cluster(
     ]
     summary = f"created cluster {cluster} with node {config.node.name} and key {key.key_id}"
     node.print_result(summary, config, steps, key_id=key.key_id, kit=str(kit))
+    if node.start and url is not None:
+        _check_service_can_write(effective.backup.storage[0])
+
+
+def _check_service_owns(directory: Path | None, node: NodeOptions) -> None:
+    """Refuse a directory of root's, in which the checks would create what only root can write."""
+    data_dir = node.files.data_dir
+    if not (node.is_service and directory and directory.is_dir() and data_dir.is_dir()):
+        return
+    if directory.stat().st_uid == 0 and (user := data_dir.stat().st_uid) != 0:
+        raise StorageError(
+            f"{directory} belongs to root, not to the service's user: nothing was changed",
+            hint=f"chown -R {user} {shell_quote(directory)}",
+        )
+
+
+def _check_service_can_write(storage: model.Storage) -> None:
+    """Let the running service check the destination, because it may do less than root."""
+    with connection.connect_to_local_node(timeout_s=TRANSFER_TIMEOUT_S) as client:
+        findings = TypedApi(client).examine_backups()["items"]
+    for finding in findings:
+        if finding["level"] == "fail" and finding["subject"] == storage.name:
+            raise StorageError(
+                f"the node is running, but cannot store backups: {finding['text']}",
+                hint="give the service access (for a directory, ReadWritePaths= in systemctl edit "
+                "heroctl-server), restart it, and run heroctl backup doctor",
+            )
 
 
 def _is_complete(present: model.Config) -> bool:

@@ -31,6 +31,7 @@ def test_installed_node_works_from_install_to_uninstall(tmp_path: Path) -> None:
         _check_reload(machine)
         _check_upgrade(machine)
         _check_init_and_recover(machine)
+        _check_init_notices_what_only_root_can_write(machine)
         _check_uninstall(machine)
 
 
@@ -132,6 +133,19 @@ def _check_init_and_recover(machine: Machine) -> None:
         machine.wait_for("mode            NORMAL", "heroctl status")
         assert machine.must("find /var/lib/heroctl ! -user heroctl") == ""
     assert "app:2" in machine.must("heroctl job get web")
+
+
+def _check_init_notices_what_only_root_can_write(machine: Machine) -> None:
+    """Check that init fails for a backup directory in which the service cannot store anything."""
+    machine.must("systemctl stop heroctl-server; rm -r /var/lib/heroctl/* /etc/heroctl/*")
+    machine.must("systemctl reset-failed; install -d -m 1777 /srv/store")
+    init = "heroctl init --cluster prod --address 127.0.0.1 --backup /srv/store --start"
+    refused = machine.run(init)
+    assert refused.returncode == 10 and "belongs to root" in refused.stderr, refused.stderr
+    assert machine.must("find /srv/store /etc/heroctl -mindepth 1") == ""
+    sandboxed = machine.run(f"chown heroctl /srv/store; {init}")
+    assert sandboxed.returncode == 10 and "ReadWritePaths=" in sandboxed.stderr, sandboxed.stderr
+    assert "move the recovery kit" in sandboxed.stdout
 
 
 def _check_uninstall(machine: Machine) -> None:
