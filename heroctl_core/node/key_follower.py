@@ -10,8 +10,6 @@ from dataclasses import replace
 from typing import Protocol
 
 from ..base.clock import Clock
-from ..base.codec import unpack
-from ..catalogue.backups import KEY_STATE
 from ..config.model import Config
 from ..crypto.key_state import KeyState
 from ..crypto.keys import BackupKey
@@ -20,9 +18,8 @@ from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import RaftStatus
 from ..raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials, TlsSource
 from ..state.machine import StateMachine
-from ..state.rows import BACKUPS
-from .key_cache import parse_key_state, read_key_cache, write_key_cache
-from .keys import NodeKeys, derive_proof_key, get_tls_source
+from .key_cache import read_key_cache, write_key_cache
+from .keys import NodeKeys, derive_proof_key, get_tls_source, read_key_record
 
 log = logging.getLogger("heroctl.keyring")
 
@@ -34,12 +31,6 @@ class KeyHost(Protocol):
     def machine(self) -> StateMachine: ...
     def status(self) -> RaftStatus: ...
     def switch_keys(self, trust: PeerCredentials, key_id: str, voter_key_id: str) -> None: ...
-
-
-def read_key_record(machine: StateMachine) -> KeyState | None:
-    """Return the cluster's record of its keys, or None if it has only ever had one."""
-    row = machine.get(BACKUPS, KEY_STATE)
-    return None if row is None else parse_key_state(unpack(unpack(row)["record"]))
 
 
 class KeyFollower:

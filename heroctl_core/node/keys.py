@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ..base.clock import Clock
 from ..base.codec import unpack
+from ..catalogue.backups import KEY_STATE
 from ..config.model import Config
 from ..crypto.key_state import KeyState
 from ..crypto.keys import BackupKey, expand_keys, generate_key_file, list_key_ids, load_key_file
@@ -17,11 +18,15 @@ from ..crypto.sealed import read_wrapping_key_id
 from ..errors import ConfigError, NoKey, WrongKey
 from ..raft.datadir.checks import CLUSTER_KEY as CLUSTER_KEY
 from ..raft.datadir.directory import DataDirectory
-from ..raft.datadir.stored_state import read_stored_state
+from ..raft.datadir.stored_state import read_state_until_failure, read_stored_state
 from ..raft.network.authentication import PROOF_LABEL, Certificate
 from ..raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
+from ..state.extensions import SHARED_CONFIG
+from ..state.machine import StateMachine
+from ..state.rows import BACKUPS
 from ..state.secrets import KEYRING_KEY
-from .key_cache import load_key_state
+from ..state.shared_config import SHARED_CONFIG_KEY
+from .key_cache import load_key_state, parse_key_state, read_key_cache
 
 if TYPE_CHECKING:
     from ..server.status import TlsStatus
@@ -162,6 +167,12 @@ class NodeKeys:
         return list(dict.fromkeys([self.wrapping, *self._by_id.values()]))
 
 
+def read_key_record(machine: StateMachine) -> KeyState | None:
+    """Return the cluster's record of its keys, or None if it has only ever had one."""
+    row = machine.get(BACKUPS, KEY_STATE)
+    return None if row is None else parse_key_state(unpack(unpack(row)["record"]))
+
+
 def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
     """Load the configured keys, generating one for a single node that has none.
 
@@ -179,7 +190,28 @@ def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
     keys = NodeKeys(backup, _load_wrapping_key(config, data_dir, backup), recipients)
     is_backup_key = config.secrets.key_file is None
     keys.state = load_key_state(data_dir.path, keys.chain, is_backup_key=is_backup_key)
+    if is_backup_key and keys.chain[1:] and read_key_cache(data_dir.path) is None:
+        keys.state = _infer_earlier_key_state(data_dir, keys.chain) or keys.state
     return keys
+
+
+def _infer_earlier_key_state(data_dir: DataDirectory, chain: Sequence[str]) -> KeyState | None:
+    """Return the state of a node without a key cache, if an earlier key has sealed its data.
+
+    Release 0.6.0 wrote no cache, and its key file may be replaced together with the program.
+    """
+    if (header := data_dir.header) is None:
+        return None
+    directory = data_dir.generation_directory
+    machine = read_state_until_failure(directory, header, include_uncommitted=True).machine
+    sealed = None
+    if (keyring := machine.get("keyring", KEYRING_KEY)) is not None:
+        sealed = unpack(keyring)["wrapped"]
+    elif len(header.lineage) == 1:  # A restore leaves this row sealed with the snapshot's key.
+        sealed = machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+    if sealed is None or (key_id := read_wrapping_key_id(sealed)) not in chain[1:]:
+        return None
+    return KeyState(key_id, is_tentative=True).merge(read_key_record(machine), chain)
 
 
 def _load_wrapping_key(
