@@ -6,6 +6,7 @@ The operator carries the kit to each node, because the old key can read whatever
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,10 +16,10 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Config
-from heroctl_core.crypto.keys import combine_keys, generate_key, list_key_ids
-from heroctl_core.errors import Busy, NotApplied, OutcomeUnknown, UsageError
+from heroctl_core.crypto.keys import combine_keys, generate_key, list_key_ids, load_key_file
+from heroctl_core.errors import Busy, NoKey, NotApplied, OutcomeUnknown, UsageError, WrongKey
 
-from ..cluster import connection
+from ..cluster import connection, local
 from ..setup.key_install import install_key
 from ..setup.keys import (
     format_kit,
@@ -133,9 +134,22 @@ def install_kit(kit: str) -> None:
 @connection.add_connection_options
 def finish_key_change(addr: str | None, copy: str, *, cut_off_clients: bool) -> None:
     key_ids = list_key_ids([read_external_copy(copy)])
+    _refuse_replaced_copy(key_ids[0])
     with connection.connect(addr) as client:
         change = _advance_until_done(TypedApi(client), key_ids, cut_off_clients=cut_off_clients)
     output.print_result(change, text=lambda: output.print_line(_format_checklist(change)))
+
+
+def _refuse_replaced_copy(key_id: str) -> None:
+    """Refuse an earlier kit than the installed one, which the node may not have loaded yet."""
+    for path in local.resolve_local_machine(None).key_files:
+        with suppress(NoKey):  # Only root may be able to read it.
+            newest, *earlier = list_key_ids([load_key_file(path)])
+            if key_id in earlier:
+                raise WrongKey(
+                    f"the copy has key {key_id}, but {path} already has the newer key {newest}",
+                    hint="give the new kit, after every node has restarted with it",
+                )
 
 
 def _advance_until_done(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import subprocess
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 _UNIT: Final = "heroctl-server"
 _WAIT_S: Final = 60.0
+_RESTART_LOCK: Final = "heroctl/key-install"
+_TURN_WAIT_S: Final = 600.0
 _POLL_S: Final = 0.25
 _UPGRADE_HINT: Final = "upgrade and restart every member first"
 
@@ -36,7 +38,7 @@ def install_key(config: Config, kit: BackupKey) -> bool:
     Raises:
         NotApplied: A member runs an older release. Nothing was changed.
         WrongKey: The kit lacks a key that was ever current. Nothing was changed.
-        Busy, NodeFault: The file was replaced, but the node could not be restarted.
+        Busy, LockHeld, NodeFault: The file was replaced, but the node could not be restarted.
     """
     before = _ask_node()
     if before and _has_quorum(before[0]) and (outdated := before[1]["outdated_members"]):
@@ -51,6 +53,24 @@ def install_key(config: Config, kit: BackupKey) -> bool:
         return before is not None
     if not _is_service():
         return False
+    had_quorum = _has_quorum(before[0])
+    with _take_turn() if had_quorum else nullcontext():
+        _restart_service(kit, had_quorum=had_quorum)
+    return True
+
+
+@contextmanager
+def _take_turn() -> Iterator[None]:
+    """Keep the command on other machines from restarting their nodes during the block."""
+    # The lock cannot be renewed while this node is down, so it needs a long TTL.
+    with (
+        connection.connect_to_local_node() as client,
+        client.lock(_RESTART_LOCK, ttl_s=2 * _WAIT_S, wait_s=_TURN_WAIT_S),
+    ):
+        yield
+
+
+def _restart_service(kit: BackupKey, *, had_quorum: bool) -> None:
     _wait("the other members cannot keep a quorum, so this node was not restarted", _may_stop)
     output.print_notice(f"restarting {_UNIT}")
     if subprocess.run(("systemctl", "restart", _UNIT), check=False).returncode != 0:
@@ -59,10 +79,9 @@ def install_key(config: Config, kit: BackupKey) -> bool:
     _wait(
         f"the node has not rejoined its cluster with key {kit.key_id}",
         lambda status, keys: (
-            keys["key_ids"][0] == kit.key_id and (_has_quorum(status) or not _has_quorum(before[0]))
+            keys["key_ids"][0] == kit.key_id and (_has_quorum(status) or not had_quorum)
         ),
     )
-    return True
 
 
 def _check_no_key_is_lost(config: Config, installed: list[str], kit: list[str]) -> None:

@@ -6,11 +6,13 @@ import os
 import pty
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from heroctl_cli.cluster import connection
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_cli.setup.key_install import _may_stop, install_key
 from heroctl_cli.setup.keys import format_kit, load_keys_for_kit
@@ -29,8 +31,13 @@ from heroctl_core.crypto.keys import (
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import NotApplied, Unreachable, WrongKey
 from heroctl_core.node.key_cache import read_key_cache, write_key_cache
+from heroctl_core.node.probing import identify_member
 from heroctl_core.state.secrets import KEYRING_KEY
 from tests.harness.polling import wait
+from tests.harness.site import Site, find_loopback_addresses
+
+if TYPE_CHECKING:
+    from tests.unit.cli.conftest import Cli
 
 OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
 KIT, RIVAL = combine_keys(NEW, [OLD]), combine_keys(BackupKey(b"r" * 32), [OLD])
@@ -138,6 +145,39 @@ def test_restart_waits_until_the_others_keep_a_quorum(
     assert _may_stop(status, status) is may_stop
 
 
+@pytest.mark.process
+def test_node_is_restarted_under_a_cluster_wide_lock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, data_dir = write_key(tmp_path / "backup.key", OLD), tmp_path / "data"
+    backup = model.Backup(encryption_key_file=(path,))
+    config, held = model.Config(node=model.Node(data_dir=data_dir), backup=backup), []
+    monkeypatch.setattr(
+        connection, "connect_to_local_node", partial(connection.connect_to_local_node, data_dir)
+    )
+    monkeypatch.setattr("heroctl_cli.setup.key_install._is_service", lambda: True)
+    monkeypatch.setattr(
+        "heroctl_cli.setup.key_install._restart_service",
+        lambda *_, **__: held.extend(lock.name for lock in node.locks.list()),
+    )
+    with ControlPlane.open(data_dir=data_dir, key_file=path, socket=True) as node:
+        wait(lambda: read_key_cache(data_dir))
+        assert install_key(config, KIT)
+        assert held == ["heroctl/key-install"] and not node.locks.list()
+
+
+def test_finish_refuses_the_previous_kit_once_a_newer_one_is_installed(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    installed = write_key(tmp_path / "backup.key", combine_keys(BackupKey(b"3" * 32), [KIT]))
+    (tmp_path / "server.yaml").write_text(
+        f"node: {{data_dir: {tmp_path}}}\nbackup: {{encryption_key_file: {installed}}}"
+    )
+    monkeypatch.setenv("HEROCTL_CONFIG", str(tmp_path / "server.yaml"))
+    done = cli("key", "finish", write_key(tmp_path / "copy", KIT))
+    assert done.code == WrongKey.exit_code and "already has the newer key" in done.err
+
+
 def test_setup_replaces_a_key_file_only_with_a_kit_that_contains_it(tmp_path: Path) -> None:
     files = NodeFiles(tmp_path / "server.yaml", tmp_path / "data")
     write_key(files.key_file, OLD)
@@ -181,6 +221,24 @@ def test_start_with_a_wrong_key_file_is_not_remembered(tmp_path: Path) -> None:
         assert node.secrets.get("password").value == b"secret"
     state = read_key_cache(data_dir)
     assert state is not None and state.presented == OLD.key_id
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("used", "has_secret"), [(OLD, True), (OLD, False), (KIT, True)])
+def test_node_without_a_key_cache_presents_the_key_of_its_data(
+    cli: Cli, tmp_path: Path, used: BackupKey, has_secret: bool
+) -> None:
+    machine = Site(tmp_path, find_loopback_addresses("node")).machines[0]
+    options = ("--config", machine.config_file, "--address", machine.raft, "--cluster", "prod")
+    assert cli("init", *options, "--key-file", write_key(tmp_path / "key", used)).code == 0
+    with ControlPlane.open(machine.config_file) as node:
+        wait(lambda: node.shared_config.get())
+        if has_secret:
+            node.secrets.put("password", b"secret")
+    (machine.config_file.with_name("data") / "keys.json").unlink()
+    write_key(machine.config_file.with_name("backup.key"), KIT)
+    with ControlPlane.open(machine.config_file):
+        assert identify_member(machine.raft).key_id == used.key_id
 
 
 @pytest.mark.process
