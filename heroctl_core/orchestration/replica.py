@@ -139,6 +139,10 @@ class Replica:
 
     def finish(self, step: Step, error: str | None, *, is_transient: bool = False) -> None:
         """Record the result of a step. `is_transient` marks an outage of the cluster."""
+        if step.action is Action.START and step.digest != self.digest:
+            # The failures of the stable version must not count against its replacement.
+            self.retry_s[step] = self.clock.monotonic() + _RETRY_S
+            return
         is_cleanup = step.action in (Action.STOP, Action.REMOVE)
         if is_cleanup:
             self.cleanup_error = error

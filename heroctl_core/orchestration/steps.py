@@ -43,22 +43,30 @@ def select_retiring(
 
 
 def plan_steps(
-    order: Order, instances: Mapping[str, Instance], drained: Collection[str]
+    order: Order,
+    instances: Mapping[str, Instance],
+    drained: Collection[str],
+    never_ready: Collection[str],
 ) -> Iterator[Step]:
     """Yield the steps that are possible now, the most urgent first.
 
     `drained` are the retiring instances that no longer get traffic.
     """
-    wanted, running = order.digest, _select_running(instances)
+    wanted, stable, running = order.digest, order.allocation.stable, _select_running(instances)
     if wanted is not None and wanted not in running:
         if wanted not in instances:
             yield Step(Action.CREATE, wanted)
         elif not _select_conflicting(instances, wanted):
             yield Step(Action.START, wanted)
+    is_pending = wanted not in (None, stable) and (wanted in never_ready or wanted not in instances)
+    if is_pending and stable in instances and running <= {wanted}:
+        specs = [instances[key].config.version.spec for key in (stable, wanted) if key in instances]
+        if all(spec.may_overlap for spec in specs):
+            yield Step(Action.START, stable)  # It has exited, and its replacement may never serve.
     for digest in sorted(drained):
         yield Step(Action.STOP, digest)
     # The stable version is kept during a rollout, so that a rollback needs no registry or secret.
-    kept = set() if wanted is None else {wanted, order.allocation.stable}
+    kept = set() if wanted is None else {wanted, stable}
     for digest in sorted(instances.keys() - running - kept):
         yield Step(Action.REMOVE, digest)
 

@@ -151,7 +151,8 @@ class Supervisor:
             self._on_change()
         drained = replica.update_drains(retiring, is_reported=self._reported.get(job) == state)
         if order is not None and is_settled and may_start:
-            for step in plan_steps(order, replica.instances, drained | replica.select_stuck()):
+            stopping = drained | replica.select_stuck()
+            for step in plan_steps(order, replica.instances, stopping, replica.never_ready):
                 if self._clock.monotonic() >= replica.retry_s.get(step, 0.0):
                     self._start_step(replica, order, step)
                     break

@@ -115,3 +115,13 @@ def test_unhealthy_replica_is_not_restarted_by_default(monkeypatch: pytest.Monke
     host.problem = "connection refused"
     host.run(600)
     assert not host.replica.select_stuck()
+
+
+@pytest.mark.parametrize("error", [None, "cannot start"])
+def test_restart_of_a_replaced_version_is_paced_and_fails_no_rollout(
+    monkeypatch: pytest.MonkeyPatch, error: str | None
+) -> None:
+    host, step = Host(monkeypatch), Step(Action.START, "old")
+    host.replica.finish(step, error)
+    assert (host.replica.failures, host.replica.error) == (0, None)
+    assert host.replica.retry_s.keys() == {step} and host.replica.retry_s[step] > host.now_s

@@ -25,7 +25,10 @@ def build_instance(keys: dict[str, Any], *, is_running: bool, job: str = "web") 
 def decide(
     wanted: str | None, states: dict[str, str], old: dict[str, Any], new: dict[str, Any]
 ) -> list[str]:
-    """Return the steps for instances that are stopped, running or ready. `old` is stable."""
+    """Return the steps for instances that are stopped, running or ready. `old` is stable.
+
+    A hanging instance runs, but has never been ready.
+    """
     order = Order("m1", 1, Allocation(1, {"m1": wanted}, stable="old"), "127.0.0.1")
     instances = {
         digest: build_instance(old if digest == "old" else new, is_running=state != "stopped")
@@ -33,7 +36,8 @@ def decide(
     }
     ready = {digest for digest, state in states.items() if state == "ready"}
     retiring = select_retiring(order, instances, ready)
-    return [" ".join(step) for step in plan_steps(order, instances, retiring)]
+    hanging = {digest for digest, state in states.items() if state == "hanging"}
+    return [" ".join(step) for step in plan_steps(order, instances, retiring, hanging)]
 
 
 @pytest.mark.parametrize(
@@ -45,6 +49,10 @@ def decide(
         ("new", {"old": "running", "new": "running"}, []),
         ("new", {"old": "ready", "new": "ready"}, ["stop old"]),
         ("new", {"old": "stopped", "new": "ready"}, []),
+        ("new", {"old": "stopped", "new": "running"}, []),
+        ("new", {"old": "stopped", "new": "hanging"}, ["start old"]),
+        ("new", {"old": "stopped"}, ["create new", "start old"]),
+        ("new", {"old": "stopped", "other": "ready", "new": "hanging"}, []),
         ("new", {"old": "ready", "bad": "running", "new": "running"}, ["stop bad"]),
         ("old", {"old": "stopped", "new": "ready"}, ["start old"]),
         ("old", {"old": "ready", "new": "stopped"}, ["remove new"]),
@@ -62,6 +70,7 @@ def test_job_stops_first_unless_both_versions_may_overlap(keys: Any) -> None:
     assert decide("new", {"old": "ready"}, *keys) == ["create new"]
     assert decide("new", {"old": "ready", "new": "stopped"}, *keys) == ["stop old"]
     assert decide("new", {"old": "stopped", "new": "stopped"}, *keys) == ["start new"]
+    assert decide("new", {"old": "stopped", "new": "hanging"}, *keys) == []
 
 
 def test_backoff_doubles_up_to_a_minute() -> None:
