@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from heroctl_core.errors import Conflict, UsageError
-from heroctl_core.toolkit.jobs import is_run_by_heroctl
+from heroctl_core.toolkit.jobs import derive_status, is_run_by_heroctl
 from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
@@ -26,9 +26,14 @@ if TYPE_CHECKING:
 def restart_job(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         job = get_managed_job(client, name)
-        if job.revision <= client.restored_revision():
+        state = derive_status(job, client.restored_revision()).state
+        if state == "held":
             message = f"job {name} is held since a restore, and may run in another version"
             raise Conflict(message, hint="release it first: heroctl job resume --all")
+        if state == "failed":
+            message = f"the last rollout of job {name} failed, and a restart would repeat it"
+            hint = f"put a working spec, or: heroctl job revert {quote_last_argument(name)}"
+            raise Conflict(message, hint=hint)
         env = {**job.spec.get("env", {}), RESTART_VARIABLE: datetime.now(UTC).isoformat()}
         spec = {**job.spec, "env": env}
         written = client.jobs.put(name, spec, labels=job.labels, expect=job.revision)

@@ -256,3 +256,14 @@ def test_status_warns_if_a_rollout_would_not_wait_for_the_proxy(
     del status["warnings"]
     fleet.cp.jobs.put_status("web", status)
     assert "warning: the scheduler runs release 0.6.0" in cli("job", "status", "web").out
+
+
+def test_restart_does_not_repeat_a_failed_rollout(cli: Cli, fleet: SimulatedFleet) -> None:
+    for image in ("v1", "crash"):
+        fleet.put("db", image, machines=["a"], volumes=VOLUMES)
+        fleet.settle()
+    done = cli("job", "restart", "db")
+    assert done.code != 0 and "heroctl job revert db" in done.err
+    assert fleet.settle() == []
+    assert cli("job", "revert", "db").code == cli("job", "restart", "db").code == 0
+    assert fleet.settle() == ["stop db v1 on a", "start db v1 on a"]
