@@ -44,6 +44,9 @@ class Listeners:
         if self.address is not None and not is_ip_address(self.address):
             raise Invalid(f"{self.address!r} is not an IP address")
 
+    def _get_port(self, *, tls: bool) -> int:
+        return self.https_port if tls else self.http_port
+
 
 @dataclass(frozen=True, slots=True)
 class Site:
@@ -55,10 +58,11 @@ class Site:
 
 
 class Marker(NamedTuple):
-    """A host on the HTTP port that answers with a digest of the file."""
+    """A host that answers with a digest of the file, without TLS, with it (nginx only), or both."""
 
     host: str
     digest: str
+    tls_modes: Sequence[bool]
 
 
 def build_sites(table: RoutingTable | LoadedRoutes) -> tuple[list[Site], dict[str, str]]:
@@ -91,12 +95,13 @@ def render_nginx(sites: Sequence[Site], listeners: Listeners, marker: Marker | N
     for pool, name in names.items():
         # By default, one request that fails on every replica disables them all for 10 seconds.
         lines += _block(f"upstream {name}", [f"server {server} max_fails=0;" for server in pool])
-    for tls in sorted({site.tls for site in sites} | ({False} if marker else set())):
+    for tls in sorted({site.tls for site in sites} | set(marker.tls_modes if marker else ())):
         # nginx sends requests for unknown hosts to the first server of a port.
         lines += _block("server", [_format_nginx_listen(listeners, tls=tls), "return 404;"])
     if marker:
-        body = [_format_nginx_listen(listeners, tls=False), _format_nginx_name(marker.host)]
-        lines += _block("server", [*body, f'return 200 "{marker.digest}";'])
+        body = [_format_nginx_listen(listeners, tls=tls) for tls in marker.tls_modes]
+        body += [_format_nginx_name(marker.host), f'return 200 "{marker.digest}";']
+        lines += _block("server", body)
     for site in sites:
         body = [
             _format_nginx_listen(listeners, tls=site.tls),
@@ -155,7 +160,7 @@ def _escape_for_caddy(path: str) -> str:
 
 
 def _format_nginx_listen(listeners: Listeners, *, tls: bool) -> str:
-    port = listeners.https_port if tls else listeners.http_port
+    port = listeners._get_port(tls=tls)
     endpoint = join_address(listeners.address, port) if listeners.address else port
     return f"listen {endpoint}{' ssl' if tls else ''};"
 

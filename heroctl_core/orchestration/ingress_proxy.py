@@ -11,6 +11,7 @@ import http.client
 import logging
 import re
 import socket
+import ssl
 import time
 from collections.abc import Sequence
 from contextlib import closing
@@ -52,6 +53,8 @@ class LocalProxy:
         self._render, self._listeners, self._command = FORMATS[kind], listeners, reload
         self._file = ConfigFile(path, default_mode=0o644, reload=self._reload if reload else None)
         self._is_registered = is_registered
+        self._has_shared_certificate = kind == "nginx"  # Caddy would need one for the marker.
+        self._tls_modes = [False]  # of the marker
         # Several unregistered writers may share a proxy, which rejects a host that appears twice.
         self._host = MARKER_HOST if is_registered else f"{_hash(path.absolute())}.{MARKER_HOST}"
         self._failures = 0
@@ -71,9 +74,13 @@ class LocalProxy:
     def load(self, sites: Sequence[Site]) -> None:
         """Return once the proxy serves exactly `sites`, or raise HeroctlError."""
         marker = None
-        if self._is_registered or (self._command and not all(site.tls for site in sites)):
+        if not self._is_registered:
+            modes = {site.tls for site in sites if self._has_shared_certificate or not site.tls}
+            self._tls_modes = sorted(modes) if self._command else []
+        if self._tls_modes:
             # After a failure, an answer from the previous file must not pass for a new load.
-            marker = Marker(self._host, _hash((sites, self._listeners, self._failures)))
+            digest = _hash((sites, self._listeners, self._failures))
+            marker = Marker(self._host, digest, self._tls_modes)
         was_current, self._is_current = self._is_current, False
         is_written = self._file.write(self._render(sites, self._listeners, marker).encode())
         answer = self._probe() if marker else None
@@ -110,7 +117,7 @@ class LocalProxy:
         self._timeout_s = min(2 * self._timeout_s, _RELOAD_TIMEOUT_S)
         if digest in answers and set(answers[answers.index(digest) :]) - {digest, None}:
             raise MixedAnswers("the proxy answers from several files at once: restart the proxy")
-        port = self._listeners.http_port
+        port = self._listeners._get_port(tls=self._tls_modes[0])
         if any(answers):
             raise HeroctlError("the proxy did not load the new file: see its error log")
         if is_required:
@@ -120,9 +127,17 @@ class LocalProxy:
 
     def _probe(self) -> str | None:
         """Return the digest that the marker gives a new connection, or None."""
-        address, port = self._listeners.address or "127.0.0.1", self._listeners.http_port
+        return next(filter(None, (self._request_digest(tls=tls) for tls in self._tls_modes)), None)
+
+    def _request_digest(self, *, tls: bool) -> str | None:
+        address, port = self._listeners.address or "127.0.0.1", self._listeners._get_port(tls=tls)
         try:
             with closing(http.client.HTTPConnection(address, port, _CONNECT_TIMEOUT_S)) as link:
+                if tls:  # No certificate names the marker, and the request has no secret.
+                    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+                    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+                    link.connect()
+                    link.sock = context.wrap_socket(link.sock, server_hostname=self._host)
                 link.request("GET", "/", headers={"Host": self._host, "Connection": "close"})
                 text = link.getresponse().read(64).decode(errors="replace")
         except (OSError, http.client.HTTPException):

@@ -233,6 +233,19 @@ def test_unnamed_writer_survives_a_route_without_a_certificate(tmp_path: Path) -
         assert setup.cp.settings.list(PROXIES_PREFIX) == []
 
 
+def test_unnamed_writer_with_only_tls_routes_notices_a_failed_load(tmp_path: Path) -> None:
+    with run_setup("nginx", tmp_path) as setup:
+        cp, proxy = setup.cp, setup.proxy
+        put_route(cp, "steady", "steady", "steady.test", tls=True)
+        proxy.expect("web", "steady.test", tls=True)
+        wait(lambda: str(proxy.get("steady.test")).startswith("failed: ConnectionRefused"))
+        with socket.create_server((LOOPBACK, proxy.http_port)):
+            put_route(cp, "plain", "web", "plain.test")
+            wait(lambda: "route plain: the proxy did not load" in proxy.writer_log.read_text(), 60)
+            put_report(cp, "steady", LOOPBACK, steady=setup.backends["api"])
+            proxy.expect("api", "steady.test", tls=True)
+
+
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_taken_port_affects_only_the_route_that_needs_it(program: str, tmp_path: Path) -> None:
     with run_setup(program, tmp_path, "--name=edge") as setup:

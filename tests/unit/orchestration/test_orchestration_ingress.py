@@ -25,8 +25,8 @@ class Setup:
         self.cp, self.client, self.directory = cp, client, directory
         self.file = directory / "routes.conf"
 
-    def open_writer(self, *reload: str) -> IngressWriter:
-        return IngressWriter(self.client, "nginx", self.file, Listeners(), reload)
+    def open_writer(self) -> IngressWriter:
+        return IngressWriter(self.client, "nginx", self.file, Listeners())
 
     def update(self) -> dict[str, list[str]]:
         """Return the upstreams of each host and path."""
@@ -149,9 +149,10 @@ def test_only_registered_addresses_and_numeric_ports_are_used(
 
 @real_node_only
 def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
-    put_route(setup.cp, "shop", "web", "shop.test", tls=True)  # There is no marker to wait for.
+    put_route(setup.cp, "shop", "web", "shop.test", tls=True)  # Caddy then has no marker.
     runs, ready = setup.directory / "runs", setup.directory / "ready"
-    writer = setup.open_writer("sh", "-c", f"echo >> {runs}; cat {ready}")
+    reload = ("sh", "-c", f"echo >> {runs}; cat {ready}")
+    writer = IngressWriter(setup.client, "caddy", setup.file, Listeners(), reload)
     with pytest.raises(HeroctlError, match=r"exited with code 1: .*No such file"):
         writer.update()
     ready.touch()
