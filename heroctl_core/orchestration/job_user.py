@@ -32,6 +32,7 @@ class JobUser:
     name: str
     ids: Credentials
     directory: Path
+    home: str | None  # None unless the user owns it, which `nobody` does not
 
     def check_movable(self, volumes: Iterable[Path]) -> None:
         """Raise FileFault if `hand_over` would have to copy a volume to another file system."""
@@ -125,7 +126,8 @@ def _look_up(name: str, data_dir: Path) -> JobUser | None:
         if status.st_uid == entry.pw_uid or (_is_writable(status, ids) and not is_sticky):
             hint = "choose a --data-dir outside it, such as /var/lib/heroctl-agent"
             raise FileFault(f"the job user {name} can replace what is in {path}", hint=hint)
-    return JobUser(entry.pw_name, ids, directory)
+    has_home = (home := Path(entry.pw_dir)).is_dir() and home.stat().st_uid == entry.pw_uid
+    return JobUser(entry.pw_name, ids, directory, entry.pw_dir if has_home else None)
 
 
 def _is_writable(status: os.stat_result, ids: Credentials) -> bool:

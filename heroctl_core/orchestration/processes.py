@@ -90,6 +90,8 @@ class ProcessDriver:
             if variable not in {*spec.env, *spec.secrets}:
                 env[variable] = location
         work = self._provide(directory / "work", f"work-{config.name}")
+        if self._user is not None:
+            env.setdefault("HOME", self._user.home or work)
         arguments = (list(spec.command), env, work, self._user and self._user.ids)
         child = self._start_launcher(directory)
         assert child.stdin is not None and child.stdout is not None

@@ -79,6 +79,12 @@ def test_job_runs_as_nobody_outside_the_data_directory(data_dir: Path) -> None:
     assert find_user_warnings(data_dir, None) == ()
 
 
+def test_job_has_a_writable_home_unless_its_spec_names_another(data_dir: Path) -> None:
+    driver, script = build_driver(data_dir), 'test -w "$HOME" && echo writable || echo "$HOME"'
+    assert run_to_end(driver, data_dir, build_config(script)) == "writable\n"
+    assert run_to_end(driver, data_dir, build_config(script, env={"HOME": "/x"})) == "/x\n"
+
+
 def test_environment_applies_only_to_the_unprivileged_command(data_dir: Path) -> None:
     """The dynamic loader writes a file for each program that starts with these variables."""
     (traces := data_dir.parent / "traces").mkdir()
