@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -176,3 +177,16 @@ def test_failed_load_does_not_confirm_an_upstream_that_has_become_reachable(
     loader.converge(table, 2, 0)
     proxy.closed_ports, proxy.is_down = set(), True
     assert not loader.converge(table, 3, loader.retry_s).confirms("web", 2)
+
+
+def test_route_moves_to_another_port_only_once_a_replica_serves_it(
+    proxy: FakeProxy, loader: RouteLoader
+) -> None:
+    table = build_table(ROUTES, m1={"web": 1})
+    table = replace(table, routes={"web": replace(table.routes["web"], port=90)})
+    record = loader.converge(table, 2, 0)
+    assert proxy.served == {"web": ["[::1]:1"]} and record.confirms("web", 2)
+    assert "stays on port 80" in (record.find_route_error("web") or "")
+    updated = replace(table.machines["m1"], endpoints=(("web", 90, 3),))
+    assert not loader.converge(replace(table, machines={"m1": updated}), 3, 0).routes
+    assert proxy.served == {"web": ["[::1]:3"]}
