@@ -59,7 +59,7 @@ def plan_steps(
         elif not _select_conflicting(instances, wanted):
             yield Step(Action.START, wanted)
     is_pending = wanted not in (None, stable) and (wanted in never_ready or wanted not in instances)
-    if is_pending and stable in instances and running <= {wanted}:
+    if is_pending and stable and stable in instances and running <= {wanted}:
         specs = [instances[key].config.version.spec for key in (stable, wanted) if key in instances]
         if all(spec.may_overlap for spec in specs):
             yield Step(Action.START, stable)  # It has exited, and its replacement may never serve.
