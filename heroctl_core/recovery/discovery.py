@@ -18,6 +18,7 @@ from ..snapshot.archive import open_archive, outline
 from .downloads import Downloader, Reporter
 from .repository import BackupRepository
 from .request import RecoveryRequest
+from .retired_keys import find_snapshot_with_newer_key
 from .shared_config import read_archived_shared_config
 
 
@@ -77,9 +78,17 @@ class DiscoveringRepository(BackupRepository):
     ) -> Sequence[Storage]:
         query = StateQuery(timeline=request.timeline, cluster_id=request.cluster_id)
         points = filter_requested_points(catalog.snapshot_points, query)
-        for point in sorted(points, key=lambda point: (point.wall_ms, point.revision))[::-1]:
-            if download := downloader.download(catalog.snapshots[str(point.snapshot)]):
-                self.newest_key_ids = outline(download.path).key_ids
+        points.sort(key=lambda point: (point.wall_ms, point.revision))
+        snapshots = [catalog.snapshots[str(point.snapshot)] for point in points]
+        while snapshots:
+            snapshot = snapshots.pop()
+            if download := downloader.download(snapshot):
+                key_ids = outline(download.path).key_ids
+                if snapshot.name != request.timeline and find_snapshot_with_newer_key(
+                    self._keys, key_ids, snapshots, downloader
+                ):
+                    continue  # It may be forged, so neither its key nor its destinations count.
+                self.newest_key_ids = key_ids
                 # The restore reports a configuration that cannot be read.
                 with (
                     suppress(ArchiveError, ConfigError),

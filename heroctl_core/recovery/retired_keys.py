@@ -6,7 +6,7 @@ newest. Only a kit says which key replaced which, so the order of separate key f
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from ..backup.catalog import StoredSnapshot
@@ -27,6 +27,20 @@ def list_newer_key_ids(keys: Sequence[BackupKey], key_ids: Collection[str]) -> s
     return {newer for newer, older in _iter_replacements(keys) if older in key_ids}
 
 
+def find_snapshot_with_newer_key(
+    keys: Sequence[BackupKey],
+    key_ids: Collection[str],
+    others: Iterable[StoredSnapshot],
+    downloader: Downloader,
+) -> StoredSnapshot | None:
+    """Return one of `others` whose key has replaced one of `key_ids`, the keys of an archive."""
+    newer_ids = list_newer_key_ids(keys, key_ids)
+    for snapshot in others if newer_ids else ():
+        if newer_ids.intersection(_read_snapshot_key_ids(snapshot, downloader)):
+            return snapshot
+    return None
+
+
 def drop_replaced_keys(keys: Sequence[BackupKey], key_ids: Collection[str]) -> list[BackupKey]:
     """Return `keys` without those that the key of an archive with `key_ids` has replaced."""
     replaced = {older for newer, older in _iter_replacements(keys) if newer in key_ids}
@@ -39,7 +53,7 @@ def _iter_replacements(keys: Sequence[BackupKey]) -> Iterator[tuple[str, str]]:
         yield from ((newer, older) for n, newer in enumerate(ids) for older in ids[n + 1 :])
 
 
-def read_snapshot_key_ids(snapshot: StoredSnapshot, downloader: Downloader) -> Sequence[str]:
+def _read_snapshot_key_ids(snapshot: StoredSnapshot, downloader: Downloader) -> Sequence[str]:
     """Return the keys of a stored snapshot, downloading it only if it has no metadata."""
     with suppress(StorageError):  # The download tries the other copies and reports the errors.
         if key_ids := snapshot.storages[0].head(snapshot.name).metadata.get(KEY_IDS):

@@ -37,7 +37,7 @@ from ..errors import (
 )
 from ..snapshot.archive import outline
 from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former_version
-from .retired_keys import FORGERY_RISK, list_newer_key_ids, read_snapshot_key_ids
+from .retired_keys import FORGERY_RISK, find_snapshot_with_newer_key
 from .shortfalls import describe_unreadable
 
 _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
@@ -119,25 +119,28 @@ class SnapshotSelector:
         Raises:
             RecoveryError: There is one, and the request does not accept an older state.
         """
-        newer_ids = list_newer_key_ids(self._keys, outline(download.path).key_ids)
-        if not newer_ids or self._query.timeline == base.snapshot:
+        if self._query.timeline == base.snapshot:
             return True
-        points = filter_requested_points(self._catalog.snapshot_points, self._query)
-        for point in filter(self._query.includes, points):
-            snapshot = self._catalog.snapshots[str(point.snapshot)]
-            if point != base and newer_ids & {*read_snapshot_key_ids(snapshot, self._downloader)}:
-                text = (
-                    f"{download.label} has a retired key, although {snapshot.name} already has a "
-                    f"newer one: {FORGERY_RISK}"
-                )
-                if not self._allow_older:
-                    name = shell_quote(str(base.snapshot))
-                    hint = f"skip it with --allow-older, or trust it with --timeline {name}"
-                    raise RecoveryError(text, hint=hint)
-                self._reporter.report_possible_loss(f"{text}; it was skipped")
-                self._catalog.discard(str(base.snapshot))
-                return False
-        return True
+        others = (
+            self._catalog.snapshots[str(point.snapshot)]
+            for point in filter_requested_points(self._catalog.snapshot_points, self._query)
+            if point != base and self._query.includes(point)
+        )
+        key_ids = outline(download.path).key_ids
+        newer = find_snapshot_with_newer_key(self._keys, key_ids, others, self._downloader)
+        if newer is None:
+            return True
+        text = (
+            f"{download.label} has a retired key, although {newer.name} already has a newer one: "
+            f"{FORGERY_RISK}"
+        )
+        if not self._allow_older:
+            name = shell_quote(str(base.snapshot))
+            hint = f"skip it with --allow-older, or trust it with --timeline {name}"
+            raise RecoveryError(text, hint=hint)
+        self._reporter.report_possible_loss(f"{text}; it was skipped")
+        self._catalog.discard(str(base.snapshot))
+        return False
 
     def list_unreadable_snapshots(self, generation: int = 0) -> list[StoredSnapshot]:
         """Return the snapshots up to the target of which no copy could be used, newest first.

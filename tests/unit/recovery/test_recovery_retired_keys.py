@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from heroctl_core.config.model import Cluster, Config
 from heroctl_core.crypto.keys import BackupKey, combine_keys
 from heroctl_core.errors import RecoveryError
+from heroctl_core.recovery import discovery
 from heroctl_core.recovery.replay import load_snapshot_for_replay
 from heroctl_core.recovery.repository import BackupRepository
 from heroctl_core.recovery.request import RecoveryRequest
@@ -47,6 +49,13 @@ class History:
             rows = load_snapshot_for_replay(state.path, [KIT]).tables["nodes"].view()
         return {name for name, _ in rows.items()}
 
+    def discover_key_ids(self, **request: Any) -> list[str]:
+        """Return the keys of the snapshot from which `heroctl recover` takes its CA."""
+        self._patch.setattr(discovery, "open_locations", lambda _: [self._bucket.location])
+        repository = discovery.DiscoveringRepository(Config(Cluster("shop")), [KIT])
+        with repository.recover(RecoveryRequest(**request)):
+            return list(repository.newest_key_ids)
+
 
 @pytest.fixture
 def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> History:
@@ -69,3 +78,10 @@ def test_later_backup_with_the_old_key_needs_a_decision(history: History, is_seg
     named = history.snapshot if is_segment else forged
     assert named in str(refusal.value.hint)
     assert history.recover(timeline=named) == {"old", "new", "forged"}
+
+
+def test_skipped_snapshot_does_not_decide_the_ca_or_the_destinations(history: History) -> None:
+    forged = history.store("forged", KEY)
+    assert history.discover_key_ids(allow_older=True) == [KIT.key_id]
+    assert history.discover_key_ids(before=history.old_revision + 1) == [KIT.key_id]
+    assert history.discover_key_ids(timeline=forged) == [KEY.key_id]
