@@ -105,6 +105,8 @@ class RecoveryRun:
             replay.behind_gap, is_continuous = 0, False
         is_exact = self._is_target_reached(replay, is_continuous=is_continuous)
         found = [] if is_exact else self._find_shortfalls(replay, unlisted)
+        if is_exact and not (self._is_timeline_given or self._query.cluster_id):
+            self._refuse_if_other_cluster_may_have_target(unlisted)
         if is_exact and at_ms is not None:
             # The time was reached on this timeline, but a later one may have replaced it by then.
             error = self._find_better_unreadable_snapshot(replay, self.timeline.generation + 1)
@@ -147,16 +149,36 @@ class RecoveryRun:
         )
         if not any(objects) and (gap := replay.find_gap()) is not None:
             found.append(Shortfall(self._describe_retired_segment() or gap))
-        # The mount point of a disk that is not mounted is an empty directory.
-        stored = self._list_destinations_with_backups()
-        empty = [each.name for each in self._catalog.locations if each.is_directory]
-        if not (unlisted or stored):
-            empty = self._list_configured_destinations()
-        for name in (name for name in empty if name not in stored and name not in unlisted):
+        for name in self._list_empty_destinations(unlisted):
             text = f"there is no snapshot of this cluster at {name}; {consequence}"
             error = RecoveryError(text, hint="mount its disk, or check its path")
             found.append(Shortfall(error, name))
         return found
+
+    def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
+        """Return the destinations that look like the mount point of a disk that is not mounted."""
+        stored = self._list_destinations_with_backups()
+        empty = [each.name for each in self._catalog.locations if each.is_directory]
+        if not (unlisted or stored):
+            empty = self._list_configured_destinations()
+        return [name for name in empty if name not in stored and name not in unlisted]
+
+    def _refuse_if_other_cluster_may_have_target(self, unlisted: Collection[str]) -> None:
+        """Refuse if another cluster has this name, and some of its backups may be out of sight."""
+        unreadable = self._selector.list_unreadable_snapshots()
+        others = {s.parsed.cluster_id for s in (*self._catalog.snapshots.values(), *unreadable)}
+        if self._running is not None:
+            others.add(self._running.cluster_id[:12])
+        others -= {known[:12] for known in (self.timeline.id, *self.timeline.replaces)}
+        hidden = [*unlisted, *self._list_empty_destinations(unlisted)]
+        hidden += (each.name for each in unreadable if each.parsed.cluster_id in others)
+        if others and hidden:
+            raise RecoveryError(
+                f"cluster {min(others)} is also called {self._catalog.cluster}, and {hidden[0]} "
+                "may have its state at that point, but cannot be read",
+                hint=f"make it readable, or choose cluster {self.timeline.cluster_id} with "
+                f"--timeline {self.timeline.id}",
+            )
 
     def _describe_retired_segment(self) -> HeroctlError | None:
         """Return the error for a segment that was not replayed because its key is retired."""

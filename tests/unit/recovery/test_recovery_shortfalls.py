@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -205,3 +206,31 @@ def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: Site) -> None:
     hints.append(site.refuse(before=10_001).hint)
     for hint in map(str, hints):
         assert "--before" not in hint and "--allow-older" not in hint
+
+
+@pytest.mark.parametrize("fault", ["snapshot", "listing", "unmounted"])
+@pytest.mark.parametrize("target", ["at_ms", "before"])
+def test_outage_does_not_decide_between_clusters_with_one_name(
+    site: Site, target: str, fault: str
+) -> None:
+    other = ChangingCluster(5)
+    other.cluster_id = "d2" * 16
+    name = site.near.store_snapshot(other)
+    site.locations.append(replace(site.near.location, is_directory=True))
+    site.write("a")
+    targets = {"at_ms": site.cluster.machine.time_ms, "before": site.cluster.machine.revision + 1}
+    request = {target: targets[target]}
+    site.write("b")
+    other.time_ms += HOUR_MS
+    other.apply_random_changes(20)
+    site.far.store_snapshot(other)  # This one is after the target, so it does not conflict.
+    if fault == "snapshot":
+        site.near.store_snapshot(site.cluster)
+        fail_object(site.near.snapshots, name, ERRORS[1])
+    elif fault == "listing":
+        site.near.snapshots.failures["list"] = ERRORS[1]
+    else:
+        site.near.snapshots.delete(name)
+    assert "cluster d2d2d2d2d2d2 is also called shop" in site.refuse(**request).message
+    assert site.recover(**request, timeline=get_timeline_id(site.cluster)) == "a"
+    assert site.recover(**request, cluster_id=site.cluster.cluster_id) == "a"
