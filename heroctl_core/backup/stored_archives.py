@@ -493,9 +493,10 @@ def _delete_snapshot(
     # Until its record is updated, self-repair would take the deleted snapshot for a lost one.
     marker, recorder = f"{DELETING_PREFIX}{retention.name}/{name}", replace(actor, operator=True)
     backups.change(marker, lambda _: {"destination": retention.name, "name": name}, recorder)
-    result = retention.delete([name], actor)
-    backups.change(marker, lambda _: None, recorder)
-    return result
+    try:
+        return retention.delete([name], actor)
+    finally:
+        backups.change(marker, lambda _: None, recorder)
 
 
 def call_in_parallel(

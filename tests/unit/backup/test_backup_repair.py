@@ -288,6 +288,16 @@ def test_deleted_snapshot_stays_deleted_even_if_a_round_runs_meanwhile(
     assert not get_snapshot_file(node).exists() and not node.list_findings()
 
 
+def test_snapshot_is_still_repaired_after_its_deletion_failed(
+    node: RepairingNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node.stores["near"], "delete", fail_with(StorageUnavailable("near: 503")))
+    delete_snapshot(node, node.newest.name)
+    get_snapshot_file(node).unlink()
+    node.repair(HOUR_S)
+    assert get_snapshot_file(node).exists()
+
+
 def test_deletion_during_the_upload_wins(
     node: RepairingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
