@@ -135,7 +135,7 @@ def derive_safety(
     }
     summary = None
     if uploads is not None:
-        lags = [_lower_lag(lag, evidence, archives, uploads.now_ms) for lag in uploads.exposures]
+        lags = [lower_lag(lag, evidence, archives, uploads.now_ms) for lag in uploads.exposures]
         summary = replace(uploads, exposures=tuple(lags), conditions=conditions)
         revisions |= {lag.destination: lag.sent_revision for lag in lags if lag.sent_revision}
         lowered |= {lag.destination for lag in lags if lag.is_lowered}
@@ -145,7 +145,7 @@ def derive_safety(
     return Safety(point, summary, revisions, lowered)
 
 
-def _lower_lag(
+def lower_lag(
     lag: DestinationLag, evidence: BackupEvidence, archives: list[Archive], now_ms: int
 ) -> DestinationLag:
     """Return the lag up to the first finding after the destination's newest intact snapshot.

@@ -21,6 +21,7 @@ from ...raft.interface import Replicator
 from ...state.audit import is_restore
 from ..position import ClusterPosition
 from ..rehearsal import refuse_in_rehearsal
+from ..safety import lower_lag, read_evidence
 from .lag import DestinationLag
 
 FLUSH_TIMEOUT_S: Final = 10.0
@@ -157,6 +158,10 @@ class ContinuousBackup(Service):
         if flushed is None and threads is not None:
             complete = (lag.sent_revision for lag in lags if lag.waiting_since_ms is None)
             flushed = min(complete, default=machine.revision)
+        if lags:  # Changes that follow known damage were uploaded, but cannot be restored.
+            evidence = read_evidence(self._backups, status.lineage[-1].number)
+            archives = evidence.judge_archives()
+            lags = [lower_lag(lag, evidence, archives, machine.time_ms) for lag in lags]
         return ClusterPosition(
             status.cluster_id,
             tuple((generation.number, generation.restore_id) for generation in status.lineage),

@@ -12,7 +12,9 @@ from continuous_node import ContinuousNode, put, store_first_backup
 from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.continuous.lag import DestinationLag
+from heroctl_core.backup.findings import build_finding
 from heroctl_core.backup.position import ClusterPosition
+from heroctl_core.catalogue.backups import change_damage
 from heroctl_core.errors import StorageUnavailable, UsageError
 
 
@@ -72,6 +74,14 @@ def test_flush_of_an_idle_cluster_stores_nothing(node: ContinuousNode) -> None:
 def test_destination_that_does_not_answer_stays_behind(node: ContinuousNode) -> None:
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     assert open_backup(node).flush().behind == ["far"]
+
+
+def test_destination_with_known_damage_stays_behind(node: ContinuousNode) -> None:
+    [*_, segment] = node.changes["far"].list()
+    finding = build_finding(segment.name, node.clock.time_ms(), "verification")
+    change_damage(node.backups, "far", lambda damage: damage.add([finding]))
+    position = open_backup(node).flush()
+    assert (position.behind, position.stored["far"]) == (["far"], finding.after)
 
 
 @pytest.mark.parametrize(("needs_all", "waited_s"), [(True, flush.FLUSH_TIMEOUT_S), (False, 2)])
