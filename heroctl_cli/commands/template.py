@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import signal
+import stat
 import sys
 from collections.abc import Collection
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -12,6 +14,7 @@ import click
 from heroctl_core.errors import UsageError
 from heroctl_core.toolkit.config_files import ConfigFile
 from heroctl_core.toolkit.documents import read_text_file
+from heroctl_core.toolkit.files import wrap_os_errors
 
 from ..cluster import connection
 from ..terminal import output
@@ -35,7 +38,8 @@ from ..values.templates import ValueTemplate
 @click.option(
     "--mode",
     metavar="OCTAL",
-    help="The file's mode. Default: 600, unless the file has another that excludes other users.",
+    help="The file's mode. Default: its present one unless that would make a secret public, "
+    "otherwise 600.",
 )
 @click.option("--owner", metavar="USER[:GROUP]", help="The file's owner. Default: its present one.")
 @click.option(
@@ -70,14 +74,27 @@ def command(
     target = build_target(Path(path), mode, owner, check, then)
     if target.path.exists() and target.path.samefile(file):
         raise UsageError("--to would overwrite the template")
-    _write_and_reload(target, template.render(reader.read), is_first=True)
+    _write_and_reload(target, template, template.render(reader.read), is_first=True)
     if watch:
         _keep_current(target, template, reader)
 
 
-def _write_and_reload(target: ConfigFile, content: bytes, *, is_first: bool = False) -> None:
+def _write_and_reload(
+    target: ConfigFile, template: ValueTemplate, content: bytes, *, is_first: bool = False
+) -> None:
+    with wrap_os_errors(target.path):
+        mode = stat.S_IMODE(target.path.stat().st_mode) if target.path.is_file() else 0
+    is_public = target.mode is None and bool(mode & stat.S_IRWXO)
+    has_secrets = any(selector.kind == "secret" for selector in template.selectors)
+    if is_public and not has_secrets:
+        target = replace(target, mode=mode)  # Its reader may be any user.
     is_written = target.write(content)
     if is_written or is_first:
+        if is_public and has_secrets:
+            output.warn(
+                f"{target.path} has secrets, so a change sets its mode from {mode:o} to 600: "
+                "if another user must read it, pass --owner or --mode"
+            )
         text = f"{target.path}: {'written' if is_written else 'unchanged'}"
         result = {"file": str(target.path), "written": is_written}
         output.print_stream_item(result, text=lambda _: text)
@@ -95,7 +112,7 @@ def _keep_current(target: ConfigFile, template: ValueTemplate, reader: FirstRead
     def refresh() -> None:
         content = template.render(read)
         monitor.select(template.selectors)
-        _write_and_reload(target, content)
+        _write_and_reload(target, template, content)
 
     monitor.select(template.selectors)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))

@@ -46,6 +46,7 @@ _SOCKET_PATH_BYTES_MAX: Final = 107 if IS_LINUX else 103
 _MACOS_OPEN_MAX: Final = 10_240  # macOS reports an unlimited hard limit, but rejects it as soft.
 _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1  # from <sys/un.h> of macOS
 _XUCRED: Final = struct.Struct("2Ih16I")  # version, user id, number of groups, groups
+_ACL_ATTRIBUTE: Final = "system.posix_acl_access"
 _SEEK_LOCK: Final = threading.Lock()
 
 
@@ -105,6 +106,16 @@ def evict_from_page_cache(fd: int) -> None:
     """Make the next reads of a synced file come from the disk. Only Linux can do this."""
     if sys.platform == "linux":
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def copy_acl(source: Path, fd: int) -> None:
+    """Give an open file the POSIX ACL of `source`, if it has one. Only Linux can do this."""
+    if sys.platform == "linux":
+        try:
+            os.setxattr(fd, _ACL_ATTRIBUTE, os.getxattr(source, _ACL_ATTRIBUTE))
+        except OSError as error:
+            if error.errno not in (errno.ENODATA, errno.ENOTSUP):
+                raise
 
 
 def read_at(fd: int, length: int, offset: int) -> bytes:

@@ -65,6 +65,8 @@ class ConfigFile:
                         with suppress(PermissionError):  # Only root may give a file away.
                             os.fchown(file.fd, *kept)
                     os.fchown(file.fd, *self.owner)
+                if old and mode == old_mode:
+                    portable.copy_acl(target, file.fd)
                 file.write(content)
                 if self.check:
                     self.check(file.partial)

@@ -35,14 +35,21 @@ def read_mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-@pytest.mark.parametrize(("old", "new"), [(0o640, 0o640), (0o644, 0o600)])
-def test_mode_is_kept_unless_new_values_would_be_public(
-    render: Any, target: Path, old: int, new: int
+@pytest.mark.parametrize(
+    ("kind", "old", "new"),
+    [("secret", 0o640, 0o640), ("secret", 0o644, 0o600), ("setting", 0o644, 0o644)],
+)
+def test_mode_is_kept_unless_new_secrets_would_be_public(
+    cli: Any, served: ServedNode, write: Any, target: Path, kind: str, old: int, new: int
 ) -> None:
-    render("one")
+    template = write("t.j2", f"{{{{ {kind}('a') }}}}")
+    target.write_text("one")
     target.chmod(old)
-    assert "unchanged" in render("one").out and read_mode(target) == old
-    assert "written" in render("two").out and read_mode(target) == new
+    for value, outcome, mode in (("one", "unchanged", old), ("two", "written", new)):
+        getattr(served.node, f"{kind}s").put("a", value)
+        done = cli("template", template, "--to", target)
+        assert outcome in done.out and read_mode(target) == mode
+        assert ("--mode" in done.err) == (old != new)
 
 
 def test_mode_and_owner_can_be_chosen(render: Any, target: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import struct
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,17 @@ def test_mode_and_owner_are_given_or_preserved(tmp_path: Path) -> None:
     assert not ConfigFile(path).write(b"1") and ConfigFile(path).write(b"2")
     status = path.stat()
     assert (stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid) == (0o640, *owner)
+
+
+def test_reader_with_an_acl_entry_keeps_its_access(tmp_path: Path) -> None:
+    """This is the ACL that `setfacl -m u:33:r` gives a file with mode 600."""
+    entries = [(1, 6, -1), (2, 4, 33), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    (path := tmp_path / "app.conf").touch()
+    os.setxattr(path, "system.posix_acl_access", acl)
+    assert ConfigFile(path).write(b"1")
+    assert os.getxattr(path, "system.posix_acl_access") == acl
+    assert ConfigFile(path, mode=0o600).write(b"1") and stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
 def test_failed_check_keeps_the_old_file(tmp_path: Path) -> None:
