@@ -38,7 +38,15 @@ _CREDENTIAL: Final = re.compile(
 _PLAIN_COMMAND: Final = re.compile(
     r"""(?:[^;&|<>()`\\'"]|\\[^nt]|'[^']*'|"(?:[^"\\]|\\["\\])*")*"""
 )
-_DATABASES: Final = ("postgres", "postgis", "mysql", "mariadb", "mongo")
+_DATABASES: Final = (
+    *("postgres", "postgresql", "postgis", "pgvector", "timescaledb", "mysql", "mariadb", "mongo"),
+    *("mongodb", "cassandra", "clickhouse-server", "couchdb", "influxdb", "minio", "neo4j"),
+)
+# These words in a service's name, image or command suggest that it is meant to run once.
+_ONE_TIME_WORD: Final = re.compile(
+    r"(?i)(?<![a-z])(?<!--)(?:migrat(?:e|or|ions?)|seed(?:s|er)?|init(?:db)?|setup|bootstrap|reset"
+    r"|restore|loaddata|fixtures|upgrade|flyway|liquibase|createbuckets?)(?![a-z])"
+)
 _PORT: Final = re.compile(r"(?:0\.0\.0\.0:)?(?:([0-9]{1,5}):)?([0-9]{1,5})(?:/tcp)?")
 _NAMED_VOLUME: Final = re.compile(r"([A-Za-z0-9][\w.-]+):(/[^:]+?)/?(?::([\w,]+))?")
 _MEMORY: Final = re.compile(r"([0-9]{1,15}(?:\.[0-9]+)?) ?([kmg]?)i?b?", re.IGNORECASE)
@@ -233,10 +241,10 @@ class ServiceConverter:
         self._spec["resources"] = {"memory_mb": math.ceil(size_bytes / MIB)}
 
     def _check_keeps_data(self) -> None:
-        """Report the common images whose data survives a new container only under Compose."""
-        program = re.split("[:@]", self._spec["image"].rpartition("/")[2])[0]
+        """Refuse the common images whose data survives a new container only under Compose."""
+        program = _get_program_name(self._spec["image"])
         if program in _DATABASES and not self.volume_names:
-            self.notes.append("without a volume, its data is lost at each rollout")
+            raise UnsupportedService("without a volume, its data would be lost at each rollout")
         if program == "rabbitmq" and self.volume_names and "hostname" in self._service:
             raise UnsupportedService("RabbitMQ finds its data by its host name, which would change")
 
@@ -252,6 +260,12 @@ class ServiceConverter:
         ):
             raise UnsupportedService(RUNS_ONCE)
         if restart not in ("always", "unless-stopped", "any") and not is_server:
+            program = _get_program_name(self._spec["image"])
+            if _ONE_TIME_WORD.search(f"{self._name} {program} {self._spec.get('command', '')}"):
+                raise UnsupportedService(
+                    "it seems to run once, but a job starts again whenever it exits: "
+                    "add restart: always if it keeps running"
+                )
             self.notes.append("as a job, it starts again whenever it exits")
 
     def _read_section(
@@ -272,6 +286,10 @@ def _shorten_volume(entry: dict[str, Any]) -> str:
         source = f"{entry.get('type')} {source}"
     is_read_only = str(entry.get("read_only")).lower() == "true"
     return f"{source}:{entry.get('target')}{':ro' * is_read_only}"
+
+
+def _get_program_name(image: str) -> str:
+    return re.split("[:@]", image.rpartition("/")[2])[0]
 
 
 def _add_default_registry(image: str) -> str:

@@ -248,7 +248,7 @@ def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
 @pytest.mark.parametrize(
     ("service", "image"),
     [
-        ("{image: 'postgres:17.2'}", "docker.io/library/postgres:17.2"),
+        ("{image: 'nginx:1.27'}", "docker.io/library/nginx:1.27"),
         ("{image: ghcr.io/a/b}", "ghcr.io/a/b"),
         ("{image: 'registry:5000/a'}", "registry:5000/a"),
         ("{image: localhost/a}", "localhost/a"),

@@ -51,6 +51,26 @@ def test_service_that_cannot_run_as_written_is_left_out(
     assert SECRET not in done.err
 
 
+@pytest.mark.parametrize(
+    ("service", "is_imported"),
+    [
+        ("a: {image: a, command: ./manage.py loaddata demo}", False),
+        ("a: {image: a, command: [rails, 'db:migrate']}", False),
+        ("a: {image: shop/migrations}", False),
+        ("db_seed: {image: a}", False),
+        ("db_seed: {image: a, restart: always}", True),
+        ("a: {image: a, command: migrate-and-serve, expose: [80]}", True),
+        ("a: {image: 'seed/a:init', command: worker --init-file /etc/seedbox}", True),
+    ],
+)
+def test_one_time_command_without_a_restart_policy_is_left_out(
+    cli: Any, service: str, is_imported: bool
+) -> None:
+    done = cli("import", "-", stdin=f"services: {{{service}}}")
+    assert (done.code == 0) == is_imported
+    assert ("add restart: always" in done.err) != is_imported
+
+
 def test_summary_comes_last_and_states_each_fact_once(cli: Any) -> None:
     text = """
 services:
@@ -131,5 +151,6 @@ services:
   queue: {image: rabbitmq, hostname: queue, volumes: ["queue:/var/lib/rabbitmq"]}
 """
     done = cli("import", "-", "--machine", "m", stdin=text)
-    assert "warning: service db: without a volume, its data is lost" in done.err
+    assert "not imported: service db: without a volume, its data would be lost" in done.err
+    assert "imported 2 of 4 services: kept, metrics" in done.err
     assert "not imported: service queue: RabbitMQ finds its data by its host name" in done.err
