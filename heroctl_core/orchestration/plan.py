@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from ..toolkit.jobs import KEEP, Allocation, JobVersion
+from ..toolkit.jobs import KEEP, Allocation, JobSpec, JobVersion
 from .machines import Machine, collect_replicas, list_unreported
 from .proxies import JobProxies
 from .report import MAX_FAILURES, ReplicaReport
@@ -74,6 +74,13 @@ class Observation:
         """Return the report of `machine`, if it was made under the current allocation."""
         replica = self.replicas.get(machine)
         return replica if replica and replica.order == self.allocation_revision else None
+
+    def find_lost_port(self, spec: JobSpec) -> str | None:
+        """Describe a route whose port `spec` lacks, but the stable or a ready version has."""
+        old = self.allocation or Allocation(0)
+        digests = {old.stable, *(d for name, d in old.machines.items() if self.is_ready(name, d))}
+        served = [p for d, v in old.versions.items() if d in digests for p in v.spec.ports.values()]
+        return self.proxies.find_missing_port(spec.ports.values(), among=served)
 
 
 def find_restore_obstacle(
@@ -174,7 +181,8 @@ def plan_allocation(
             m for m in wanted if assignments.get(m) == digest and not seen.is_loaded(m, digest)
         ]
         assignments |= dict.fromkeys(broken, stable)
-        _replace_next(assignments, wanted, goal, seen)
+        if not seen.find_lost_port(versions[stable].spec):
+            _replace_next(assignments, wanted, goal, seen)
 
     available = [name for name in wanted if seen.is_available(name)]
     if available and all(

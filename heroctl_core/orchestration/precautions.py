@@ -23,10 +23,8 @@ def find_shortage(
     spec, old, placed = target.spec, seen.allocation, list_placed(seen)
     if old is not None and (old.job_revision, old.target) == (job_revision, target.digest):
         return None  # It has begun.
-    if old and placed and spec.replicas and (stable := old.versions.get(old.stable or "")):
-        served = stable.spec.ports.values()
-        if problem := seen.proxies.find_missing_port(spec.ports.values(), among=served):
-            return problem
+    if placed and spec.replicas and (problem := seen.find_lost_port(spec)):
+        return problem
     for name in filter(seen.is_available, list_assignments(seen)):
         # This agent would ignore the whole allocation, even an order to stop.
         if keys := seen.machines[name].list_unknown_keys(spec):

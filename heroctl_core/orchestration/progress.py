@@ -106,6 +106,8 @@ def _choose_state(
     target, stable, assignments = allocation.target, allocation.stable, allocation.machines
     if allocation.failure:
         outcome = f"; rollback to {stable}" if stable and spec.update.rollback else ""
+        if stable and outcome and seen.find_lost_port(allocation.versions[stable].spec):
+            outcome += " waits until no route needs a port that it lacks"
         outcome = "; the previous check still applies" if stable == target else outcome
         return "failed", f"version {target} {allocation.failure}{outcome}"
     leaving = [name for name in assignments if name not in wanted]

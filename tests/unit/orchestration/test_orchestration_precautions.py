@@ -109,6 +109,19 @@ def test_change_that_removes_a_routed_port_replaces_nothing(fleet: SimulatedFlee
     assert "start web v2 on a" in fleet.settle()
 
 
+def test_rollback_and_revert_wait_for_a_route_that_needs_the_new_port(
+    fleet: SimulatedFleet,
+) -> None:
+    deploy(fleet, "web", replicas=2)
+    fleet.cp.ingress.put("site", host="web.test", job="web", port=81)
+    deploy(fleet, "web", "crash", replicas=2, ports={"http": 81}, env={"ON": "b"})
+    assert fleet.find_images("web") == {"a": "crash", "b": "v1"}
+    assert "waits until no route needs a port" in fleet.read_status("web").message
+    assert deploy(fleet, "web", replicas=2) == []
+    fleet.cp.ingress.put("site", host="web.test", job="web", port=80)
+    assert fleet.settle() == ["stop web crash on a", "start web v1 on a"]
+
+
 def test_route_to_a_missing_port_is_not_stable_behind_a_proxy(fleet: SimulatedFleet) -> None:
     fleet.put("web")
     fleet.cp.ingress.put("site", host="web.test", job="web", port=81)
