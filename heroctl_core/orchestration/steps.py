@@ -60,8 +60,8 @@ def plan_steps(
             yield Step(Action.START, wanted)
     is_pending = wanted not in (None, stable) and (wanted in never_ready or wanted not in instances)
     if is_pending and stable and stable in instances and running <= {wanted}:
-        specs = [instances[key].config.version.spec for key in (stable, wanted) if key in instances]
-        if all(spec.may_overlap for spec in specs):
+        pair = [item for digest, item in instances.items() if digest in (stable, wanted)]
+        if all(item.config.version.spec.may_overlap for item in pair):
             yield Step(Action.START, stable)  # It has exited, and its replacement may never serve.
     for digest in sorted(drained):
         yield Step(Action.STOP, digest)
