@@ -5,6 +5,7 @@ Values are compared rather than files, because the operator may have edited serv
 
 from __future__ import annotations
 
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -14,7 +15,8 @@ from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.crypto.keys import BackupKey, expand_keys, load_key_file
-from heroctl_core.errors import RecoveryError, WrongKey
+from heroctl_core.errors import Busy, RecoveryError, WrongKey
+from heroctl_core.raft.datadir.directory import DataDirectory
 
 from ..terminal import output
 from .node_options import NodeOptions
@@ -30,7 +32,7 @@ def load_existing_config(node: NodeOptions) -> Config | None:
     """Return the configuration of the machine's node, or None if its setup has not completed.
 
     Raises:
-        RecoveryError: The node has another address or name than `node` asks for.
+        RecoveryError: The node was removed, or has another address or name than `node` asks for.
         WrongKey: The node does not have the given key.
     """
     if not node.files.config_file.exists():
@@ -39,6 +41,10 @@ def load_existing_config(node: NodeOptions) -> Config | None:
     files = replace(node.files, data_dir=config.node.data_dir)
     if not (files.has_state or is_joining(config)):
         return None
+    if (files.data_dir / "removed.json").exists():
+        # A node that runs has only the marker of an earlier generation.
+        with suppress(Busy), closing(DataDirectory.open_existing(files.data_dir)) as data_dir:
+            data_dir.check_not_removed()
     listen = node.choose_address() if node.address else config.raft.listen
     advertised = node.choose_advertised(listen) or (listen if node.address else None)
     for what, actual, requested in (

@@ -21,6 +21,7 @@ from heroctl_core.config.load import load
 from heroctl_core.config.model import Backup, Config, Raft, Tls
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
+from heroctl_core.raft.datadir.directory import DataDirectory
 from tests.harness.link_proxy import LinkProxy
 from tests.harness.polling import wait
 from tests.harness.site import Machine, Site, find_loopback_addresses
@@ -84,6 +85,13 @@ def debian_name(monkeypatch: pytest.MonkeyPatch) -> str:
     )
     monkeypatch.setattr("heroctl_cli.setup.node_options._check_can_listen", lambda _: None)
     return "web-a"
+
+
+def test_removed_node_does_not_count_as_set_up(cli: Cli, first: Machine) -> None:
+    with closing(DataDirectory.open_existing(load(first.config_file).node.data_dir)) as data_dir:
+        data_dir.write_marker("removed", {"index": 7})
+    done = cli(*init(first, "--if-needed"))
+    assert done.code == 9 and "was removed from cluster prod" in done.err
 
 
 def test_repeated_init_changes_nothing_and_writes_no_second_kit(cli: Cli, tmp_path: Path) -> None:
