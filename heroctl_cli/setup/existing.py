@@ -5,7 +5,6 @@ Values are compared rather than files, because the operator may have edited serv
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -15,8 +14,8 @@ from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.crypto.keys import BackupKey, expand_keys, load_key_file
-from heroctl_core.errors import Busy, RecoveryError, WrongKey
-from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.errors import RecoveryError, WrongKey
+from heroctl_core.node.offline import check_not_removed
 
 from ..terminal import output
 from .node_options import NodeOptions
@@ -41,10 +40,7 @@ def load_existing_config(node: NodeOptions) -> Config | None:
     files = replace(node.files, data_dir=config.node.data_dir)
     if not (files.has_state or is_joining(config)):
         return None
-    if (files.data_dir / "removed.json").exists():
-        # A node that runs has only the marker of an earlier generation.
-        with suppress(Busy), closing(DataDirectory.open_existing(files.data_dir)) as data_dir:
-            data_dir.check_not_removed()
+    check_not_removed(files.data_dir)
     listen = node.choose_address() if node.address else config.raft.listen
     advertised = node.choose_advertised(listen) or (listen if node.address else None)
     for what, actual, requested in (

@@ -9,7 +9,7 @@ from __future__ import annotations
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from pathlib import Path
@@ -375,6 +375,14 @@ def read_cluster_id(data_dir: Path) -> str | None:
     """Return the id of the directory's cluster, or None if it has none. Its node may be running."""
     identity = read_identity(data_dir)
     return None if identity is None else identity.cluster_id
+
+
+def check_not_removed(path: Path) -> None:
+    """Raise RecoveryError if the directory's node has learned that it is no longer a member."""
+    if (path / "removed.json").exists():
+        # A node that runs can have only the marker of an earlier generation.
+        with suppress(Busy), closing(DataDirectory.open_existing(path)) as data_dir:
+            data_dir.check_not_removed()
 
 
 def classify_data_dir(path: Path) -> DataDirStage:
