@@ -85,8 +85,14 @@ def find_objection(
             f"timeline {end.timeline} stored revision {end.revision} at {end.destination} at "
             f"{rfc3339(end.time_ms)}"
         )
-        if is_rival_recovery(own, end) or has_earlier_recovery_continued(own, end, claims):
-            return RestoreRefusal(f"this cluster was recovered twice: {stored}", restore_again)
+        twice = f"this cluster was recovered twice: {stored}"
+        if is_rival_recovery(own, end):
+            return RestoreRefusal(twice, restore_again)
+        if has_earlier_recovery_continued(own, end, claims):
+            # A second disaster looks the same if the restore could not read a destination.
+            path = next(claim.path for claim in claims if claim.timeline == end.timeline)
+            keep_own = f"if its machines are permanently gone, delete {path} at every destination"
+            return RestoreRefusal(twice, f"{restore_again}; or, {keep_own}")
         if has_stored_since_restore(own, end):
             return RestoreRefusal(
                 f"the previous cluster was not destroyed: {stored}, after the restore",

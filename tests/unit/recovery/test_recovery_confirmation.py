@@ -91,6 +91,14 @@ def test_recovery_whose_first_uploads_the_restore_saw_in_part_refuses() -> None:
     )
 
 
+def test_second_disaster_with_missed_writes_names_a_way_to_keep_this_node() -> None:
+    parent, rival = build_end(2, "p"), build_end(3, "r")
+    own = replace(OWN, lineage=((2, "p"), (3, "b")), seen={parent.timeline: parent.revision - 1})
+    assert "delete claims/x at every destination" in object_to(build_claim(parent), parent, own=own)
+    assert not object_to(parent, own=own)
+    assert "claims/" not in object_to(build_claim(rival), rival, own=own)
+
+
 def test_claim_refuses_until_its_recovery_is_known_to_be_decided() -> None:
     earlier, winner = build_end(2, "e"), build_end(2, "w")
     assert "delete claims/x at far" in object_to(build_claim(earlier), build_end(1, "a"))
