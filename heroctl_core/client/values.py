@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ..errors import Denied, HeroctlError, NotApplied, NotFound, UsageError
+from ..errors import HeroctlError, NotApplied, NotFound, UsageError
 
 if TYPE_CHECKING:
     from .blocking.client import Client
@@ -20,12 +20,7 @@ def fetch_value_documents(
         NotApplied: The node is too old for this request, or there is no quorum.
         HeroctlError: The node cannot show a stored value exactly.
     """
-    documents: Sequence[Mapping[str, Any]]
-    try:
-        documents = _request_values(client, selection, "?consistency=linearizable")["items"]
-    except UsageError:  # A node of 0.6.0 does not know the query parameter.
-        documents = _request_values(client, selection, "")["items"]
-        _check_empty_prefixes(client, selection, documents)
+    documents: Sequence[Mapping[str, Any]] = _request_values(client, selection, None)["items"]
     return documents
 
 
@@ -34,7 +29,7 @@ def fetch_stale_value_documents(
 ) -> tuple[Sequence[Mapping[str, Any]], float]:
     """Return the documents in one node's state, and by how many seconds they can be behind."""
     try:
-        body = _request_values(client, selection, "?consistency=stale")
+        body = _request_values(client, selection, {"consistency": "stale"})
     except UsageError as error:  # A node of 0.6.0 does not know the query parameter.
         message = "the node is too old to return stale values"
         raise NotApplied(message, hint="upgrade the nodes") from error
@@ -54,25 +49,11 @@ def watch_changed_names(client: Client, kind: str, notify: Callable[[str | None]
             notify(change.name)
 
 
-def _check_empty_prefixes(
-    client: Client, selection: Mapping[str, Sequence[str]], documents: Sequence[Mapping[str, Any]]
-) -> None:
-    """Raise Denied for a forbidden prefix. A node of 0.6.0 refuses only forbidden names."""
-    for kind in ("secret", "setting"):
-        names = [document["name"] for document in documents if document["kind"] == kind]
-        for prefix in selection.get(f"{kind}_prefixes", ()):
-            if not any(name.startswith(prefix) for name in names):
-                try:
-                    client.request("POST", "/v1/values", body={f"{kind}s": [prefix + "x"]})
-                except Denied as error:
-                    error.message = f"the token may not read every {kind} under {prefix}"
-                    raise
-
-
-def _request_values(client: Client, selection: Mapping[str, Sequence[str]], query: str) -> Any:
+def _request_values(
+    client: Client, selection: Mapping[str, Sequence[str]], query: Mapping[str, str] | None
+) -> Any:
     try:
-        # As part of the path, a parameter is sent even if it has its default value.
-        response = client.request("POST", f"/v1/values{query}", body=selection)
+        response = client.request("POST", "/v1/values", query=query, body=selection)
     except NotFound as error:
         message = "the node is too old to read values from one revision"
         raise NotApplied(message, hint="upgrade the nodes") from error

@@ -17,21 +17,20 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core import Applied, Client
+from heroctl_core import Applied
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import CommandRejected, Denied, HeroctlError, NotApplied, UsageError
+from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied, UsageError
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
 from heroctl_core.recovery.shared_config import read_archived_shared_config
 from heroctl_core.server import schemas
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.snapshot.archive import Outline, open_archive, outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
-from heroctl_core.toolkit.variables import fetch_value_documents
 from tests.harness.forked import ForkedCluster
 from tests.harness.releases import FIRST, LATEST, OLDEST, PREVIOUS, install_release
 from tests.harness.s3_server import s3_server
@@ -171,19 +170,6 @@ def test_released_node_sends_every_key_that_is_declared_as_required(
                     checked.append(route.path)
     assert {"/v1/status", "/v1/backup/status", "/v1/backup/runs"} <= {*checked}
     assert not differences, "\n".join(differences)
-
-
-@pytest.mark.parametrize("previous", [LATEST], ids=["latest"], indirect=True)
-def test_forbidden_prefix_is_not_empty_on_a_released_node(previous: Path, tmp_path: Path) -> None:
-    rule = {"resource": "setting", "name": "other/*", "actions": ["read"]}
-    with run_cluster(tmp_path, previous) as cluster, cluster.nodes["node-1"].client() as operator:
-        operator.settings.put("shop/a", 1)
-        operator.request("PUT", "/v1/acl/policies/web", body={"rules": [rule]})
-        created = operator.request("PUT", "/v1/acl/tokens/web", body={"policies": ["web"]})
-        with Client(f"http://{cluster.nodes['node-1'].api}", token=created.body["token"]) as client:
-            assert fetch_value_documents(client, {"setting_prefixes": ["other/"]}) == []
-            with pytest.raises(Denied, match="shop/"):
-                fetch_value_documents(client, {"setting_prefixes": ["other/", "shop/"]})
 
 
 # Requests that need schema 8, which the first release lacks.
