@@ -42,10 +42,11 @@ _DATABASES: Final = (
     *("postgres", "postgresql", "postgis", "pgvector", "timescaledb", "mysql", "mariadb", "mongo"),
     *("mongodb", "cassandra", "clickhouse-server", "couchdb", "influxdb", "minio", "neo4j"),
 )
-# These words in a service's name, image or command suggest that it is meant to run once.
-_ONE_TIME_WORD: Final = re.compile(
-    r"(?i)(?<![a-z])(?<!--)(?:migrat(?:e|or|ions?)|seed(?:s|er)?|init(?:db)?|setup|bootstrap|reset"
-    r"|restore|loaddata|fixtures|upgrade|flyway|liquibase|createbuckets?)(?![a-z])"
+_DATABASE_COMMANDS: Final = (*_DATABASES, "mysqld", "mariadbd", "mongod", "influxd", "server")
+# A service with such a name, image or subcommand is meant to run once.
+_ONE_TIME_NAME: Final = re.compile(
+    r"(?:db[-_:])?(?:init|setup|reset|upgrade)|initdb|loaddata|flyway|liquibase|createbuckets?"
+    r"|(?:\./)?(?:(?:db[-_:])?seed(?:s|er)?|(?:[\w-]+[-_:])?migrat(?:e|or|ions?))(?:\.sh|\.py)?"
 )
 _PORT: Final = re.compile(r"(?:0\.0\.0\.0:)?(?:([0-9]{1,5}):)?([0-9]{1,5})(?:/tcp)?")
 _NAMED_VOLUME: Final = re.compile(r"([A-Za-z0-9][\w.-]+):(/[^:]+?)/?(?::([\w,]+))?")
@@ -244,7 +245,11 @@ class ServiceConverter:
         """Refuse the common images whose data survives a new container only under Compose."""
         program = _get_program_name(self._spec["image"])
         if program in _DATABASES and not self.volume_names:
-            raise UnsupportedService("without a volume, its data would be lost at each rollout")
+            command = self._spec.get("command", [program])[0]
+            if command.startswith("-") or command in _DATABASE_COMMANDS:
+                raise UnsupportedService("without a volume, its data would be lost at each rollout")
+            # The image also has clients, which keep no data.
+            self.notes.append("without a volume, its data is lost at each rollout")
         if program == "rabbitmq" and self.volume_names and "hostname" in self._service:
             raise UnsupportedService("RabbitMQ finds its data by its host name, which would change")
 
@@ -260,8 +265,9 @@ class ServiceConverter:
         ):
             raise UnsupportedService(RUNS_ONCE)
         if restart not in ("always", "unless-stopped", "any") and not is_server:
-            program = _get_program_name(self._spec["image"])
-            if _ONE_TIME_WORD.search(f"{self._name} {program} {self._spec.get('command', '')}"):
+            names = [self._name, _get_program_name(self._spec["image"])]
+            names += _list_final_subcommands(self._spec.get("command", []))
+            if any(map(_ONE_TIME_NAME.fullmatch, names)):
                 raise UnsupportedService(
                     "it seems to run once, but a job starts again whenever it exits: "
                     "add restart: always if it keeps running"
@@ -290,6 +296,12 @@ def _shorten_volume(entry: dict[str, Any]) -> str:
 
 def _get_program_name(image: str) -> str:
     return re.split("[:@]", image.rpartition("/")[2])[0]
+
+
+def _list_final_subcommands(command: Sequence[str]) -> list[str]:
+    """Return the words before the first option of the last step, which decides when it exits."""
+    last_step = re.split(r"[;&|\n]|sh -\w*c ", " ".join(command).strip())[-1]
+    return last_step.partition(" -")[0].split()
 
 
 def _add_default_registry(image: str) -> str:

@@ -58,7 +58,13 @@ def test_service_that_cannot_run_as_written_is_left_out(
         ("a: {image: a, command: [rails, 'db:migrate']}", False),
         ("a: {image: shop/migrations}", False),
         ("db_seed: {image: a}", False),
+        ("a: {image: a, command: [sh, -c, 'wait-for db && alembic upgrade head']}", False),
         ("db_seed: {image: a, restart: always}", True),
+        ("a: {image: a, command: [sh, -c, './manage.py migrate && celery worker']}", True),
+        ("a: {image: a, command: celery worker -Q migrations}", True),
+        ("a: {image: a, command: dumb-init php bootstrap.php}", True),
+        ("a: {image: a, command: /sbin/init}", True),
+        ("password-reset-mailer: {image: a}", True),
         ("a: {image: a, command: migrate-and-serve, expose: [80]}", True),
         ("a: {image: 'seed/a:init', command: worker --init-file /etc/seedbox}", True),
     ],
@@ -69,6 +75,17 @@ def test_one_time_command_without_a_restart_policy_is_left_out(
     done = cli("import", "-", stdin=f"services: {{{service}}}")
     assert (done.code == 0) == is_imported
     assert ("add restart: always" in done.err) != is_imported
+
+
+@pytest.mark.parametrize(
+    ("command", "is_imported"),
+    [("-c fsync=on", False), ("postgres -p 1", False), ("[sh, -c, ./dump-hourly]", True)],
+)
+def test_database_image_needs_a_volume_only_as_a_server(
+    cli: Any, command: str, is_imported: bool
+) -> None:
+    done = cli("import", "-", stdin=f"services: {{a: {{image: postgres, command: {command}}}}}")
+    assert (done.code == 0) == is_imported and "without a volume" in done.err
 
 
 def test_summary_comes_last_and_states_each_fact_once(cli: Any) -> None:
