@@ -16,7 +16,7 @@ from heroctl_core.toolkit import portable
 from ..cluster import connection
 from ..values.environment import add_mapping_options, assign_variables, parse_sources
 from ..values.outages import FirstReader, add_outage_options
-from ..values.selection import StoredValue, read_values
+from ..values.selection import StoredValue
 
 # These hold or lead to this process's credentials, which the command must not inherit.
 _CREDENTIAL_VARIABLES: Final = (
@@ -73,10 +73,6 @@ def command(
         _check_sizes(assigned)
         return inherited | {name.encode(): value.data for name, value in assigned.items()}
 
-    def read_environment() -> dict[bytes, bytes]:
-        with reader.open_client() as client:
-            return build_environment(read_values(client, selectors))
-
     environment = build_environment(reader.read(selectors))
     if not restart_on_change:
         _replace_process(arguments, environment)
@@ -84,9 +80,10 @@ def command(
     from ..values.changes import ChangeMonitor
     from ..values.restarting import RestartingCommand
 
-    monitor = ChangeMonitor(reader.open_client)
+    later, monitor = reader.follow(), ChangeMonitor(reader.open_client)
     monitor.select(selectors)
-    return RestartingCommand(arguments, environment).run(monitor, read_environment)
+    restarting = RestartingCommand(arguments, environment)
+    return restarting.run(monitor, lambda: build_environment(later.read(selectors)))
 
 
 def _check_sizes(assigned: Mapping[str, StoredValue]) -> None:

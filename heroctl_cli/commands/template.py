@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import stat
 import sys
-from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,8 +18,7 @@ from heroctl_core.toolkit.files import wrap_os_errors
 from ..cluster import connection
 from ..terminal import output
 from ..values.changes import ChangeMonitor
-from ..values.outages import FirstReader, add_outage_options
-from ..values.selection import Selector, StoredValue, read_values
+from ..values.outages import FirstReader, LaterReader, add_outage_options
 from ..values.target import COMMAND_TIMEOUT_S, build_target
 from ..values.templates import ValueTemplate
 
@@ -44,7 +42,8 @@ from ..values.templates import ValueTemplate
 @click.option("--owner", metavar="USER[:GROUP]", help="The file's owner. Default: its present one.")
 @click.option(
     "--check", metavar="COMMAND",
-    help="A shell command that must accept the new file. Its path replaces {}, or is appended.",
+    help="A shell command that must accept the new file. Its path replaces {}, or is appended. "
+    "For a complete nginx.conf: 'nginx -t -c {}'.",
 )  # fmt: skip
 @click.option(
     "--then", metavar="COMMAND",
@@ -74,9 +73,11 @@ def command(
     target = build_target(Path(path), mode, owner, check, then)
     if target.path.exists() and target.path.samefile(file):
         raise UsageError("--to would overwrite the template")
-    _write_and_reload(target, template, template.render(reader.read), is_first=True)
-    if watch:
-        _keep_current(target, template, reader)
+    content = template.render(reader.read)
+    later = reader.follow() if watch else None
+    _write_and_reload(target, template, content, is_first=True)
+    if later:
+        _keep_current(target, template, later, ChangeMonitor(reader.open_client))
 
 
 def _write_and_reload(
@@ -101,16 +102,13 @@ def _write_and_reload(
     target.reload_if_due()
 
 
-def _keep_current(target: ConfigFile, template: ValueTemplate, reader: FirstReader) -> None:
+def _keep_current(
+    target: ConfigFile, template: ValueTemplate, reader: LaterReader, monitor: ChangeMonitor
+) -> None:
     """Render again after each change, until a signal ends the process."""
-    monitor = ChangeMonitor(reader.open_client)
-
-    def read(selectors: Collection[Selector]) -> list[StoredValue]:
-        with reader.open_client() as client:
-            return read_values(client, selectors)
 
     def refresh() -> None:
-        content = template.render(read)
+        content = template.render(reader.read)
         monitor.select(template.selectors)
         _write_and_reload(target, template, content)
 

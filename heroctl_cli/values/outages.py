@@ -1,4 +1,4 @@
-"""Make the first read of a program's values during an outage: wait, or accept stale values."""
+"""Read a program's values during an outage: wait, accept stale values, or keep lost ones."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from typing import Any, Final, TypeVar
 import click
 
 from heroctl_core import Client
-from heroctl_core.errors import HeroctlError, NoLeader, ReadOnly, Unreachable
+from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.errors import HeroctlError, NoLeader, NotApplied, ReadOnly, Unreachable
 from heroctl_core.toolkit.text import format_age
 
 from ..cluster import connection
@@ -35,10 +36,19 @@ class FirstReader:
         self._allow_stale, self._is_stale = allow_stale, False
         # A wrong address fails at once, unless the user has asked to wait.
         self._waits_for_node = wait_s is not None
+        self._values: list[StoredValue] = []
         self._wait_s = (0 if allow_stale else _DEFAULT_WAIT_S) if wait_s is None else wait_s
 
     def read(self, selectors: Collection[Selector]) -> list[StoredValue]:
         """Return the selected values, all from one revision."""
+        self._values = self._read_current_or_stale(selectors)
+        return self._values
+
+    def follow(self) -> LaterReader:
+        """Return the reader for the updates of the values that were read last."""
+        return LaterReader(self.open_client, self._values)
+
+    def _read_current_or_stale(self, selectors: Collection[Selector]) -> list[StoredValue]:
         if self._is_stale:  # A template reads several times, and the user has been warned.
             with self.open_client() as client:
                 return read_stale_values(client, selectors)[0]
@@ -71,6 +81,44 @@ class FirstReader:
                     output.print_notice(f"waiting up to {self._wait_s:g} s: {error.message}")
                 has_reported = True
             time.sleep(_RETRY_DELAY_S)
+
+
+class LaterReader:
+    """The reader that keeps a running program's values current.
+
+    A node that lost its data may return as a new, empty cluster. A value that is missing there was
+    lost rather than deleted, so reads fail until it is back or a backup has been restored.
+    """
+
+    def __init__(self, open_client: Callable[[], Client], values: list[StoredValue]) -> None:
+        self._open_client = open_client
+        with open_client() as client:
+            cluster_id = _read_cluster_id(client)
+        self._seen_in = {(value.kind, value.name): cluster_id for value in values}
+
+    def read(self, selectors: Collection[Selector]) -> list[StoredValue]:
+        """Return the selected values from one revision, or raise NotApplied if some were lost."""
+        with self._open_client() as client:
+            cluster_id, is_restored = _read_cluster_id(client), client.restored_revision() > 0
+            values = read_values(client, selectors)
+            if _read_cluster_id(client) != cluster_id:
+                raise NotApplied("the node became a new cluster while the values were being read")
+        present = {(value.kind, value.name): cluster_id for value in values}
+        absent = self._seen_in.keys() - present.keys()
+        missing = [key for key in absent if any(each.matches(*key) for each in selectors)]
+        if not is_restored and any(self._seen_in[key] != cluster_id for key in missing):
+            raise NotApplied(
+                "the node belongs to a new cluster that lacks some of the values: restore a "
+                "backup, put them again, or restart this command to do without them"
+            )
+        for key in missing:
+            del self._seen_in[key]
+        self._seen_in |= present
+        return values
+
+
+def _read_cluster_id(client: Client) -> str:
+    return TypedApi(client).get_status()["cluster_id"]
 
 
 def add_outage_options(function: F) -> F:

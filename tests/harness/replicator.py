@@ -61,6 +61,7 @@ class InMemoryReplicator:
         self._output = OutputBuffers()
         self._lock = threading.RLock()
         self.restore_id = "00" * 16  # Change it to simulate another or a restored cluster.
+        self.cluster_id = "00" * 16
         self._index = 1  # The leader's no-op entry.
         self._time_ms = 0
         self._mode = Mode.NORMAL
@@ -171,7 +172,7 @@ class InMemoryReplicator:
                     ),
                 ),
                 lineage=(Generation(1, self.restore_id),),
-                cluster_id="00" * 16,
+                cluster_id=self.cluster_id,
                 state_ahead_s=(self.time_ms() - self.clock_ms()) / 1000,
             )
 

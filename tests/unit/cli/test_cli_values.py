@@ -326,3 +326,37 @@ def test_watched_template_survives_an_outage(write: Any, tmp_path: Path) -> None
                 wait_for_text(target, "three")
             process.terminate()
             assert process.wait() == 0
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("command", "is_restored"), [("template", True), ("template", False), ("exec", False)]
+)
+def test_values_that_a_new_cluster_lacks_are_kept_until_they_return(
+    served: ServedNode, write: Any, tmp_path: Path, command: str, is_restored: bool
+) -> None:
+    node, target = served.node, tmp_path / "out"
+    template = write("t.j2", "[{{ settings('shop/').values() | join }}]")
+    arguments = {
+        "template": (template, "--to", target, "--watch"),
+        "exec": (
+            *("--settings", "shop/", "--restart-on-change", "--"),
+            *("sh", "-c", 'printf "[$A$B]" > out; exec sleep 60'),
+        ),
+    }
+    node.settings.put("shop/a", "a")
+    node.settings.put("shop/b", "b")
+    with start(tmp_path, command, *arguments[command]):
+        wait_for_text(target, "[ab]")
+        with node.replicator._lock:  # No reader may see only one of the two changes.
+            node.replicator.cluster_id = "11" * 16
+            node.settings.delete("shop/b")
+        wait_for_text(tmp_path / "log", "new cluster that lacks")
+        assert target.read_text() == "[ab]"
+        if is_restored:
+            node.restored_revision = lambda: 1
+        else:
+            node.settings.put("shop/b", "c")
+            wait_for_text(target, "[ac]")
+            node.settings.delete("shop/b")
+        wait_for_text(target, "[a]")
