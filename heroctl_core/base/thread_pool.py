@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -24,7 +24,8 @@ class DaemonThreadPool(Executor):
 
     def __init__(self, size: int, name: str = "heroctl-pool") -> None:
         self._size, self._name = size, name
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()  # None tells the threads to exit.
+        # None tells the threads to exit. gevent may replace the class after this module's import.
+        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._idle = threading.Semaphore(0)
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
@@ -48,7 +49,7 @@ class DaemonThreadPool(Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Refuse further work, and let the threads exit once the queue is empty."""
-        with self._lock, suppress(Empty):
+        with self._lock, suppress(queue.Empty):
             self._is_shut_down = True
             while cancel_futures:
                 if job := self._jobs.get_nowait():
@@ -65,7 +66,7 @@ class DaemonThreadPool(Executor):
             self._threads.append(thread)
 
 
-def _run_jobs(jobs: SimpleQueue[_Job | None], idle: threading.Semaphore) -> None:
+def _run_jobs(jobs: queue.SimpleQueue[_Job | None], idle: threading.Semaphore) -> None:
     while job := jobs.get():
         _run_job(*job)
         del job  # An idle thread must not keep the result or the pool's owner alive.

@@ -7,6 +7,7 @@ place and runs again, when it is this node's turn.
 from __future__ import annotations
 
 import logging
+import queue  # Its classes are looked up at each use, because gevent may replace them later.
 import threading
 import time
 import traceback
@@ -15,7 +16,6 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from dataclasses import replace
-from queue import Empty, SimpleQueue
 from typing import Final
 
 from .. import limits
@@ -67,7 +67,7 @@ class CallQueue:
         # Callers take no lock, because a signal handler may make a call on the same thread.
         self._lock = threading.Lock()
         self._queue: deque[QueuedWrite] = deque()  # Finished writes leave when they reach the head.
-        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         self._is_closed = False
         self._caller = threading.local()  # Its `last` is the thread's newest submitted write.
@@ -155,7 +155,7 @@ class CallQueue:
                 if self._is_closed and not self._queue:
                     self._thread = None
                     return
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 self._wakeups.get(timeout=wait_s)
 
     def advance(self) -> float | None:

@@ -42,8 +42,14 @@ class RemoteLocks:
         register_fork_cleanup(self)
 
     def reset_after_fork(self) -> None:
-        """Create a new thread pool, because the parent's threads do not survive a fork."""
-        self._threads = DaemonThreadPool(_THREADS, "heroctl-locks")
+        """Forget the thread pool, because the parent's threads do not survive a fork."""
+        self._pool: DaemonThreadPool | None = None
+
+    @property
+    def _threads(self) -> DaemonThreadPool:
+        """The pool, created on first use: one from before gevent's patching would block it."""
+        self._pool = self._pool or DaemonThreadPool(_THREADS, "heroctl-locks")
+        return self._pool
 
     def _send_write(self, method: str, path: str, body: object = None, **options: Any) -> Any:
         call = build_call(method, path, body=body, **options)

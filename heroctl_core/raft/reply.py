@@ -7,6 +7,7 @@ blocked thread and `OutcomeFuture` for all other callers.
 
 from __future__ import annotations
 
+import queue  # Its classes are looked up at each use, because gevent may replace them later.
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -14,7 +15,6 @@ from concurrent.futures import Future, InvalidStateError
 from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import suppress
 from operator import attrgetter
-from queue import Empty, SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
 
 from ..base.callbacks import GuardedFuture
@@ -88,7 +88,7 @@ class BlockingReply:
         self._outcome: Outcome | BaseException | None = None
         # Not a Lock: free-threaded Python spins before blocking on one, which halves write
         # throughput.
-        self._gate: SimpleQueue[None] = SimpleQueue()
+        self._gate: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def done(self) -> bool:
         """Return whether the write has completed."""
@@ -128,7 +128,7 @@ class BlockingReply:
         """
         try:
             self._gate.get(timeout=timeout_s)
-        except Empty:
+        except queue.Empty:
             self.has_timed_out = True
             raise TimeoutError(f"the write did not complete within {timeout_s:g} s") from None
         self._callers.wake_next()
@@ -159,9 +159,9 @@ class EngineFuture(GuardedFuture[T]):
 
     def result(self, timeout: float | None = None) -> T:
         """Wait for the result like `Future.result`, but without waiting on the condition."""
-        completed: SimpleQueue[Future[T]] = SimpleQueue()
+        completed: queue.SimpleQueue[Future[T]] = queue.SimpleQueue()
         self.add_done_callback(completed.put)
-        with suppress(Empty):
+        with suppress(queue.Empty):
             # A negative timeout would raise an error.
             completed.get(timeout=timeout and max(timeout, 0))
         return super().result(0)

@@ -170,3 +170,22 @@ def test_child_of_a_c_fork_cannot_read_a_frozen_node(tmp_path: Path) -> None:
             assert run_in_child(ctypes.PyDLL(None).fork, read) == 0
     finally:
         sys.setswitchinterval(interval_s)
+
+
+def test_lock_works_in_a_child_that_gevent_patches_after_the_fork(served: ServedNode) -> None:
+    """gunicorn does this with `--preload --worker-class gevent`."""
+    child = "from gevent import monkey; monkey.patch_all(); cp.lock('b').release()"
+    run_program(served, "os.fork", "cp.lock('a').release()", child, "assert not cp.locks.list()")
+
+
+def test_node_works_if_gevent_patches_after_the_imports(tmp_path: Path) -> None:
+    program = """
+import signal, sys, heroctl_core.catalogue.call_queue, heroctl_core.raft.reply
+from gevent import monkey; monkey.patch_all()
+signal.alarm(60)
+extension = heroctl_core.Extension("a", lambda *_: {})
+with heroctl_core.ControlPlane.open(data_dir=sys.argv[1], extensions=[extension]) as cp:
+    cp.settings.put("a", 1)
+    cp.extensions["a"].call(b"")
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path], check=True, timeout=120)
