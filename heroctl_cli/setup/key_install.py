@@ -54,7 +54,8 @@ def install_key(config: Config, kit: BackupKey) -> bool:
     if not _is_service():
         return False
     had_quorum = _has_quorum(before[0])
-    with _take_turn() if had_quorum else nullcontext():
+    grants_locks = had_quorum and before[0]["fencing"] != "unconfirmed"
+    with _take_turn() if grants_locks else nullcontext():
         _restart_service(kit, had_quorum=had_quorum)
     return True
 

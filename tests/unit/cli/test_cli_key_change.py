@@ -166,6 +166,23 @@ def test_node_is_restarted_under_a_cluster_wide_lock(
         assert held == ["heroctl/key-install"] and not node.locks.list()
 
 
+def test_unconfirmed_cluster_restarts_without_the_lock_that_it_cannot_grant(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = model.Backup(encryption_key_file=(write_key(tmp_path / "backup.key", OLD),))
+    status = {"mode": "NORMAL", "fencing": "unconfirmed"}
+    keys, restarts = {"key_ids": [OLD.key_id], "outdated_members": []}, []
+    for name, replacement in {
+        "_ask_node": lambda: (status, keys),
+        "_is_service": lambda: True,
+        "_take_turn": lambda: pytest.fail("it waited for the lock"),
+        "_restart_service": lambda _, had_quorum: restarts.append(had_quorum),
+    }.items():
+        monkeypatch.setattr(f"heroctl_cli.setup.key_install.{name}", replacement)
+    assert install_key(model.Config(node=model.Node(data_dir=tmp_path), backup=backup), KIT)
+    assert restarts == [True]
+
+
 def test_finish_refuses_the_previous_kit_once_a_newer_one_is_installed(
     cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
