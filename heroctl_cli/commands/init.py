@@ -10,13 +10,11 @@ import click
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.redaction import redact
-from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.shared import SharedConfig
 from heroctl_core.crypto.keys import generate_key
 from heroctl_core.errors import RecoveryError, StorageError, UsageError
-from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.node import offline
 from heroctl_core.node.destination_check import check_new_destinations
 from heroctl_core.node.first_start import refuse_while_members_dial
@@ -26,12 +24,12 @@ from heroctl_core.recovery.shared_config import (
     store_initial_shared_config,
 )
 
-from ..cluster import connection
 from ..setup import existing
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination
 from ..setup.keys import KIT_FILE_NAME, format_kit
 from ..setup.node_files import check_writable
 from ..setup.node_options import NodeOptions, add_node_options
+from ..setup.service_check import check_service_can_back_up
 from ..terminal import output
 
 
@@ -107,8 +105,8 @@ def create_cluster(
     ]
     summary = f"created cluster {cluster} with node {config.node.name} and key {key.key_id}"
     node.print_result(summary, config, steps, key_id=key.key_id, kit=str(kit))
-    if node.start and url is not None:
-        _check_service_can_write(effective.backup.storage[0])
+    if node.start:
+        check_service_can_back_up(config)
 
 
 def _check_service_owns(directory: Path | None, node: NodeOptions) -> None:
@@ -121,19 +119,6 @@ def _check_service_owns(directory: Path | None, node: NodeOptions) -> None:
             f"{directory} belongs to root, not to the service's user: nothing was changed",
             hint=f"chown -R {user} {shell_quote(directory)}",
         )
-
-
-def _check_service_can_write(storage: model.Storage) -> None:
-    """Let the running service check the destination, because it may do less than root."""
-    with connection.connect_to_local_node(timeout_s=TRANSFER_TIMEOUT_S) as client:
-        findings = TypedApi(client).examine_backups()["items"]
-    for finding in findings:
-        if finding["level"] == "fail" and finding["subject"] == storage.name:
-            raise StorageError(
-                f"the node is running, but cannot store backups: {finding['text']}",
-                hint="give the service access (for a directory, ReadWritePaths= in systemctl edit "
-                "heroctl-server), restart it, and run heroctl backup doctor",
-            )
 
 
 def _is_complete(present: model.Config) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 
 import click
 
@@ -20,6 +21,7 @@ from heroctl_core.recovery.facts import ProbedPeer
 from ..setup import existing
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_default_port, add_node_options
+from ..setup.service_check import check_service_can_back_up
 from ..terminal import output
 
 
@@ -55,8 +57,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
             f"{member} uses the earlier key {key_id}, which is right only until heroctl key finish "
             "has run: otherwise do not start this node, because that machine is an impostor"
         )
-    if peer.name == config.node.name:
-        raise UsageError(f"the node at {member} is named {peer.name} too", hint="change --name")
+    _check_no_rival([peer, *_probe_others(peer, config, [key])], config)
     _check_reachable_by(peer.members, config)
     config = add_peers(config, peer.members)
 
@@ -66,6 +67,22 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     node.start_if_requested()
     summary = f"node {config.node.name} joins cluster {cluster} when its server starts"
     node.print_result(summary, config, ["check that it is a voter: heroctl status"])
+    if node.start:
+        check_service_can_back_up(config)
+
+
+def _check_no_rival(running: Iterable[ProbedPeer], config: Config) -> None:
+    """Raise UsageError if a running member has the new node's name or address."""
+    for peer in running:
+        if peer.address == config.raft.advertised:
+            raise UsageError(
+                f"the member {peer.name} already runs at {peer.address}",
+                hint="pass this machine's own address as --address or --advertise",
+            )
+        if peer.name == config.node.name:
+            raise UsageError(
+                f"the node at {peer.address} is named {peer.name} too", hint="change --name"
+            )
 
 
 def _check_reachable_by(members: Iterable[str], config: Config) -> None:
@@ -94,16 +111,30 @@ def _check_same_cluster(member: str, present: Config) -> None:
         return
     if name != present.cluster.name:
         raise existing.build_mismatch_error("cluster", present.cluster.name, name)
-    peer = _probe_member(member, present, existing.load_installed_keys(present))
+    keys = existing.load_installed_keys(present)
+    peer = _probe_member(member, present, keys)
     own_id = offline.read_cluster_id(present.node.data_dir)
     if own_id not in (None, peer.cluster_id):
         raise existing.build_mismatch_error("cluster id", own_id, peer.cluster_id)
-    if not existing.is_joining(present) and own_address not in peer.members:
+    if existing.is_joining(present):
+        running = [peer, *_probe_others(peer, present, keys)]
+        own = (present.node.name, own_address)
+        _check_no_rival([each for each in running if (each.name, each.address) != own], present)
+    elif own_address not in peer.members:
         raise RecoveryError(
             f"this machine is set up, but the cluster at {member} has no member at {own_address}",
             hint="start its server if it is stopped. If it was removed from the cluster, move its "
             "data directory aside and join again",
         )
+
+
+def _probe_others(peer: ProbedPeer, config: Config, keys: list[BackupKey]) -> list[ProbedPeer]:
+    """Return the other members of `peer` that respond. A node may replace one that does not."""
+    others = [address for address in peer.members if address != peer.address]
+    with suppress(WrongKey):  # A member with an unknown key must not block every join.
+        probed = probe_peers(others, config.cluster.name, keys, config, SystemClock())
+        return [each for each in probed if each.cluster_id == peer.cluster_id]
+    return []
 
 
 def _probe_member(member: str, config: Config, keys: list[BackupKey]) -> ProbedPeer:

@@ -43,6 +43,7 @@ from ..setup.destination import (
 from ..setup.keys import read_kit_destinations
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
+from ..setup.service_check import check_service_can_back_up
 from ..terminal import output, progress
 from ..terminal.sections import RestoreCommand
 
@@ -142,8 +143,9 @@ def recover_cluster(
         setup = replace(setup, keys=_plan_key_state(key, repository.newest_key_ids))
         result = _restore(node, setup, state, key, options, dry_run=dry_run, yes=yes)
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
-    if not dry_run:
+    if node.start and not dry_run:
         node.start_if_requested()
+        check_service_can_back_up(setup.config)
 
 
 def _plan_setup(

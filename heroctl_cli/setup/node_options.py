@@ -200,6 +200,8 @@ def add_node_options(function: F) -> F:
 
 def add_default_port(address: str, port: int = model.RAFT_PORT) -> str:
     """Return `address` as HOST:PORT, or raise UsageError if it is invalid."""
+    if address.startswith("-"):  # A script's variable was empty, so the next word took its place.
+        raise UsageError(f"{address} is an option, not an address")
     with suppress(ValueError):  # Only a bare IPv6 address needs brackets.
         ipaddress.IPv6Address(address)
         address = f"[{address}]"

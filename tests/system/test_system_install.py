@@ -32,6 +32,7 @@ def test_installed_node_works_from_install_to_uninstall(tmp_path: Path) -> None:
         _check_upgrade(machine)
         _check_init_and_recover(machine)
         _check_init_notices_what_only_root_can_write(machine)
+        _check_join_and_recover_notice_it_too(machine)
         _check_uninstall(machine)
 
 
@@ -146,6 +147,24 @@ def _check_init_notices_what_only_root_can_write(machine: Machine) -> None:
     sandboxed = machine.run(f"chown heroctl /srv/store; {init}")
     assert sandboxed.returncode == 10 and "ReadWritePaths=" in sandboxed.stderr, sandboxed.stderr
     assert "move the recovery kit" in sandboxed.stdout
+    assert machine.run(f"{init} --if-needed").returncode == 10
+
+
+def _check_join_and_recover_notice_it_too(machine: Machine) -> None:
+    """Check them with the cluster of a node that root runs outside the service's sandbox."""
+    reset = "systemctl stop heroctl-server; systemctl reset-failed"
+    reset += "; rm -r /var/lib/heroctl/* /etc/heroctl/*"
+    config = "/root/first/server.yaml"
+    init = "heroctl init --cluster other --address 127.0.0.1:7201 --backup /srv/store"
+    machine.must(f"{reset}; {init} --config {config}")
+    machine.must(f"systemd-run --unit first -p Type=notify heroctl server --config {config}")
+    machine.wait_for(".tar.gz", "ls /srv/store")
+    for command in (
+        "heroctl join 127.0.0.1:7201",
+        f"systemctl stop first; {reset}; heroctl recover /srv/store --yes --confirm-cluster other",
+    ):
+        done = machine.run(f"{command} --address 127.0.0.1 --key-file first/*kit.txt --start")
+        assert done.returncode == 10 and "ReadWritePaths=" in done.stderr, done.stderr
 
 
 def _check_uninstall(machine: Machine) -> None:

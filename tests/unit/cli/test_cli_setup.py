@@ -193,6 +193,7 @@ def test_init_tests_only_the_credentials_that_the_server_will_have(
         (["--address", "127.0.0.1:port"], 2, "is not a valid address"),
         (["--address", "https://127.0.0.1:2"], 2, "'https://127.0.0.1:2' is not a valid address"),
         (["--address", "127.0.0.1:1"], 2, "the API needs the port below it"),
+        (["--advertise", "--if-needed"], 2, "is an option, not an address"),
         (["--config", "backup.key"], 2, "must end in .yaml"),
         (["--config", "directory/"], 2, "must end in .yaml"),
         (["--config", "key/server.yaml"], 1, "not a directory"),
@@ -478,6 +479,30 @@ def test_kit_on_the_node_is_not_an_external_copy(
 def test_kit_names_the_exact_prefix(prefix: str) -> None:
     url = format_destination(Storage("s3", "far", bucket="bucket", prefix=prefix))
     assert parse_destination(url).prefix == prefix
+
+
+@pytest.mark.process
+def test_join_takes_a_name_or_address_only_from_a_stopped_member(cli: Cli, tmp_path: Path) -> None:
+    addresses = find_loopback_addresses("first", "second", "new")
+    new = Site(tmp_path, {"new": addresses.pop("new")}).machines[0]
+    with Site(tmp_path, addresses) as site:
+        first, second = site.machines
+        origin = Origin(first, tmp_path)
+        assert cli(*build_init_command(first)).code == 0
+        site.start("first")
+        wait(lambda: cli(*origin.build_join_command(second, "--name", "taken")).code == 0)
+        site.start("second")
+        wait(lambda: sum(member["voter"] for member in site.status("first")["members"]) == 2)
+        for words in (("--name", "taken"), ("--advertise", second.raft)):
+            done = cli(*origin.build_join_command(new, *words))
+            assert done.code == 2 and second.raft in done.err, done.err
+        assert read_files(new.directory) == {}
+
+        command = origin.build_join_command(new, "--name", "taken", "--if-needed")
+        site.stop("second")
+        assert cli(*command).code == 0
+        site.start("second")
+        wait(lambda: cli(*command).code == 2)
 
 
 @pytest.mark.process
