@@ -71,12 +71,15 @@ class RealProxy(ExitStack):
         """Require that the proxy could start from its files."""
         subprocess.run(self._check, env=self._env, check=True, capture_output=True)
 
-    def start_writer(self, addresses: str, token: str, *options: str) -> subprocess.Popen[bytes]:
+    def start_writer(
+        self, addresses: str, token: str, *options: str, **env: str
+    ) -> subprocess.Popen[bytes]:
         """Start `heroctl ingress write`. Pass `--name=edge` to register the proxy."""
         command = [sys.executable, "-m", "heroctl_cli", "ingress", "write", self.kind]
         command += [str(self.file), f"--bind={LOOPBACK}", f"--reload={shlex.join(self.reload)}"]
         command += [f"--http-port={self.http_port}", f"--https-port={self.https_port}", *options]
-        return self._spawn(command, self.writer_log, HEROCTL_ADDR=addresses, HEROCTL_TOKEN=token)
+        env |= {"HEROCTL_ADDR": addresses, "HEROCTL_TOKEN": token}
+        return self._spawn(command, self.writer_log, **env)
 
     def get(self, host: str, path: str = "/", *, tls: bool = False) -> str | int:
         """Return the page, an error status, or a text that starts with `failed`."""
