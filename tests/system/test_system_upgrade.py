@@ -20,7 +20,7 @@ from tests.harness.polling import wait
 from tests.harness.proxies import WRITER_RULES
 from tests.harness.releases import LATEST, install_release
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 
 OLD_WRITER_RULES = [rule for rule in WRITER_RULES if rule["actions"] != ["status"]]
 # The first job must serve throughout. The second is rolled out after each step, to show that the
