@@ -59,6 +59,14 @@ class ArchiveName:
         return self.cluster_id, self.generation, self.revision, self.created_ms
 
 
+def is_same_snapshot(name: str, other: str) -> bool:
+    """Return whether two names are of one snapshot, which may have been rewrapped."""
+    first, second = parse_archive_name(name), parse_archive_name(other)
+    if first is None or second is None or VERSION_SEPARATOR in name + other:
+        return False
+    return first.content_id == second.content_id
+
+
 def build_archive_name(
     cluster: str, cluster_id: str, generation: int, revision: int, created_ms: int, sha256: str
 ) -> str:

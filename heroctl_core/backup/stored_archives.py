@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -53,7 +53,7 @@ from .destination_contents import (
     merge_listings,
     merge_rewrapped_records,
 )
-from .names import VERSION_SEPARATOR
+from .names import VERSION_SEPARATOR, is_same_snapshot
 from .prune import DeletionResult, Retention
 from .rehearsal import refuse_in_rehearsal
 from .retention import RetentionPlan
@@ -349,7 +349,7 @@ class StoredBackups(Service):
         """
         check_type("name", name, str)
         chosen = self._select_destinations(place, "delete", actor)
-        if not newest and name == self._find_newest_verified_snapshot():
+        if not newest and is_same_snapshot(name, self._find_newest_verified_snapshot() or ""):
             raise RecoveryError(
                 f"cannot delete the snapshot: {name} is the newest verified backup",
                 hint="run heroctl backup run first, or pass --newest",
@@ -369,17 +369,24 @@ class StoredBackups(Service):
         if not deleted:
             places = ", ".join(retention.name for retention in chosen)
             raise ObjectMissing(f"there is no {name} at {places}", hint="see heroctl snapshot list")
-        return deleted if place else deleted | self._report_copies_on_other_nodes(name)
+        if place is None:
+            for location, kept, reason in self._iter_remaining_copies(name):
+                result = deleted.get(location, DeletionResult((), {}))
+                deleted[location] = replace(result, skipped={**result.skipped, kept: reason})
+        return deleted
 
-    def _report_copies_on_other_nodes(self, name: str) -> dict[str, DeletionResult]:
-        """Report a snapshot's copies in other nodes' backup directories as not deleted."""
-        copies = next((a.copies for a in self._backups.archives() if a.name == name), {})
-        reason = "it is in another node's backup directory: run this command on that node"
-        return {
-            location: DeletionResult((), {name: reason})
-            for location in copies
-            if location.startswith(LOCAL_PREFIX) and location not in self._retentions
-        }
+    def _iter_remaining_copies(self, name: str) -> Iterator[tuple[str, str, str]]:
+        """Yield the location, name and reason of each copy that deleting `name` here leaves."""
+        for archive in self._backups.archives():
+            for location in archive.copies if is_same_snapshot(name, archive.name) else ():
+                is_here = location in self._retentions
+                if not is_here and location.startswith(LOCAL_PREFIX):
+                    action = "run this command" if archive.name == name else "delete this name"
+                    reason = f"it is in another node's backup directory: {action} on that node"
+                    yield location, archive.name, reason
+                elif is_here and archive.name != name:
+                    reason = "it is the same snapshot with other keys: delete this name too"
+                    yield location, archive.name, reason
 
     def fetch(self, name: str, folder: Path) -> Path:
         """Download a stored snapshot into `folder`. Deprecated: use `repository.fetch`."""

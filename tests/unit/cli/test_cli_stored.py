@@ -211,6 +211,22 @@ def test_stale_plan_cannot_delete_a_retained_backup(served: ServedNode, names: l
     assert list_far_objects(served) == names
 
 
+def test_delete_recognizes_a_rewrapped_snapshot(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
+    backups = served.node.backups
+    former = [re.sub(r"[0-9a-f]{8}(?=\.tar)", "ffffffff", name) for name in names[:2]]
+    for archive, name in zip(backups.archives(), former, strict=False):
+        for location, stored in (("local@memory", name), ("far", archive.name)):
+            record = replace(archive, name=stored, copies={location: archive.copies[location]})
+            backups.change_archive(stored, lambda _, record=record: record)
+    done = cli("snapshot", "delete", names[1], "--yes")
+    assert done.code == 10
+    assert f"local@memory: {former[1]} was kept" in done.out
+    for name in (names[0], former[0]):
+        assert "is the newest verified backup" in cli("snapshot", "delete", name, "--yes").err
+
+
 def test_delete_needs_yes_and_protects_the_newest_backup(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
