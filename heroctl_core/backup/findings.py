@@ -130,9 +130,7 @@ def _find_missing_objects(
     segments = _filter_segments(expected, listed).values()
     snapshots = _filter_snapshots(expected, listed).values()
     expired = seen.expired.get(expected.timeline, 0)
-    # Retention deletes the oldest segments, but never those that follow the newest snapshot.
-    first = min([max(snapshots, default=0), *(segment.after for segment in segments)])
-    start = max(first, min(snapshots, default=0), expected.after, expired)
+    start = max(min(snapshots, default=0), expected.after, expired)
     for gap in find_gaps(segments, start, expected.revision):
         yield DamageFinding(
             "segment", None, expected.generation, *gap, 0, found_by, is_missing=True

@@ -382,13 +382,14 @@ class BackupRepository(Service):
             UsageError: The destination is unknown.
         """
         catalog = self.open_catalog(destination, reporter)
-        days = self._keep_days
+        days, now_ms = self._keep_days, SystemClock().time_ms()
         return verify_destinations(
             catalog,
             self._keys,
             reporter or Reporter(),
             self._spool_dir,
-            window_start_ms=SystemClock().time_ms() - days * DAY_MS if days else 0,
+            window_start_ms=now_ms - days * DAY_MS if days else 0,
+            now_ms=now_ms,
             recorder=self._recorder,
         )
 

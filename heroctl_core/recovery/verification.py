@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, Literal
 
@@ -11,6 +12,7 @@ from ..backup.catalog import Catalog, Location, build_snapshot_point
 from ..backup.coverage import Gap, measure_coverage
 from ..backup.damage_recorder import DamageRecorder
 from ..backup.findings import ExpectedContents, Judgement, ObservedContents, judge_observation
+from ..backup.retention import DAY_MS
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
@@ -108,6 +110,7 @@ def verify_destinations(
     spool_dir: Path | None,
     *,
     window_start_ms: int = 0,
+    now_ms: int = 0,
     recorder: DamageRecorder | None = None,
 ) -> VerificationReport:
     """Verify the locations of a catalog. One that fails does not stop the others.
@@ -124,7 +127,7 @@ def verify_destinations(
         warnings.append(f"the running cluster is not told about the findings: {cause}")
     for location in catalog.locations:
         verifier = _Verifier(location, keys, reporter, spool_dir)
-        seen, judgement = verifier.observe(catalog, window_start_ms), Judgement()
+        seen, judgement = verifier.observe(catalog, window_start_ms, now_ms), Judgement()
         if recorder and (expected := expectations.get(location.name)):
             judgement = judge_observation(expected, seen, "verification")
             try:
@@ -134,6 +137,17 @@ def verify_destinations(
                 warnings.append(f"the findings at {location.name} were not recorded: {error}")
         results.append(verifier.summarize(catalog, judgement))
     return VerificationReport(tuple(results), tuple(warnings))
+
+
+def _find_latest_window_start_ms(windows: Iterable[tuple[int, int]], now_ms: int) -> int:
+    """Return the latest start that the recovery window may ever have had.
+
+    `windows` has the time and the `keep_days` of each snapshot, which applied at most until the
+    next one. Changes that expired under a shorter window do not come back when it is raised.
+    """
+    pairs = pairwise([*sorted(windows), (now_ms, 0)])
+    starts = (min(end_ms, now_ms) - days * DAY_MS for (_, days), (end_ms, _) in pairs if days)
+    return max(starts, default=0)
 
 
 class _Verifier:
@@ -147,12 +161,13 @@ class _Verifier:
         self._reporter = reporter
         self._spool = spool
         self._points: list[TimelinePoint] = []
+        self._windows: list[tuple[int, int]] = []  # Each snapshot's time and its `keep_days`.
         self._segments: Segments = {}  # All that are listed, whatever their state.
         self._seen = ObservedContents()
         self._problems: list[BackupProblem] = []
         self._unanswered = 0
 
-    def observe(self, catalog: Catalog, window_start_ms: int) -> ObservedContents:
+    def observe(self, catalog: Catalog, window_start_ms: int, now_ms: int) -> ObservedContents:
         """Read every object at the location."""
         location, snapshots, seen = self._location, catalog.snapshots, self._seen
         try:
@@ -169,6 +184,7 @@ class _Verifier:
                 "; the remaining objects were skipped" if self._unanswered == _OUTAGE_AFTER else ""
             )
             self._problems.append(BackupProblem("unreadable", None, error.message + rest))
+        window_start_ms = max(window_start_ms, _find_latest_window_start_ms(self._windows, now_ms))
         for point in catalog.snapshot_points:
             is_usable = point.snapshot in seen.intact or point.snapshot in seen.unchecked
             if is_usable and point.wall_ms <= window_start_ms:
@@ -222,7 +238,10 @@ class _Verifier:
                     fetch(storage, name, head, path, progress)
                 with report_errors_as(name, path), open_archive(path, self._keys) as archive:
                     archive.verify()
-                    self._points.append(build_snapshot_point(archive.manifest.header, name))
+                    header = archive.manifest.header
+                    self._points.append(build_snapshot_point(header, name))
+                    days = header.retention.changes_days if header.retention else 0
+                    self._windows.append((header.created_ms, days))
             except (ArchiveError, StorageError) as error:
                 self._record_result(name, error)
             else:

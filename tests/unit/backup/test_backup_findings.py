@@ -47,7 +47,8 @@ def list_ranges(seen: ObservedContents) -> list[tuple[int, int]]:
         ({segment(20)}, [(20, 30)]),
         ({snapshot(30)}, [(29, 30)]),
         ({segment(10), segment(20), snapshot(10)}, []),
-        (set(map(segment, (10, 20, 30, 40))), [(30, 50)]),
+        ({segment(10), segment(20)}, [(10, 30)]),
+        (set(map(segment, (10, 20, 30, 40))), [(10, 50)]),
     ],
 )
 def test_uploaded_objects_that_retention_keeps_must_be_listed(

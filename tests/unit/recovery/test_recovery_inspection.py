@@ -9,6 +9,7 @@ import pytest
 
 from heroctl_core import BackupRepository, RecoveryRequest
 from heroctl_core.backup.names import parse_segment_name
+from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
     HeroctlError,
@@ -19,7 +20,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery.downloads import Reporter
 from heroctl_core.recovery.replay import load_snapshot_for_replay
-from heroctl_core.recovery.verification import verify_destinations
+from heroctl_core.recovery.verification import _find_latest_window_start_ms, verify_destinations
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, get_timeline_id, restore
 from tests.harness.changing_cluster import KEY, ChangingCluster
@@ -155,6 +156,23 @@ def test_only_segments_outside_the_recovery_window_may_expire(
     for start_ms, expected in ((newest_ms - 1, False), (newest_ms, is_ok)):
         report = verify_destinations(catalog, [KEY], Reporter(), None, window_start_ms=start_ms)
         assert report.ok == expected
+
+
+@pytest.mark.parametrize(
+    ("windows", "start"),
+    [
+        ([(10, 7), (19, 7)], 13),
+        ([(10, 1), (16, 7), (19, 7)], 15),  # The window was raised on day 16 at the latest.
+        ([(10, 7), (19, 1)], 19),  # It may have been raised since the newest snapshot.
+        ([(10, 7), (99, 7)], 13),  # A clock was ahead.
+        ([(10, 0), (19, 0)], 0),
+    ],
+)
+def test_changes_may_have_expired_under_a_former_window(
+    windows: list[tuple[int, int]], start: int
+) -> None:
+    dated = [(day * DAY_MS, keep_days) for day, keep_days in windows]
+    assert _find_latest_window_start_ms(dated, 20 * DAY_MS) == start * DAY_MS
 
 
 def test_destination_without_a_snapshot_fails(site: Site) -> None:
