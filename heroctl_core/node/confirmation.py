@@ -25,6 +25,7 @@ _POLL_S: Final = 0.2
 _RETRY_S: Final = (2.0, 60.0)  # The first delay, which doubles with each refusal, and the maximum.
 _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
 _CHECKING: Final = "This node confirms itself in a few seconds if it finds no other recovery"
+_SERVE_ANYWAY: Final = "To accept writes that are not backed up, run: heroctl cluster resume"
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -47,6 +48,7 @@ class Confirmer:
         self._keys = keys
         self._lock = threading.Lock()  # Attempts run one at a time.
         self._closing = threading.Event()
+        self._has_lost = False  # The declaration is kept, so that the next start checks again.
         self._thread = threading.Thread(target=self._run, name="heroctl-confirm", daemon=True)
 
     def start(self) -> None:
@@ -107,7 +109,7 @@ class Confirmer:
         """Confirm once the old members have been probed. Return whether to call this again."""
         generations = self._runtime.generations
         with self._lock:
-            if not self._is_intended() or self._conflicts.is_confirmed():
+            if self._has_lost or not self._is_intended() or self._conflicts.is_confirmed():
                 return False
             if generations.contested is not None or generations.was_contested:
                 # The declaration has proved wrong, so only a new one may confirm.
@@ -131,18 +133,23 @@ class Confirmer:
         attempt = confirmation.ConfirmationAttempt(
             own, destinations, self._keys, is_attended=is_attended
         )
-        problems = attempt.check()
-        is_claiming = backup.enabled and bool(destinations)  # Otherwise it never writes to them.
+        is_claiming = False
         try:
+            problems = attempt.check()
+            is_claiming = backup.enabled and bool(destinations)  # Otherwise it never writes there.
             if is_claiming:
                 attempt.publish()
                 if self._closing.wait(CLAIM_WAIT_S):
                     raise Interrupted("this node is closing")
                 problems = attempt.check()
             self._conflicts.confirm(header.restore_id, overrides_conflict=is_attended)
-        except (RecoveryError, Interrupted):
+        except (RecoveryError, Interrupted) as error:
             if is_claiming:
                 attempt.withdraw()
+            if attempt.has_found_running_cluster and not is_attended:
+                # This timeline can never be backed up, so its clients must not go on writing.
+                reason = f"{error.message}; {error.hint}. {_SERVE_ANYWAY}"
+                self._has_lost = self._conflicts.contest(header.restore_id, reason)
             raise
         if is_attended:
             self._conflicts.wait_until_resumed()

@@ -81,6 +81,23 @@ class GenerationConflicts:
         self._probe_conflicting_nodes()
         self._on_engine(confirm_on_engine)
 
+    def contest(self, restore_id: str, reason: str) -> bool:
+        """Make the generation `restore_id` read-only if it is unconfirmed, and return if it was.
+
+        This lasts until `resume` or a restart.
+        """
+        generations = self._runtime.generations
+
+        def contest_on_engine() -> bool:
+            header, node = generations.directory.header, generations.host.node
+            is_replaced = header is None or header.restore_id != restore_id
+            if is_replaced or node is None or generations.confirmed or generations.contested:
+                return False
+            generations.contest(node, reason)
+            return True
+
+        return self._on_engine(contest_on_engine)
+
     def wait_until_resumed(self) -> None:
         """Wait until the node has probed its peers again. Raise RecoveryError on a conflict."""
         runtime, deadline_s = self._runtime, time.monotonic() + _DECISION_TIMEOUT_S

@@ -25,7 +25,13 @@ from ..config.model import Storage
 from ..crypto.keys import BackupKey
 from ..errors import HeroctlError, RecoveryError, StorageUnavailable
 from ..raft.datadir.header import Header
-from .confirmation_rules import Claim, DestinationListing, RestoredTimeline, find_objection
+from .confirmation_rules import (
+    Claim,
+    DestinationListing,
+    RestoredTimeline,
+    find_objection,
+    is_other_cluster_running,
+)
 from .facts import TimelineEnd
 from .former_generations import read_seen_revisions
 
@@ -85,6 +91,7 @@ class ConfirmationAttempt:
         self._name = f"heroctl-{own.cluster_name}-{own.ancestry[-1]}.{secrets.token_hex(4)}.claim"
         self._unavailable: dict[str, StorageUnavailable] = {}
         self._unpublished: dict[str, str] = {}  # The reason, by destination.
+        self.has_found_running_cluster = False  # Whether the last check was refused for that.
 
     def check(self) -> list[str]:
         """List the destinations, and return the problems of those that could not be checked.
@@ -101,6 +108,7 @@ class ConfirmationAttempt:
                 problem = f"{name} was not checked: {reason.removeprefix(f'{name}: ')}"
                 result = replace(result, problem=problem)
             listings.append(result)
+        self.has_found_running_cluster = is_other_cluster_running(self._own, listings)
         if objection := find_objection(self._own, listings, is_attended=self._is_attended):
             raise RecoveryError(objection.message, hint=objection.hint)
         return [listing.problem for listing in listings if listing.problem]

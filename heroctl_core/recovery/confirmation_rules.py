@@ -114,6 +114,15 @@ def find_objection(
     )
 
 
+def is_other_cluster_running(own: RestoredTimeline, listings: Sequence[DestinationListing]) -> bool:
+    """Return whether another timeline has stored backups since the restore, and so has a quorum.
+
+    A claim or an older backup proves less: its cluster may have withdrawn or been destroyed.
+    """
+    ends = (end for listing in listings for end in listing.ends if end.timeline != own.ancestry[-1])
+    return any(has_stored_since_restore(own, end) for end in ends)
+
+
 def is_rival_recovery(own: RestoredTimeline, end: TimelineEnd) -> bool:
     """Return whether another timeline comes from a recovery that the restore did not know.
 

@@ -15,8 +15,9 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane, RecoveryRequest, outline
+from heroctl_core.backup.object_metadata import build_archive_record
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.errors import RecoveryError
+from heroctl_core.errors import NotApplied, RecoveryError
 from heroctl_core.node import confirmation
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.polling import wait
@@ -119,13 +120,41 @@ def test_one_of_two_recoveries_confirms_and_the_other_can_follow_it(disaster: Di
     ):
         disaster.wait_for_snapshot(2)
         (loser,) = (plane for plane in (a, b) if not is_confirmed(plane))
-        assert "heroctl join" in wait_for_warning(loser, "Not confirmed: ")
+        assert "heroctl join" in wait_for_warning(loser, "to keep that cluster")
     again = machines[loser is b]
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("HEROCTL_CONFIG", str(again.config_file))
         assert run(["snapshot", "restore", "--latest", DESTROYED, *CONFIRMED]) == 0
     with ControlPlane.open(again.config_file):
         disaster.wait_for_snapshot(3)
+
+
+def test_loser_of_two_recoveries_refuses_writes_until_it_is_resumed(disaster: Disaster) -> None:
+    for machine in (disaster.a, disaster.b):
+        disaster.recover(machine, DESTROYED)
+    restored_ms = SystemClock().time_ms()
+    with ControlPlane.open(disaster.a.config_file) as winner:
+        disaster.wait_for_snapshot(2)
+        wait(lambda: SystemClock().time_ms() > restored_ms + 1000)  # The restore's time is rounded.
+        revision = winner.jobs.put("late", {}).revision
+        winner.snapshot.save(disaster.backups.with_name("late.tar.gz"))
+        late = outline(disaster.backups.with_name("late.tar.gz"))
+        assert late.manifest.header.revision >= revision
+        shutil.copy(
+            disaster.backups.with_name("late.tar.gz"),
+            disaster.backups / build_archive_record(late).name,
+        )
+    for is_resumed in (False, True):  # The second start must reach the same conclusion.
+        with ControlPlane.open(disaster.b.config_file) as loser:
+            assert "recovered twice" in wait_for_warning(loser, "CONTESTED: ")
+            with pytest.raises(NotApplied):
+                loser.jobs.put("lost", {})
+            with pytest.raises(RecoveryError, match="recovered twice"):
+                loser.lifecycle.resume(others_destroyed=True)
+            if is_resumed:
+                loser.lifecycle.resume(others_destroyed=False)
+                wait(lambda: loser.status().raft.role == "leader")
+                assert loser.jobs.put("unprotected", {}) and not is_confirmed(loser)
 
 
 def test_node_waits_for_its_destination_across_a_restart(disaster: Disaster) -> None:

@@ -412,10 +412,15 @@ class GenerationActions:
     def _suspend_for_generation_conflict(self, node: RaftNode, peer: Hello) -> None:
         header = self.directory.header
         assert header is not None
-        self.contested = messages.describe_conflict(header, self.settings.node_name, peer)
-        self.directory.write_marker("contested", {"reason": self.contested})
-        log.critical("CONTESTED: %s", self.contested)
-        node.suspend(self.contested)
+        reason = messages.describe_conflict(header, self.settings.node_name, peer)
+        self.directory.write_marker("contested", {"reason": reason})
+        self.contest(node, reason)
+
+    def contest(self, node: RaftNode, reason: str) -> None:
+        """Make this generation read-only until the node is reopened."""
+        self.contested = reason
+        log.critical("CONTESTED: %s", reason)
+        node.suspend(reason)
         self.host.disconnect_all()
 
     def leave_generation(self, node: RaftNode, peer: Hello, *, yielded: bool = False) -> str:

@@ -27,6 +27,7 @@ from heroctl_core.recovery.confirmation_rules import (
     RestoredTimeline,
     find_objection,
     has_destination_quorum,
+    is_other_cluster_running,
 )
 from heroctl_core.recovery.facts import StoredEnds, TimelineEnd
 from heroctl_core.recovery.former_generations import write_seen_revisions
@@ -66,6 +67,16 @@ def test_only_later_backups_of_an_earlier_generation_refuse() -> None:
     harmless = (replace(LATE, time_ms=RESTORED_MS - 1), build_end(3, "b"))
     assert not object_to(*harmless)
     assert "-g1-a stored revision 50 at far" in object_to(*harmless, LATE)
+
+
+def test_only_a_backup_since_the_restore_proves_that_another_cluster_runs() -> None:
+    def is_running(*ends: TimelineEnd) -> bool:
+        claims = (build_claim(build_end(3, "r")),)
+        return is_other_cluster_running(OWN, [DestinationListing("far", True, ends, claims)])
+
+    assert not is_running(build_end(3, "r"), replace(LATE, timeline=OWN.ancestry[-1]))
+    assert is_running(LATE)
+    assert is_running(replace(build_end(3, "r"), time_ms=LATE.time_ms))
 
 
 def test_backup_that_the_restore_saw_does_not_refuse_despite_a_fast_clock(tmp_path: Path) -> None:
