@@ -109,13 +109,22 @@ def evict_from_page_cache(fd: int) -> None:
 
 
 def copy_acl(source: Path, fd: int) -> None:
-    """Give an open file the POSIX ACL of `source`, if it has one. Only Linux can do this."""
+    """Give an open file the POSIX ACL of `source`, or none if it has none. This needs Linux."""
+    if sys.platform == "linux":
+        if acl := _read_acl(source):
+            os.setxattr(fd, _ACL_ATTRIBUTE, acl)
+        elif _read_acl(fd):  # A new file inherits the default ACL of its directory.
+            os.removexattr(fd, _ACL_ATTRIBUTE)
+
+
+def _read_acl(file: Path | int) -> bytes:
     if sys.platform == "linux":
         try:
-            os.setxattr(fd, _ACL_ATTRIBUTE, os.getxattr(source, _ACL_ATTRIBUTE))
+            return os.getxattr(file, _ACL_ATTRIBUTE)
         except OSError as error:
             if error.errno not in (errno.ENODATA, errno.ENOTSUP):
                 raise
+    return b""
 
 
 def read_at(fd: int, length: int, offset: int) -> bytes:

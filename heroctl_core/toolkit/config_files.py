@@ -60,13 +60,13 @@ class ConfigFile:
             # A pattern such as `include conf.d/*` must not load an unchecked or abandoned file.
             file.partial = file.partial.with_name(f".{file.partial.name}")
             with file:
+                if old and mode == old_mode:  # Only the owner may set an ACL, so this comes first.
+                    portable.copy_acl(target, file.fd)
                 if not portable.IS_WINDOWS:
                     for kept in ((old_owner[0], -1), (-1, old_owner[1])):
                         with suppress(PermissionError):  # Only root may give a file away.
                             os.fchown(file.fd, *kept)
                     os.fchown(file.fd, *self.owner)
-                if old and mode == old_mode:
-                    portable.copy_acl(target, file.fd)
                 file.write(content)
                 if self.check:
                     self.check(file.partial)

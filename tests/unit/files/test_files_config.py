@@ -29,15 +29,27 @@ def test_mode_and_owner_are_given_or_preserved(tmp_path: Path) -> None:
     assert (stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid) == (0o640, *owner)
 
 
-def test_reader_with_an_acl_entry_keeps_its_access(tmp_path: Path) -> None:
-    """This is the ACL that `setfacl -m u:33:r` gives a file with mode 600."""
+def build_reader_acl() -> bytes:
+    """Return the ACL that `setfacl -m u:33:r` gives a file with mode 600."""
     entries = [(1, 6, -1), (2, 4, 33), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
-    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+def test_reader_with_an_acl_entry_keeps_its_access(tmp_path: Path) -> None:
+    acl = build_reader_acl()
     (path := tmp_path / "app.conf").touch()
     os.setxattr(path, "system.posix_acl_access", acl)
     assert ConfigFile(path).write(b"1")
     assert os.getxattr(path, "system.posix_acl_access") == acl
     assert ConfigFile(path, mode=0o600).write(b"1") and stat.S_IMODE(path.stat().st_mode) == 0o600
+
+
+def test_replaced_file_gains_no_reader_from_its_directory(tmp_path: Path) -> None:
+    (path := tmp_path / "app.conf").touch()
+    path.chmod(0o640)
+    os.setxattr(tmp_path, "system.posix_acl_default", build_reader_acl())
+    assert ConfigFile(path).write(b"1") and stat.S_IMODE(path.stat().st_mode) == 0o640
+    assert "system.posix_acl_access" not in os.listxattr(path)
 
 
 def test_failed_check_keeps_the_old_file(tmp_path: Path) -> None:
