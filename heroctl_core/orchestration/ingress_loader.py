@@ -80,7 +80,7 @@ class RouteLoader:
 
         `refused` has a reason for each route whose current definition must not be loaded.
         """
-        reasons, routes = {**self._find_unserved_ports(table), **(refused or {})}, table.routes
+        reasons, routes = {**self._find_early_moves(table), **(refused or {})}, table.routes
         self._rejected = {key: self._rejected[key] for key in routes.items() & self._rejected}
         pools = self._choose_upstreams(table, now_s)
         try:
@@ -98,15 +98,19 @@ class RouteLoader:
         jobs = tuple(sorted({job for job, _ in self.loaded.pools})) if self.loaded else ()
         return ProxyRecord(self._revision, self.error.message if self.error else None, errors, jobs)
 
-    def _find_unserved_ports(self, table: RoutingTable) -> dict[str, str]:
-        """Return a reason for each route that has moved to a port which its job does not serve."""
-        return {
-            name: f"it stays on port {old.port} until a ready replica has port {new.port}"
-            for name, old in (self.loaded or LoadedRoutes()).routes.items()
-            if (new := table.routes.get(name, old)).job == old.job
-            and new.port != old.port
-            and not table.find_upstreams(new)
-        }
+    def _find_early_moves(self, table: RoutingTable) -> dict[str, str]:
+        """Return a reason for each route that has moved to a port or job which nothing serves."""
+        reasons = {}
+        for name, old in (self.loaded or LoadedRoutes()).routes.items():
+            new = table.routes.get(name, old)
+            if new.target == old.target or table.find_upstreams(new):
+                continue
+            awaited = f"a ready replica has port {new.port}"
+            if new.job == old.job:
+                reasons[name] = f"it stays on port {old.port} until {awaited}"
+            elif (new.host, new.path) == (old.host, old.path) and table.find_upstreams(old):
+                reasons[name] = f"it stays on job {old.job} until {awaited}"
+        return reasons
 
     def _choose_upstreams(self, table: RoutingTable, now_s: float) -> Pools:
         """Return the upstreams of each job and port, without new ones that refuse connections."""

@@ -190,3 +190,17 @@ def test_route_moves_to_another_port_only_once_a_replica_serves_it(
     updated = replace(table.machines["m1"], endpoints=(("web", 90, 3),))
     assert not loader.converge(replace(table, machines={"m1": updated}), 3, 0).routes
     assert proxy.served == {"web": ["[::1]:3"]}
+
+
+def test_route_moves_to_another_job_once_it_is_ready_or_the_old_one_is_gone(
+    proxy: FakeProxy, loader: RouteLoader
+) -> None:
+    def move_to(job: str, **ports: int) -> str | None:
+        table = build_table(ROUTES, m1=ports)
+        table = replace(table, routes={"web": replace(table.routes["web"], job=job)})
+        return loader.converge(table, 2, 0).find_route_error(job)
+
+    assert "stays on job web" in (move_to("green", web=1) or "")
+    assert proxy.served == {"web": ["[::1]:1"]}
+    assert move_to("green", web=1, green=3) is None and proxy.served == {"web": ["[::1]:3"]}
+    assert move_to("blue") is None and proxy.served == {"web": []}
