@@ -13,6 +13,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,10 +21,18 @@ from typing import Any, Final, NamedTuple
 
 from .. import limits
 from ..toolkit.files import write_atomic
-from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
+from .drivers import (
+    LOG_LIMIT_BYTES,
+    DriverError,
+    Instance,
+    InstanceConfig,
+    PullInProgress,
+    decode_secret_variables,
+)
 from .orphans import OrphanedVolumes
 
 ENGINE_TIMEOUT_S: Final = 60.0
+PULL_WAIT_S: Final = 5.0
 _LISTING_TIMEOUT_S: Final = 15.0  # All checks of containers wait for a listing.
 # Each call of the engine costs far more CPU time than the agent does, so a listing is reused for
 # this long. In between, only containers that were changed or whose process exited are inspected.
@@ -56,6 +65,7 @@ class ContainerDriver:
         self._listing_expires_s = -math.inf
         self._listing_error: str | None = None
         self._failed_starts: set[str] = set()
+        self._pulls: dict[str, Future[None]] = {}  # by the name of the container that needs it
         self.orphans = OrphanedVolumes(directory / "orphans", self._run)
 
     def list_instances(self, job: str | None = None) -> list[Instance]:
@@ -78,7 +88,7 @@ class ContainerDriver:
         """Pull the image if it is missing, and create the container."""
         spec = config.version.spec
         variables = decode_secret_variables(config, secrets)
-        self._pull_if_missing(str(spec.image), spec.update.deadline_s)
+        self._await_image(config)
         for path, name in spec.secret_files.items():
             file = self._get_secret_file(config, path)
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -206,6 +216,27 @@ class ContainerDriver:
             for name, document in documents.items()
             if name.startswith(f"heroctl-{self._machine}-")
         }
+
+    def _await_image(self, config: InstanceConfig) -> None:
+        """Pull the image if it is missing, or raise PullInProgress if that takes long.
+
+        A job runs one step at a time, so a hanging pull would block its restarts and newer orders.
+        """
+        spec, is_new = config.version.spec, config.name not in self._pulls
+        pull = self._pulls.setdefault(config.name, Future())
+
+        def run_pull() -> None:
+            try:
+                self._pull_if_missing(str(spec.image), spec.update.deadline_s)
+                pull.set_result(None)
+            except Exception as error:  # noqa: BLE001 – the future passes it to the step
+                pull.set_exception(error)
+
+        if is_new:
+            threading.Thread(target=run_pull, name="heroctl-agent-pull", daemon=True).start()
+        if not wait([pull], PULL_WAIT_S).done:
+            raise PullInProgress(f"{self._engine} is still pulling {spec.image}")
+        self._pulls.pop(config.name).result()
 
     def _pull_if_missing(self, image: str, timeout_s: float) -> None:
         try:

@@ -20,6 +20,10 @@ class DriverError(HeroctlError):
     """A driver failed. The message is reported, so it never has secrets or a job's output."""
 
 
+class PullInProgress(DriverError):
+    """The image has not arrived yet. The pull continues, so try again later."""
+
+
 @dataclass(frozen=True)
 class InstanceConfig:
     """One version of a job on one machine. A driver stores it with the instance for adoption."""

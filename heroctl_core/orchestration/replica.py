@@ -138,7 +138,7 @@ class Replica:
         return {digest} if due_s <= self.clock.monotonic() else set()
 
     def finish(self, step: Step, error: str | None, *, is_transient: bool = False) -> None:
-        """Record the result of a step. `is_transient` marks an outage of the cluster."""
+        """Record the result of a step. `is_transient` marks a slow pull or a cluster outage."""
         if step.action is Action.START and step.digest != self.digest:
             # The failures of the stable version must not count against its replacement.
             self.retry_s[step] = self.clock.monotonic() + _RETRY_S
@@ -154,6 +154,7 @@ class Replica:
             self._forget_health(step.digest)
         elif error is None and step.action is Action.CREATE:
             self.never_ready.add(step.digest)
+            self.error = None
         elif error is None and step.action is Action.START:
             self.health.setdefault(step.digest, Health())  # Even an immediate exit must count.
         elif error is not None and (is_cleanup or is_transient):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ..errors import HeroctlError, NotApplied, Unreachable
 from ..toolkit.jobs import JobVersion
-from .drivers import Driver, DriverError, Instance, InstanceConfig
+from .drivers import Driver, DriverError, Instance, InstanceConfig, PullInProgress
 from .orders import Order, OrderStore
 from .ports import PortPool, resolve_address
 from .replica import Replica, TimeSource
@@ -178,7 +178,7 @@ class Supervisor:
             future.result()
         except (HeroctlError, OSError) as error:
             log.warning("cannot %s job %s: %s", step.action, replica.job, error)
-            is_transient = isinstance(error, NotApplied | Unreachable)
+            is_transient = isinstance(error, NotApplied | Unreachable | PullInProgress)
             replica.finish(step, str(error), is_transient=is_transient)
         else:
             replica.finish(step, None)

@@ -16,8 +16,14 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import FileFault, Invalid
+from heroctl_core.orchestration import containers
 from heroctl_core.orchestration.containers import ContainerDriver
-from heroctl_core.orchestration.drivers import LOG_LIMIT_BYTES, DriverError, InstanceConfig
+from heroctl_core.orchestration.drivers import (
+    LOG_LIMIT_BYTES,
+    DriverError,
+    InstanceConfig,
+    PullInProgress,
+)
 from heroctl_core.orchestration.health import run_check
 from heroctl_core.orchestration.ports import PortPool, find_address_warning
 from heroctl_core.orchestration.processes import ProcessDriver
@@ -324,3 +330,30 @@ def test_ports_that_are_reserved_or_in_use_are_skipped() -> None:
     with socket.create_server(address) as server, socket.create_connection(address):
         server.accept()[0].close()  # This leaves the port in TIME_WAIT.
     assert pool.take("127.0.0.1", ()) == port
+
+
+# No image exists, and a pull lasts until the file `finish` does.
+SLOW_ENGINE = """#!/bin/sh
+cd "$(dirname "$0")"; echo "$1" >> calls
+case "$1" in image) exit 1;; pull) until [ -e finish ]; do sleep 0.05; done;; esac"""
+
+
+@pytest.mark.process
+def test_slow_pull_continues_without_blocking_the_job(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (engine := tmp_path / "engine").write_text(SLOW_ENGINE)
+    engine.chmod(0o755)
+    version = JobVersion(
+        parse_job_spec("web", {"image": "web:1", "update": {"deadline_s": 20}}), {}
+    )
+    config = InstanceConfig("m1", "web", version, "127.0.0.1", {})
+    driver = ContainerDriver(str(engine), "m1", tmp_path)
+    monkeypatch.setattr(containers, "PULL_WAIT_S", 0)
+    for _ in range(2):
+        with pytest.raises(PullInProgress, match="still pulling web:1"):
+            driver.create(config, {})
+    (tmp_path / "finish").touch()
+    monkeypatch.setattr(containers, "PULL_WAIT_S", 60)
+    driver.create(config, {})
+    assert read_words(tmp_path / "calls") == ["image", "pull", "create"]

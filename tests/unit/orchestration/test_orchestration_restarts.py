@@ -125,3 +125,14 @@ def test_restart_of_a_replaced_version_is_paced_and_fails_no_rollout(
     host.replica.finish(step, error)
     assert (host.replica.failures, host.replica.error) == (0, None)
     assert host.replica.retry_s.keys() == {step} and host.replica.retry_s[step] > host.now_s
+
+
+def test_slow_pull_is_no_failure_and_is_not_reported_after_it_has_finished(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica = (host := Host(monkeypatch)).replica
+    step = Step(Action.CREATE, host.config.digest)
+    replica.finish(step, "still pulling", is_transient=True)
+    assert (replica.failures, replica.error) == (0, "still pulling")
+    replica.finish(step, None)
+    assert replica.error is None
