@@ -19,7 +19,7 @@ from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.command_kinds import can_grow_state, to_operation
-from ..state.commands import Command, Expectation, PutJobStatus
+from ..state.commands import ClaimIngress, Command, Expectation, PutJobStatus
 from ..state.compatibility import ALLOCATIONS_SCHEMA
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.outcome import Outcome, Rejected
@@ -30,7 +30,7 @@ from .access_control.authorization import Actor, check_actor_type
 from .access_control.command_permissions import check_command_permissions
 from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
 from .access_control.grants import check_escalation
-from .access_control.routes import check_route_permissions
+from .access_control.routes import check_route_permissions, convert_to_claims
 from .payloads import validate_payloads
 from .reads import F, append_to_docstring, check_type
 
@@ -103,6 +103,7 @@ class CommandWriter:
         self._deadline_s = deadline_s
         self._handover_lock = threading.Lock()
         self._handover_count = 0  # The writes of `submit_together` that the engine has not seen.
+        self.is_dry_run = False  # A dry run has no members and no concurrent writes.
         self.defer: Deferral = lambda write, *, will_wait: None
 
     def new_request_id(self) -> bytes:
@@ -187,7 +188,13 @@ class CommandWriter:
         if not actor.operator:
             check_command_permissions(actor, command, self._find_name_of_token_to_delete(command))
             check_route_permissions(actor, command, self._replicator.machine)
-            if (bound := check_escalation(actor, command, self._read_acl_row)) is not command:
+            bound = check_escalation(actor, command, self._read_acl_row)
+            claims = bound if self.is_dry_run else convert_to_claims(actor, bound)
+            if claims is not bound and has_schema(
+                self._replicator.status(), ClaimIngress.since_schema
+            ):
+                bound = claims
+            if bound is not command:
                 kind, body = to_operation(bound)
         validate_payloads(kind, body)
         now_ms = self._replicator.time_ms()

@@ -318,7 +318,9 @@ def create_dry_run_catalogue(view: View, rows: Iterable[Row], time_ms: int) -> C
     machine = StateMachine()
     machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
     keyring = Keyring.create()
-    return Catalogue(_DryRunReplicator(machine, time_ms), lambda: keyring)
+    catalogue = Catalogue(_DryRunReplicator(machine, time_ms), lambda: keyring)
+    catalogue.writer.is_dry_run = True
+    return catalogue
 
 
 class _DryRunReplicator:

@@ -185,6 +185,8 @@ def describe_action(kind: int, subject: object) -> list[str]:
         return [words for pair in subject for words in describe_action(*pair)]
     if kind == cluster.SaveSnapshot.kind and str(subject).startswith(NEW_MEMBER_PREFIX):
         return [f"add member {str(subject).removeprefix(NEW_MEMBER_PREFIX)}"]
+    if kind == c.ClaimIngress.kind:
+        kind = c.PutIngress.kind  # That is what the caller has asked for.
     # After a downgrade, the log may contain records of commands that this release does not know.
     command = "Restore" if kind == RESTORE else getattr(KINDS.get(kind), "__name__", "Command")
     name_parts = re.findall("[A-Z][a-z]+", command)

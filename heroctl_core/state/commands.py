@@ -217,6 +217,20 @@ class PutIngress(Command):
     expect: int | None = None
 
 
+@command(52, since_schema=10)
+class ClaimIngress(Command):
+    """Write a route like PutIngress, unless it takes a host from routes that are not the caller's.
+
+    The caller's routes have a name that matches a glob in `allowed` and none in `denied`.
+    """
+
+    name: str
+    spec: dict[str, Any]
+    expect: int | None
+    allowed: list[str]
+    denied: list[str]
+
+
 @command(10, "ingress", since_schema=3)
 class DeleteIngress(Deletion):
     """Delete an ingress route."""

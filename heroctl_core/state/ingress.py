@@ -8,6 +8,7 @@ always find a difference.
 from __future__ import annotations
 
 import re
+from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, Final
 
@@ -48,6 +49,49 @@ def put_ingress(rows: StateRows, body: list[Any]) -> None:
     if old is not None:
         _remove_route_from_indexes(rows, name, old)
     _index_route_by_job_and_location(rows, name, spec)
+
+
+def claim_ingress(rows: StateRows, body: list[Any]) -> None:
+    """Write a route if its host is the caller's. The body is [name, spec, expect, allowed, denied].
+
+    The proposing node checks this too, but cannot see the writes that are still in progress.
+    """
+    name, spec, expect, allowed, denied = body
+    check_name("ingress", name)
+    spec = _validate_route_spec(f"ingress {name}", spec, rows.command_version)
+    for globs in (allowed, denied):
+        if type(globs) is not list or any(type(glob) is not str for glob in globs):
+            raise RuleViolation("invalid", f"ingress {name}: name patterns must be a list of text")
+    if is_claim(rows.get_row("ingress", name, None) or {}, spec):
+        for location, keys in rows.location_references.keys.items():
+            if hosts_overlap(spec["host"], location.partition("/")[0].lower()) and not all(
+                _matches_any(key, allowed) and not _matches_any(key, denied) for key in keys
+            ):
+                raise RuleViolation("denied", f"cannot {describe_claim(name, spec['host'])}")
+    put_ingress(rows, [name, spec, expect])
+
+
+def is_claim(old: dict[str, Any], spec: dict[str, Any]) -> bool:
+    """Return whether a put can take traffic from other routes. `old` is empty for a new route."""
+    return any(old.get(key) != spec[key] for key in ("host", "path", "job"))
+
+
+def hosts_overlap(first: str, second: str) -> bool:
+    """Return whether some request matches both hosts, which may be wildcards."""
+    pairs = ((first, second), (second, first))
+    return any(pattern in ("*", host, f"*.{host.partition('.')[2]}") for pattern, host in pairs)
+
+
+def describe_claim(name: str, host: str) -> str:
+    """Describe a refused claim of a host, and the permission that it needs."""
+    return (
+        f"write ingress {name}: other routes match its host, so that needs write on them or on "
+        f"ingress host:{host}"
+    )
+
+
+def _matches_any(name: str, globs: list[str]) -> bool:
+    return any(fnmatchcase(name, glob) for glob in globs)
 
 
 def delete_ingress(rows: StateRows, body: list[Any]) -> None:

@@ -293,9 +293,10 @@ _TRANSACTION_RULES: Final = {
     command: _ROW_RULES[command]
     for command, kind in c.ROW_COMMANDS.items()
     if kind.is_transactional and not issubclass(command, c.Reversion)
-}
+} | {c.ClaimIngress: ingress.claim_ingress}
 _RULES: Final[dict[type[c.Command], Rule]] = {
     **_ROW_RULES,
+    c.ClaimIngress: ingress.claim_ingress,
     grants.PutPolicy: acl.put_policy,
     grants.DeletePolicy: _build_acl_delete_handler("policy"),
     grants.PutToken: acl.put_token,

@@ -246,7 +246,7 @@ _FIELDS: Final[dict[str, _Field]] = {
     **dict.fromkeys(("spec", "status", "value", "wrapped"), _BYTES),
     **dict.fromkeys(("at_once", "is_recorded", "paused", "revoke"), _FLAG),
     **dict.fromkeys(("expect", "fence", "version"), _REVISION),
-    **dict.fromkeys(("keys", "policies", "roles"), _NAMES),
+    **dict.fromkeys(("allowed", "denied", "keys", "policies", "roles"), _NAMES),
     **dict.fromkeys(("labels", "metadata"), _LABELS),
     **dict.fromkeys(("before_ms", "lost_ms"), _Integer(_MILLISECONDS)),
     **dict.fromkeys(("after", "fingerprint", "result"), _Optional(_BYTES)),
@@ -277,6 +277,7 @@ _OVERRIDES: Final[dict[tuple[int, str], _Field]] = {
     (c.CommitEffects.kind, "name"): _ExtensionName("text"),
     (c.CommitEffects.kind, "version"): _COUNT,
     (c.PutIngress.kind, "spec"): _ROUTE,
+    (c.ClaimIngress.kind, "spec"): _ROUTE,
     (c.ResealSecret.kind, "sealed"): _List(_BYTES),
 }
 # A new command with an undeclared field fails here, when the module is imported.

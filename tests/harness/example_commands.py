@@ -86,6 +86,7 @@ _EXAMPLES: list[c.Command] = [
     c.DeleteTask("mails"),
     c.PutKeyring(KEYRING.wrap(KEY)),
     c.CloseKeyring(KEYRING.wrap(KEY), KEYRING.active),
+    c.ClaimIngress("cart", {**_ROUTE, "path": "/cart"}, None, ["cart", "shop*"], ["shop-x"]),
     c.DeleteIngress("shop"),
     c.DeleteNode("n1"),
     c.PutNodeState("n1", "ready", "lost", 60),

@@ -6,11 +6,12 @@ A route publishes a job, and can take traffic from other routes of its host.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from ...base.codec import unpack
-from ...state.command_kinds import from_operation
-from ...state.commands import Command, PutIngress, Transaction
+from ...state.command_kinds import from_operation, to_operation
+from ...state.commands import ClaimIngress, Command, PutIngress, Transaction
+from ...state.ingress import describe_claim, hosts_overlap, is_claim
 from ...state.machine import StateMachine
 from ...values.permissions import Rule
 from .authorization import Actor
@@ -33,15 +34,34 @@ def check_route_permissions(actor: Actor, command: Command, machine: StateMachin
     for put in puts:
         row, job, host = machine.get("ingress", put.name), put.spec["job"], put.spec["host"]
         old = {} if row is None else unpack(row)
-        changed = {key for key in ("host", "path", "job", "port") if old.get(key) != put.spec[key]}
-        if changed and not actor.may("write", "job", job):
+        is_changed = is_claim(old, put.spec) or old["port"] != put.spec["port"]
+        if is_changed and not actor.may("write", "job", job):
             raise actor.build_denial(f"write ingress {put.name}: that needs write on job {job}")
-        is_shared = any(_covers(host, other) or _covers(other, host) for other in foreign_hosts)
-        if changed - {"port"} and is_shared and not actor.may("write", "ingress", f"host:{host}"):
-            raise actor.build_denial(
-                f"write ingress {put.name}: other routes match its host, so that needs write on "
-                f"them or on ingress host:{host}"
-            )
+        is_shared = is_claim(old, put.spec) and any(hosts_overlap(host, h) for h in foreign_hosts)
+        if is_shared and not actor.may("write", "ingress", f"host:{host}"):
+            raise actor.build_denial(describe_claim(put.name, host))
+
+
+def convert_to_claims(actor: Actor, command: Command) -> Command:
+    """Return the command with its route puts changed so that the state machine checks the hosts.
+
+    Otherwise two actors could both claim a host before either write has been applied.
+    """
+    if not any(_iter_route_puts(command)) or find_excess_rule(actor, _WRITE_ALL_ROUTES) is None:
+        return command
+    rules = [r for p in actor.policies for r in p.rules if r.covers_action("write", "ingress")]
+    allowed = [rule.name for rule in rules if rule.effect != "deny"]
+    denied = [rule.name for rule in rules if rule.effect == "deny"]
+
+    def convert(operation: list[Any]) -> list[Any]:
+        kind, body = operation
+        if kind != PutIngress.kind or actor.may("write", "ingress", f"host:{body[1]['host']}"):
+            return operation
+        return [ClaimIngress.kind, [*body, allowed, denied]]
+
+    if isinstance(command, Transaction):
+        return Transaction([convert(operation) for operation in command.operations])
+    return from_operation(convert(to_operation(command)))
 
 
 def _iter_route_puts(command: Command) -> Iterator[PutIngress]:
@@ -51,8 +71,3 @@ def _iter_route_puts(command: Command) -> Iterator[PutIngress]:
         for operation in command.operations:
             if operation[0] == PutIngress.kind:
                 yield from _iter_route_puts(from_operation(operation))
-
-
-def _covers(pattern: str, host: str) -> bool:
-    """Return whether a route for `pattern` matches requests for `host`."""
-    return pattern in ("*", host, f"*.{host.partition('.')[2]}")

@@ -35,6 +35,7 @@ from heroctl_core.state.command_kinds import KINDS, Command, to_operation
 from heroctl_core.state.commands import (
     AppendMetrics,
     CallExtension,
+    ClaimIngress,
     CloseKeyring,
     CommitEffects,
     DeleteIngress,
@@ -161,7 +162,8 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
 
 
 def test_every_command_kind_has_a_permission_case() -> None:
-    assert {type(command) for command, *_ in COMMANDS} == set(KINDS.values()) - {CommitEffects}
+    built_by_nodes = {ClaimIngress, CommitEffects}
+    assert {type(command) for command, *_ in COMMANDS} == set(KINDS.values()) - built_by_nodes
 
 
 def test_submit_refuses_ready_made_effects_even_from_the_operator(catalogue: Catalogue) -> None:

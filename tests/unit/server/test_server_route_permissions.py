@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from heroctl_core import Denied
+from heroctl_core.state.command_kinds import to_operation
+from heroctl_core.state.commands import Transaction
+from heroctl_core.state.envelope import decode
+from heroctl_core.state.outcome import Applied, Rejected
 from tests.harness.memory_node import ServedNode
 
 TEAM = [{"resource": r, "name": "shop*", "actions": ["write"]} for r in ("job", "ingress")]
@@ -89,3 +94,42 @@ def test_status_on_a_proxy_covers_only_its_record(served: ServedNode) -> None:
     served.node.settings.delete("heroctl/proxies/edge", actor=actor)
     with pytest.raises(Denied):
         settings.put("heroctl/proxies/other", {})
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize(
+    ("rival", "host", "is_accepted"),
+    [
+        ("other", "new.example.test", False),
+        ("other", "*.example.test", False),
+        ("shop-denied", "new.example.test", False),
+        ("shop-api", "new.example.test", True),
+        ("other", "else.example.test", True),
+    ],
+)
+def test_claim_counts_a_route_that_is_written_after_its_check(
+    served: ServedNode, rival: str, host: str, is_accepted: bool, is_transaction: bool
+) -> None:
+    node, deny = served.node, allow("ingress", "shop-denied") | {"effect": "deny"}
+    actor = node.acl.authenticate(served.token(*TEAM, deny))
+    command = node.ingress.put_command("shop-new", host="new.example.test", job="shop", port=80)
+    if is_transaction:
+        command = Transaction([to_operation(command)])
+    write = node._command_writer.prepare(command, actor, None)
+    node.ingress.put(rival, host=host, path="/api", job="billing", port=80)
+    outcome = node._command_writer.wait_for_outcome(write, None)
+    if is_accepted:
+        assert isinstance(outcome, Applied)
+        assert ("put ingress shop-new",) in [record.what for record in node.audit.list()]
+    else:
+        assert isinstance(outcome, Rejected) and outcome.reason == "denied"
+
+
+def test_route_is_a_plain_put_while_a_member_runs_an_older_release(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, actor = served.node, served.node.acl.authenticate(served.token(*TEAM))
+    status = replace(node.replicator.status(), _schemas=(("old", 9),))
+    monkeypatch.setattr(node.replicator, "status", lambda: status)
+    command = node.ingress.put_command("shop-new", host="new.test", job="shop", port=80)
+    assert decode(node._command_writer.prepare(command, actor, None).envelope).command == command
