@@ -50,6 +50,7 @@ samples = st.lists(
 )
 accessors = st.sampled_from(["t1", "t2", "T_"])
 policies = st.lists(names, max_size=2)
+globs = st.lists(st.sampled_from(["*", "a", "team/*", "[", 1]), max_size=2)
 hashes = st.sampled_from([b"h" * 32, b"h"])
 data_keys = st.sampled_from([b"1" * 8, b"2" * 8])
 sealed = st.tuples(st.just(b"\1"), data_keys, st.binary(max_size=2)).map(b"".join) | st.just(b"")
@@ -67,6 +68,7 @@ BODIES: dict[int, st.SearchStrategy[Any]] = {
     ),
     8: st.tuples(accessors, expects),
     9: st.tuples(names, ingress_specs, expects),
+    52: st.tuples(names, ingress_specs, expects, globs, globs),
     10: st.tuples(names, expects),
     11: st.tuples(names, st.just("10.0.0.1"), labels, st.dictionaries(names, values), expects),
     12: st.tuples(names, expects),
@@ -92,7 +94,7 @@ BODIES[42] = st.tuples(names, former, expects)
 BODIES[43] = BODIES[40]
 BODIES[44] = st.tuples(names, specs, expects, expects)
 BODIES[45] = BODIES[41]
-operations = st.sampled_from([1, 1, 2, 3, 4, 9, 9, 10, 11, 12, 5, 40, 41]).flatmap(
+operations = st.sampled_from([1, 1, 2, 3, 4, 9, 9, 52, 10, 11, 12, 5, 40, 41]).flatmap(
     lambda kind: st.tuples(st.just(kind), BODIES[kind].map(list))
 )
 BODIES[17] = st.tuples(st.lists((operations | expectations).map(list), max_size=6))
