@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.codec import pack, unpack
+from heroctl_core.recovery.online_target import build_staging_commands
 from heroctl_core.state.cluster_commands import AbortRestore, CommitRestore, StageRows
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS, Command
 from heroctl_core.state.envelope import VERSION, Envelope, decode, encode
@@ -139,7 +140,8 @@ def test_online_restore_replaces_rows_and_references(
         apply_now(target, AbortRestore(target.active_restore[0]))
     apply_now(target, StageRows("r", "", []))
     for kind in kinds:
-        apply_now(target, StageRows("r", kind, [list(row) for row in view.items(kind)]))
+        for command in build_staging_commands("r", kind, view.items(kind)):
+            apply_now(target, command)
     apply_now(target, CommitRestore("r", view.revision, view.time_ms, prints))
     # It keeps its own keyring if the archive has none.
     for kind in {*SECTIONS, "ext-notes"} - {"keyring"}:
