@@ -335,7 +335,10 @@ def test_ports_that_are_reserved_or_in_use_are_skipped() -> None:
 # No image exists, and a pull lasts until the file `finish` does.
 SLOW_ENGINE = """#!/bin/sh
 cd "$(dirname "$0")"; echo "$1" >> calls
-case "$1" in image) exit 1;; pull) until [ -e finish ] || ! kill -0 $PPID; do sleep 0.05; done;; esac"""
+case "$1" in
+image) exit 1;;
+pull) until [ -e finish ] || ! kill -0 $PPID; do sleep 0.05; done;;
+esac"""
 
 
 @pytest.mark.process
