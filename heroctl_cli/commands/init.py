@@ -64,6 +64,8 @@ def create_cluster(
     if if_needed and (present := existing.load_existing_config(node)) and _is_complete(present):
         _check_same_cluster(present, cluster, url, bucket)
         existing.report_unchanged(node, present)
+        if node.start:
+            check_service_can_back_up(present)
         return
     files.check_usable(offline.DataDirStage.BOOTSTRAPPED)
     config = files.check_config(node.build_config(cluster, node.choose_address()))

@@ -21,7 +21,7 @@ from heroctl_core.recovery.facts import ProbedPeer
 from ..setup import existing
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_default_port, add_node_options
-from ..setup.service_check import check_service_can_back_up
+from ..setup.service_check import warn_about_service_backups
 from ..terminal import output
 
 
@@ -39,6 +39,8 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     if if_needed and (present := existing.load_existing_config(node)):
         _check_same_cluster(member, present)
         existing.report_unchanged(node, present)
+        if node.start:
+            warn_about_service_backups(present)
         return
     files.check_usable(offline.DataDirStage.EMPTY)
     claims = identify_member(member)
@@ -68,7 +70,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     summary = f"node {config.node.name} joins cluster {cluster} when its server starts"
     node.print_result(summary, config, ["check that it is a voter: heroctl status"])
     if node.start:
-        check_service_can_back_up(config)
+        warn_about_service_backups(config)
 
 
 def _check_no_rival(running: Iterable[ProbedPeer], config: Config) -> None:

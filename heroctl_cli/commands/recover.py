@@ -43,7 +43,7 @@ from ..setup.destination import (
 from ..setup.keys import read_kit_destinations
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
-from ..setup.service_check import check_service_can_back_up
+from ..setup.service_check import warn_about_service_backups
 from ..terminal import output, progress
 from ..terminal.sections import RestoreCommand
 
@@ -145,7 +145,7 @@ def recover_cluster(
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
     if node.start and not dry_run:
         node.start_if_requested()
-        check_service_can_back_up(setup.config)
+        warn_about_service_backups(setup.config)
 
 
 def _plan_setup(

@@ -19,7 +19,6 @@ from heroctl_core.node.offline import check_not_removed
 
 from ..terminal import output
 from .node_options import NodeOptions
-from .service_check import check_service_can_back_up
 
 if_needed_option: Final = click.option(
     "--if-needed",
@@ -90,5 +89,3 @@ def report_unchanged(node: NodeOptions, config: Config) -> None:
     node.start_if_requested()
     summary = f"node {config.node.name} of cluster {config.cluster.name} is already set up"
     node.print_result(summary, config, None)
-    if node.start:
-        check_service_can_back_up(config)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Config
-from heroctl_core.errors import NotApplied, NotFound, StorageError, Unreachable
+from heroctl_core.errors import HeroctlError, NotApplied, NotFound, StorageError, Unreachable
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.recovery.shared_config import apply_stored_shared_config, read_copy
 
@@ -43,6 +43,16 @@ def check_service_can_back_up(config: Config) -> None:
         )
     if failed:
         output.warn(f"the node cannot store backups at every destination: {problems}")
+
+
+def warn_about_service_backups(config: Config) -> None:
+    """Run the check without failing, because a lost destination must not stop a recovery."""
+    try:
+        check_service_can_back_up(config)
+    except StorageError as error:
+        output.warn(f"{error.message}; {error.hint}")
+    except HeroctlError as error:
+        output.warn(f"the node's backup destinations were not checked: {error.message}")
 
 
 def _examine_destinations(config: Config) -> list[DiagnosisJson] | None:

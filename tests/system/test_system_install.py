@@ -151,7 +151,7 @@ def _check_init_notices_what_only_root_can_write(machine: Machine) -> None:
 
 
 def _check_join_and_recover_notice_it_too(machine: Machine) -> None:
-    """Check them with the cluster of a node that root runs outside the service's sandbox."""
+    """Check that they warn, with the cluster of a node that root runs outside the sandbox."""
     reset = "systemctl stop heroctl-server; systemctl reset-failed"
     reset += "; rm -r /var/lib/heroctl/* /etc/heroctl/*"
     config = "/root/first/server.yaml"
@@ -161,10 +161,11 @@ def _check_join_and_recover_notice_it_too(machine: Machine) -> None:
     machine.wait_for(".tar.gz", "ls /srv/store")
     for command in (
         "heroctl join 127.0.0.1:7201",
+        "heroctl join 127.0.0.1:7201 --if-needed",
         f"systemctl stop first; {reset}; heroctl recover /srv/store --yes --confirm-cluster other",
     ):
         done = machine.run(f"{command} --address 127.0.0.1 --key-file first/*kit.txt --start")
-        assert done.returncode == 10 and "ReadWritePaths=" in done.stderr, done.stderr
+        assert done.returncode == 0 and "ReadWritePaths=" in done.stderr, done.stderr
 
 
 def _check_uninstall(machine: Machine) -> None:
