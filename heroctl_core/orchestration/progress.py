@@ -45,7 +45,9 @@ def describe_progress(
         state = "rolling" if has_begun and state != "waiting" else "waiting"
         message = f"{message}; {problem}" if message else problem
     counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
-    if spec.replicas and (problem := seen.proxies.find_missing_port(spec.ports.values())):
+    if not spec.replicas:  # Such a job never waits, but its route may still serve another job.
+        warnings += seen.proxies.list_route_errors(seen.job)
+    elif problem := seen.proxies.find_missing_port(spec.ports.values()):
         if state == "stable" and seen.proxies.records:
             state, message = "waiting", problem
         else:

@@ -47,6 +47,11 @@ class JobProxies:
         """Return whether no proxy can still use an endpoint that `machine` no longer reports."""
         return all(record.confirms(job, self.awaited[machine]) for record in self.records.values())
 
+    def list_route_errors(self, job: str) -> tuple[str, ...]:
+        """Describe, for each proxy, the first route of `job` that it does not serve as declared."""
+        errors = {name: record.find_route_error(job) for name, record in self.records.items()}
+        return tuple(f"proxy {name}: {error}" for name, error in errors.items() if error)
+
     def find_problem(self, job: str, machine: str) -> str | None:
         """Return why some proxy does not serve the replica on `machine` as declared, or None."""
         for name, record in self.records.items():

@@ -100,6 +100,18 @@ def test_rejected_route_makes_only_its_job_wait(fleet: SimulatedFleet) -> None:
     assert fleet.read_status("shop").message == "proxy edge: route shop: no certificate"
 
 
+def test_job_without_replicas_warns_of_a_route_that_still_serves_another_job(
+    fleet: SimulatedFleet,
+) -> None:
+    deploy(fleet, "closed", replicas=0)
+    fleet.cp.ingress.put("site", host="web.test", job="closed", port=80)
+    confirm(fleet)
+    confirm(fleet, site=RouteFailure("closed", "it stays on job web"))
+    assert fleet.read_status("closed").warnings == ("proxy edge: route site: it stays on job web",)
+    confirm(fleet)
+    assert fleet.read_status("closed").warnings == ()
+
+
 def test_change_that_removes_a_routed_port_replaces_nothing(fleet: SimulatedFleet) -> None:
     deploy(fleet, "web")
     fleet.cp.ingress.put("site", host="web.test", job="web", port=80)
