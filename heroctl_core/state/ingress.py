@@ -78,6 +78,8 @@ def is_claim(old: dict[str, Any], spec: dict[str, Any]) -> bool:
 
 def hosts_overlap(first: str, second: str) -> bool:
     """Return whether some request matches both hosts, which may be wildcards."""
+    if "*" not in first and "*" not in second:  # Each claim compares its host with every route's.
+        return first == second
     pairs = ((first, second), (second, first))
     return any(pattern in ("*", host, f"*.{host.partition('.')[2]}") for pattern, host in pairs)
 
