@@ -5,11 +5,14 @@ from __future__ import annotations
 import queue
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
+
+from .signal_safe import SignalSafeCondition
 
 T = TypeVar("T")
 _Job = tuple[Future[Any], Callable[[], object]]
@@ -26,21 +29,25 @@ class DaemonThreadPool(Executor):
         self._size, self._name = size, name
         # None tells the threads to exit. gevent may replace the class after this module's import.
         self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
-        self._idle = threading.Semaphore(0)
+        self._idle: deque[None] = deque()  # It has one item for each idle thread.
         self._threads: list[threading.Thread] = []
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # It is reentrant, because a signal handler may submit.
         self._is_shut_down = False
         weakref.finalize(self, self._jobs.put, None).atexit = False
 
     def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Schedule a call and return its future. Raise RuntimeError after `shutdown`."""
         future: Future[T] = Future()
+        future._condition = SignalSafeCondition()  # An interrupted caller must not block a thread.
         job = future, partial(function, *args, **kwargs)
         with self._lock:
             if self._is_shut_down:
                 raise RuntimeError("cannot submit work: the thread pool has been shut down")
-            if not self._idle.acquire(blocking=False) and len(self._threads) < self._size:
-                self._try_start_thread()
+            try:
+                self._idle.pop()
+            except IndexError:
+                if len(self._threads) < self._size:
+                    self._try_start_thread()
             if self._threads:
                 self._jobs.put(job)
                 return future
@@ -66,12 +73,12 @@ class DaemonThreadPool(Executor):
             self._threads.append(thread)
 
 
-def _run_jobs(jobs: queue.SimpleQueue[_Job | None], idle: threading.Semaphore) -> None:
+def _run_jobs(jobs: queue.SimpleQueue[_Job | None], idle: deque[None]) -> None:
     while job := jobs.get():
         _run_job(*job)
         del job  # An idle thread must not keep the result or the pool's owner alive.
         if jobs.empty():
-            idle.release()
+            idle.append(None)
     jobs.put(None)
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 
 from ..base.forks import register_fork_cleanup
 from ..base.portable import seconds_since_boot
+from ..base.signal_safe import Wakeup
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -106,12 +107,11 @@ class LockSession:
 
         To cancel the wait, make `keep_waiting` return False and call `wake`.
         """
-        turn = threading.Event()
+        turn = Wakeup()
         acquisition = Acquisition(self, request, threading.current_thread(), turn.set, keep_waiting)
         try:
             while (lock := acquisition.attempt()) is None:
                 turn.wait(acquisition.remaining_s)
-                turn.clear()
             return lock
         finally:
             acquisition.cancel()
@@ -140,7 +140,8 @@ class LockSession:
         self.dequeue(list(self._queue.values()), timeout_s=WAITER_REPORT_INTERVAL_S)
         self._wake.set()
         if self._thread is not None and self._thread is not threading.current_thread():
-            self._thread.join()
+            # The thread cannot end while a signal handler interrupts a holder of `_lock`.
+            self._thread.join(_RELEASE_TIMEOUT_S)
 
     def reset_after_fork(self) -> None:
         """Start without locks and waiters, which in the child of a fork belong to the parent."""
@@ -148,7 +149,8 @@ class LockSession:
         for lock in held.values():
             lock.reset_after_fork()
         self._id = os.urandom(SESSION_BYTES)
-        self._lock, self._wake = threading.Lock(), threading.Event()
+        self._lock = threading.RLock()  # It is reentrant, because a signal handler may release.
+        self._wake = Wakeup()
         self._held_by_name: dict[str, Lock] = {}
         self._queue: dict[bytes, LocalWaiter] = {}
         self._listen_s = -math.inf  # When to ask for a turn; infinite while a request is pending.
@@ -198,8 +200,9 @@ class LockSession:
                 raise
         with self._lock:
             if lock.is_held and not self.is_closed:  # After `close`, nothing would renew it.
-                self._held[lease] = self._held_by_name[name] = lock
+                # This can block. If it is interrupted, the lock must not be renewed forever.
                 self._schedule_wakeup(lock.renew_s)
+                self._held[lease] = self._held_by_name[name] = lock
                 return lock
         self._abandon_lock(lock)
         if self.is_closed:
@@ -260,10 +263,9 @@ class LockSession:
         Most locks are released before their first renewal, and never wake the thread.
         """
         if self._thread is None:
-            self._thread = threading.Thread(
-                target=self._run_renewals, name="heroctl-locks", daemon=True
-            )
-            self._thread.start()
+            thread = threading.Thread(target=self._run_renewals, name="heroctl-locks", daemon=True)
+            thread.start()
+            self._thread = thread  # After an interrupted start, the next call tries again.
         elif due_s < self._next_wakeup_s:
             self._wake.set()
 
@@ -301,8 +303,7 @@ class LockSession:
             elif listen_s <= now_s:
                 self._start_lock_turn_long_poll(queued[0].lock, reported, now_s)
             else:
-                self._wake.wait(min(self._next_wakeup_s - now_s, threading.TIMEOUT_MAX))
-                self._wake.clear()
+                self._wake.wait(self._next_wakeup_s - now_s)
 
     def _start_lock_turn_long_poll(
         self, name: str, waiters: Sequence[LocalWaiter], now_s: float

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import suppress
-from operator import attrgetter
 from typing import Any, Final, Protocol, TypeVar
 
 from ..base.callbacks import GuardedFuture
+from ..base.signal_safe import SignalSafeCondition
 from ..state.outcome import Outcome
 
 # Held briefly, because two threads may complete the same write at once. It is reentrant because a
@@ -139,23 +139,12 @@ class BlockingReply:
         return outcome
 
 
-class _SignalSafeCondition(threading.Condition):
-    """A condition that acquires and releases its lock without running Python code.
-
-    Otherwise an exception from a signal handler could leave the lock held, and the engine, which
-    also acquires it, would block forever.
-    """
-
-    __enter__ = property(attrgetter("_lock.__enter__"))
-    __exit__ = property(attrgetter("_lock.__exit__"))
-
-
 class EngineFuture(GuardedFuture[T]):
     """A future that the engine can complete even if the waiting thread is interrupted."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._condition = _SignalSafeCondition()
+        self._condition = SignalSafeCondition()
 
     def result(self, timeout: float | None = None) -> T:
         """Wait for the result like `Future.result`, but without waiting on the condition."""
@@ -188,7 +177,7 @@ class OutcomeFuture(EngineFuture[Outcome]):
     @property
     def _condition(self) -> threading.Condition:  # type: ignore[override]
         condition = (
-            self._lazy_condition or _SignalSafeCondition()
+            self._lazy_condition or SignalSafeCondition()
         )  # Create it first to hold the lock for less time.
         with _COMPLETION_LOCK:
             if self._lazy_condition is None:

@@ -1,0 +1,55 @@
+"""A signal handler can run at any point of a lock call, and can raise or use the locks itself."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.process
+
+# Python runs handlers when a function starts and when a C function returns. The profile function
+# calls the handler at each of these points in turn. The node is replaced, but not the thread pool.
+PROGRAM = """
+import faulthandler, itertools, sys
+from contextlib import suppress
+from unittest.mock import Mock
+from heroctl_core import UsageError
+from heroctl_core.client.remote_locks import RemoteLocks
+from heroctl_core.locks import session
+
+faulthandler.dump_traceback_later(60, exit=True)
+session._RELEASE_TIMEOUT_S = 0.05  # The interrupted thread can keep other threads from running.
+RemoteLocks._send_write = lambda *_, **__: {"revision": 1}
+
+def interrupt(frame, event, argument):
+    if event in ("call", "c_return") and next(points) == point:
+        sys.setprofile(None)
+        if sys.argv[1] == "raise":
+            raise KeyboardInterrupt
+        locks.close() if sys.argv[1] == "close" else other.release()
+
+for point in itertools.count():
+    service, points = RemoteLocks(Mock()), itertools.count()
+    locks = session.LockSession(service, "test")
+    other = locks.acquire("other")
+    # threading raises RuntimeError if it is interrupted while it starts to wait.
+    with suppress(KeyboardInterrupt, UsageError, RuntimeError):
+        sys.setprofile(interrupt)
+        locks.acquire("a", ttl_s=5).release()
+        sys.setprofile(None)
+    if next(points) <= point:
+        break
+    service.release("other", other.lease).result()
+    locks.close()
+    service._threads.shutdown()  # This waits for every thread of the pool.
+assert point > 100
+"""
+
+
+@pytest.mark.parametrize("action", ["release", "close", "raise"])
+def test_signal_handler_blocks_no_thread(action: str) -> None:
+    command = [sys.executable, "-c", PROGRAM, action]
+    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
