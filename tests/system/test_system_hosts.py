@@ -10,6 +10,7 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -136,7 +137,8 @@ class Host:
 
         (results := self.directory / "results").mkdir()
         (queue := self.directory / "queue").mkdir()
-        folders = dict.fromkeys(("data_folder_in", "data_folder_out"), str(queue))
+        (outbox := self.directory / "outbox").mkdir()
+        folders = {"data_folder_in": str(queue), "data_folder_out": str(outbox)}
         options = {"control_folder": str(self.directory / "control"), "polling_interval": 0.05}
         config: dict[str, Any] = {
             "broker_url": "filesystem://",
@@ -148,7 +150,16 @@ class Host:
         }
         self.append("celeryconfig.py", "".join(f"{k} = {v!r}\n" for k, v in config.items()))
         app = Celery(set_as_current=False, changes=config)
-        self.request = lambda step: app.send_task("run", [step]).get(TIMEOUT_S, interval=0.05)
+        sending = threading.Lock()
+
+        def send_task(step: str) -> str:
+            with sending:  # A worker exits if it reads a message that is still being written.
+                result = app.send_task("run", [step])
+                for message in outbox.iterdir():
+                    message.rename(queue / message.name)
+            return str(result.get(TIMEOUT_S, interval=0.05))
+
+        self.request = send_task
 
     def _send_http_request(self, step: str) -> str | None:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -227,6 +238,17 @@ def test_workers_use_the_library_and_one_runs_the_task(name: str, tmp_path: Path
     with host.run(COMMANDS[name]):
         workers = host.check_workers(1 if name == "django" else WORKERS)
         assert host.wait_for_runs() <= workers
+
+
+def test_celery_workers_release_their_task_when_they_exit(tmp_path: Path) -> None:
+    """They run no `atexit` handlers, so the task would pause until its lock has expired."""
+    host = Host(tmp_path)
+    host.use_celery()
+    with host.run(COMMANDS["celery"] + " --pidfile celery.pid"):
+        host.wait_for_runs()
+        os.kill(int((tmp_path / "celery.pid").read_text()), signal.SIGTERM)
+        wait(lambda: not (tmp_path / "celery.pid").exists())
+        assert not host.client.locks.list()
 
 
 def test_uwsgi_workers_notice_a_fork_without_hooks(tmp_path: Path) -> None:
