@@ -115,12 +115,13 @@ def find_objection(
 
 
 def is_other_cluster_running(own: RestoredTimeline, listings: Sequence[DestinationListing]) -> bool:
-    """Return whether another timeline has stored backups since the restore, and so has a quorum.
+    """Return whether a rival recovery has stored backups since the restore, and so has a quorum.
 
-    A claim or an older backup proves less: its cluster may have withdrawn or been destroyed.
+    A claim or an older backup proves less: its cluster may have withdrawn or been destroyed. So
+    does a backup of the previous cluster, which may be its last upload or have a wrong time.
     """
     ends = (end for listing in listings for end in listing.ends if end.timeline != own.ancestry[-1])
-    return any(has_stored_since_restore(own, end) for end in ends)
+    return any(is_rival_recovery(own, end) and has_stored_since_restore(own, end) for end in ends)
 
 
 def is_rival_recovery(own: RestoredTimeline, end: TimelineEnd) -> bool:

@@ -69,13 +69,13 @@ def test_only_later_backups_of_an_earlier_generation_refuse() -> None:
     assert "-g1-a stored revision 50 at far" in object_to(*harmless, LATE)
 
 
-def test_only_a_backup_since_the_restore_proves_that_another_cluster_runs() -> None:
+def test_only_a_backup_of_a_rival_since_the_restore_proves_that_another_cluster_runs() -> None:
     def is_running(*ends: TimelineEnd) -> bool:
         claims = (build_claim(build_end(3, "r")),)
         return is_other_cluster_running(OWN, [DestinationListing("far", True, ends, claims)])
 
     assert not is_running(build_end(3, "r"), replace(LATE, timeline=OWN.ancestry[-1]))
-    assert is_running(LATE)
+    assert not is_running(LATE)  # The destroyed cluster's last upload, or its clock was ahead.
     assert is_running(replace(build_end(3, "r"), time_ms=LATE.time_ms))
 
 
