@@ -9,6 +9,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from typing import Final, Protocol
 
 from ...base.clock import Clock
@@ -19,9 +21,12 @@ from ...catalogue.reads import call_between_entries
 from ...errors import NotApplied, OutcomeUnknown, ReadOnly, UsageError
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
+from ..names import parse_archive_name
 from ..position import ClusterPosition
 from ..rehearsal import refuse_in_rehearsal
 from ..safety import lower_lag, read_evidence
+from ..storage.base import BackupStorage
+from ..stored_archives import call_in_parallel
 from .lag import DestinationLag
 
 FLUSH_TIMEOUT_S: Final = 10.0
@@ -50,16 +55,19 @@ class ContinuousBackup(Service):
         backups: Backups,
         threads: Callable[[], SegmentThreads | None],
         clock: Clock,
+        *,
+        _open_storages: Callable[[], Sequence[BackupStorage]] = tuple,
     ) -> None:
         self._replicator = replicator
         self._backups = backups
         self._threads = threads
         self._clock = clock
+        self._open_storages = _open_storages
 
     def flush(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Store all changes made so far, without waiting for the next interval.
 
-        Blocks until every destination has them, for about ten seconds at most.
+        Blocks until every destination has them, for about fifteen seconds at most.
 
         Args:
             actor: The caller, who needs `write` permission on `backup`.
@@ -84,7 +92,22 @@ class ContinuousBackup(Service):
                 "continuous backup is off on this node",
                 hint="set backup.continuous in server.yaml, or run heroctl backup run",
             )
-        return self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
+        position = self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
+        return self._reset_wiped_destinations(position) if needs_all else position
+
+    def _reset_wiped_destinations(self, position: ClusterPosition) -> ClusterPosition:
+        """Return `position` with revision 0 for each destination that lists no snapshot.
+
+        One that cannot be listed, as with write-only credentials, keeps what it has acknowledged.
+        """
+        calls = {
+            storage.name: partial(_has_snapshot, storage, position.cluster_id)
+            for storage in self._open_storages()
+            if storage.name in position.stored and storage.name not in position.behind
+        }
+        results = call_in_parallel(calls, _CALL_TIMEOUT_S)
+        wiped = {name: 0 for name, has_snapshot in results.items() if has_snapshot is False}
+        return replace(position, stored={**position.stored, **wiped})
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.
@@ -178,3 +201,8 @@ class ContinuousBackup(Service):
         return next(
             (record[1] for record in audit.security.iter_newest_first() if is_restore(record)), None
         )
+
+
+def _has_snapshot(storage: BackupStorage, cluster_id: str) -> bool:
+    names = (parse_archive_name(listed.name) for listed in storage.list())
+    return any(name and cluster_id.startswith(name.cluster_id) for name in names)

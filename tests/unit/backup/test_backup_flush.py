@@ -15,7 +15,7 @@ from heroctl_core.backup.continuous.lag import DestinationLag
 from heroctl_core.backup.findings import build_finding
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.catalogue.backups import change_damage
-from heroctl_core.errors import StorageUnavailable, UsageError
+from heroctl_core.errors import StorageDenied, StorageUnavailable, UsageError
 
 
 @dataclass
@@ -50,7 +50,10 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ContinuousNode:
 
 def open_backup(node: ContinuousNode, *, reacts: bool = True) -> ContinuousBackup:
     threads = Threads(node, reacts)
-    return ContinuousBackup(node.node.replicator, node.backups, lambda: threads, node.clock)
+    replicator, stores = node.node.replicator, [*node.stores.values()]
+    return ContinuousBackup(
+        replicator, node.backups, lambda: threads, node.clock, _open_storages=lambda: stores
+    )
 
 
 def test_flush_stores_and_records_pending_changes_before_they_are_due(node: ContinuousNode) -> None:
@@ -82,6 +85,17 @@ def test_destination_with_known_damage_stays_behind(node: ContinuousNode) -> Non
     change_damage(node.backups, "far", lambda damage: damage.add([finding]))
     position = open_backup(node).flush()
     assert (position.behind, position.stored["far"]) == (["far"], finding.after)
+
+
+def test_wiped_destination_stays_behind(node: ContinuousNode) -> None:
+    node.stores["far"].delete(node.newest.name)
+    position = open_backup(node).flush()
+    assert (position.behind, position.stored["far"]) == (["far"], 0)
+
+
+def test_write_only_destination_does_not_look_wiped(node: ContinuousNode) -> None:
+    node.stores["far"].failures["list"] = StorageDenied("far: access denied")
+    assert open_backup(node).flush().behind == []
 
 
 @pytest.mark.parametrize(("needs_all", "waited_s"), [(True, flush.FLUSH_TIMEOUT_S), (False, 2)])
