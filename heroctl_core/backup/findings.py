@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any, Protocol
 
 from ..catalogue.damage import Damage, DamageFinding, Finder, parse_finding
 from ..values.value import build_dataclass
 from .names import SegmentName, parse_archive_name, parse_segment_name, strip_version
+from .retention import DAY_MS
 from .segments import get_segment_timeline
 
 
@@ -155,6 +157,17 @@ def find_gaps(segments: Iterable[RevisionRange], after: int, end: int) -> Iterat
         after = max(after, segment.revision)
     if after < end:
         yield after, end
+
+
+def find_latest_window_start_ms(windows: Iterable[tuple[int, int]], now_ms: int) -> int:
+    """Return the latest start that the recovery window may ever have had.
+
+    `windows` has the time and the `keep_days` of each snapshot, which applied at most until the
+    next one. Changes that expired under a shorter window do not come back when it is raised.
+    """
+    pairs = pairwise([*sorted(windows), (now_ms, 0)])
+    starts = (min(end_ms, now_ms) - days * DAY_MS for (_, days), (end_ms, _) in pairs if days)
+    return max(starts, default=0)
 
 
 def _filter_segments(expected: ExpectedContents, names: Collection[str]) -> dict[str, SegmentName]:

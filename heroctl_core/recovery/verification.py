@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from pathlib import Path
 from typing import Final, Literal
 
 from ..backup.catalog import Catalog, Location, build_snapshot_point
 from ..backup.coverage import Gap, measure_coverage
 from ..backup.damage_recorder import DamageRecorder
-from ..backup.findings import ExpectedContents, Judgement, ObservedContents, judge_observation
-from ..backup.retention import DAY_MS
+from ..backup.findings import (
+    ExpectedContents,
+    Judgement,
+    ObservedContents,
+    find_latest_window_start_ms,
+    judge_observation,
+)
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
@@ -139,17 +143,6 @@ def verify_destinations(
     return VerificationReport(tuple(results), tuple(warnings))
 
 
-def _find_latest_window_start_ms(windows: Iterable[tuple[int, int]], now_ms: int) -> int:
-    """Return the latest start that the recovery window may ever have had.
-
-    `windows` has the time and the `keep_days` of each snapshot, which applied at most until the
-    next one. Changes that expired under a shorter window do not come back when it is raised.
-    """
-    pairs = pairwise([*sorted(windows), (now_ms, 0)])
-    starts = (min(end_ms, now_ms) - days * DAY_MS for (_, days), (end_ms, _) in pairs if days)
-    return max(starts, default=0)
-
-
 class _Verifier:
     """A collector of the intact objects and the problems of one location."""
 
@@ -184,7 +177,7 @@ class _Verifier:
                 "; the remaining objects were skipped" if self._unanswered == _OUTAGE_AFTER else ""
             )
             self._problems.append(BackupProblem("unreadable", None, error.message + rest))
-        window_start_ms = max(window_start_ms, _find_latest_window_start_ms(self._windows, now_ms))
+        window_start_ms = max(window_start_ms, find_latest_window_start_ms(self._windows, now_ms))
         for point in catalog.snapshot_points:
             is_usable = point.snapshot in seen.intact or point.snapshot in seen.unchecked
             if is_usable and point.wall_ms <= window_start_ms:

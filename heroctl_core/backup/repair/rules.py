@@ -76,6 +76,7 @@ class RepairFacts:
         deleted: The snapshots that an operator is deleting at the destination.
         listed: The size of each snapshot in the listing.
         is_bare_directory: Whether the destination is a directory in which no snapshot was stored.
+        expired_ms: The time up to which changes may have expired under a shorter window.
     """
 
     destination: str
@@ -89,12 +90,13 @@ class RepairFacts:
     deleted: Collection[str]
     listed: Mapping[str, int]
     is_bare_directory: bool = False
+    expired_ms: int = 0
 
     @property
     def window_start_ms(self) -> int:
         """When the recovery window starts: `keep_days` ago, or else `retention_days` ago."""
         days = self.policy.changes_days or self.policy.retention_days
-        return self.now_ms - days * DAY_MS + _EXPIRY_MARGIN_MS
+        return max(self.now_ms - days * DAY_MS, self.expired_ms) + _EXPIRY_MARGIN_MS
 
 
 def decide_repair(

@@ -36,8 +36,9 @@ from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
 from ...errors import FileFault, StorageDenied, StorageError
 from ...raft.interface import READ_TIMEOUT_S, Mode, Replicator
-from ..catalog import Location
+from ..catalog import Catalog, Location
 from ..destination_contents import list_stored_archives
+from ..findings import find_latest_window_start_ms
 from ..ownership import Owner
 from ..safety import read_evidence
 from ..scheduling import retry_after_ms
@@ -199,14 +200,28 @@ class SelfRepair:
             verification.run()
         except StorageError as error:
             log.warning("cannot verify all backups at %s: %s", self._name, error)
+        gaps = {finding for finding in verification.findings if finding.name is None}
+        # Changes that expired under a shorter window do not come back when it is raised.
+        former = replace(facts, expired_ms=self._read_expiry_ms(facts.now_ms)) if gaps else facts
         found = [
             finding
             for finding in verification.findings
-            if rules.decide_repair(finding, facts, Condition.BAD) is not Step.FORGET
+            if rules.decide_repair(finding, former if finding in gaps else facts, Condition.BAD)
+            is not Step.FORGET
         ]
         if found and rules.looks_unmounted(facts):
             log.error("%s has none of its snapshots: mount its disk, or run a backup", self._name)
         change_damage(self._backups, self._name, lambda damage: damage.add(found))
+
+    def _read_expiry_ms(self, now_ms: int) -> int:
+        """Return the time up to which the policies in the stored snapshots let changes expire."""
+        snapshots = Catalog([self._location], self._config.cluster.name, ()).snapshots.values()
+        windows = (
+            (header.created_ms, header.retention.changes_days if header.retention else 0)
+            for snapshot in snapshots
+            if (header := snapshot.header)
+        )
+        return find_latest_window_start_ms(windows, now_ms)
 
     def _answer_failed_test(self, facts: RepairFacts) -> None:
         """Take a snapshot if a restore test has failed although its objects are intact."""

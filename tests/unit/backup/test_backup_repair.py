@@ -331,6 +331,26 @@ def test_expired_objects_are_not_brought_back(node: RepairingNode, deletes_base:
     assert (node.list_findings(), node.count_repair_snapshots()) == ((), 0)
 
 
+@pytest.mark.parametrize("former_days", [1, 7])
+def test_changes_that_expired_under_a_shorter_window_are_not_lost(
+    tmp_path: Path, former_days: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = RepairingNode(tmp_path)
+    policy = replace(RetentionPolicy.from_config(node.block), changes_days=former_days)
+    monkeypatch.setattr(node.node.snapshot, "_retention", lambda: policy)
+    node.save()
+    node.write("a", "b")
+    oldest = [*node.list_segment_files(), *node.list_segment_files("far")]
+    node.take_snapshot()
+    node.write("c")
+    node.clock.advance(2 * DAY_S)
+    node.take_snapshot()
+    for path in oldest:
+        path.unlink()
+    node.repair(HOUR_S)
+    assert node.has_findings == (former_days == 7)
+
+
 @pytest.mark.parametrize("loses_new_copy", [False, True])
 def test_offline_rewrap_is_not_undone(node: RepairingNode, loses_new_copy: bool) -> None:
     old = get_snapshot_file(node)

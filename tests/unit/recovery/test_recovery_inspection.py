@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import BackupRepository, RecoveryRequest
+from heroctl_core.backup.findings import find_latest_window_start_ms
 from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.crypto.keys import BackupKey
@@ -20,7 +21,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery.downloads import Reporter
 from heroctl_core.recovery.replay import load_snapshot_for_replay
-from heroctl_core.recovery.verification import _find_latest_window_start_ms, verify_destinations
+from heroctl_core.recovery.verification import verify_destinations
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, get_timeline_id, restore
 from tests.harness.changing_cluster import KEY, ChangingCluster
@@ -172,7 +173,7 @@ def test_changes_may_have_expired_under_a_former_window(
     windows: list[tuple[int, int]], start: int
 ) -> None:
     dated = [(day * DAY_MS, keep_days) for day, keep_days in windows]
-    assert _find_latest_window_start_ms(dated, 20 * DAY_MS) == start * DAY_MS
+    assert find_latest_window_start_ms(dated, 20 * DAY_MS) == start * DAY_MS
 
 
 def test_destination_without_a_snapshot_fails(site: Site) -> None:
