@@ -135,6 +135,8 @@ def test_each_stage_survives_a_killed_node_and_a_total_loss(change: Change) -> N
     change.join("b", change.old_kit)
     change.start("b")
     change.wait_for_voters(2)
+    # A restart before the first join is recorded would make b look like an original member.
+    site.wait(lambda: ("member_joined", "b") in _list_alerts(site), "the join is recorded")
     for name in "ab":
         assert "restart the node" in change.run(name, "key", "install", change.kit)
         change.restart(name)
@@ -168,6 +170,10 @@ def test_each_stage_survives_a_killed_node_and_a_total_loss(change: Change) -> N
         _check_recovery(change, stage, change.written[:count])
 
 
+def _list_alerts(site: Site) -> set[tuple[str, str]]:
+    return {(alert["name"], alert["subject"]) for alert in site.status("a")["alerts"]}
+
+
 def _check_join(change: Change, name: str, stage: str) -> None:
     change.join(name, change.kit)
     change.start(name)
@@ -188,7 +194,7 @@ def _check_old_key_is_locked_out(change: Change) -> None:
     with change.site.nodes["a"].client() as client:
         actions = str([record.to_json() for record in client.audit.list(rights=True)])
     assert "add member b at" in actions and "add member c at" in actions
-    alerts = {(a["name"], a["subject"]) for a in change.site.status("a")["alerts"]}
+    alerts = _list_alerts(change.site)
     assert ("member_joined", "c") in alerts and ("member_joined", "a") not in alerts
 
 
