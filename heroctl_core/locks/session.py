@@ -304,6 +304,7 @@ class LockSession:
                 self._start_lock_turn_long_poll(queued[0].lock, reported, now_s)
             else:
                 self._wake.wait(self._next_wakeup_s - now_s)
+        self._wake.set()  # An interrupted start can have left a second thread, which must end too.
 
     def _start_lock_turn_long_poll(
         self, name: str, waiters: Sequence[LocalWaiter], now_s: float

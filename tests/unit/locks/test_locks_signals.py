@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+
+from heroctl_core.base.signal_safe import Wakeup
+from heroctl_core.locks.session import LockSession
 
 pytestmark = pytest.mark.process
 
@@ -53,3 +58,32 @@ assert point > 100
 def test_signal_handler_blocks_no_thread(action: str) -> None:
     command = [sys.executable, "-c", PROGRAM, action]
     subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
+
+
+def test_close_ends_a_thread_whose_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next call starts a second renewal thread, and each wakeup reaches only one of them."""
+    threads: list[threading.Thread] = []
+    start, wait, is_waiting = threading.Thread.start, Wakeup.wait, threading.Semaphore(0)
+
+    def start_and_interrupt_once(thread: threading.Thread) -> None:
+        start(thread)
+        threads.append(thread)
+        if len(threads) == 1:
+            raise KeyboardInterrupt
+
+    def report_and_wait(wakeup: Wakeup, timeout_s: float) -> None:
+        is_waiting.release()
+        wait(wakeup, timeout_s)
+
+    monkeypatch.setattr(Wakeup, "wait", report_and_wait)
+    session = LockSession(Mock(), "test")
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start_and_interrupt_once)
+        with pytest.raises(KeyboardInterrupt):
+            session.enqueue([])
+        session.enqueue([])
+    assert all(is_waiting.acquire(timeout=30) for _ in threads)
+    session.close()
+    for thread in threads:
+        thread.join(10)
+    assert [thread.is_alive() for thread in threads] == [False, False]
