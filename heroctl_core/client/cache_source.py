@@ -16,13 +16,12 @@ from ..cache.contents import CacheContents
 from ..errors import NodeFault, NotApplied, Unreachable, UsageError
 from .blocking.calls import ClientTransport, EventStream
 from .documents import Document
-from .wire import ResponseLost, ServerSentEvent, build_call
+from .wire import MAX_LAG_S, ResponseLost, ServerSentEvent, build_call
 
 T = TypeVar("T")
 
 _OPEN_TIMEOUT_S: Final = 5.0
 _IDLE_TIMEOUT_S: Final = 6.0  # A node sends an event at least every two seconds.
-_MAX_LAG_S: Final = 10.0  # Switch to another node if this one is further behind the cluster.
 
 
 class HttpCacheSource(Generic[T]):
@@ -82,7 +81,7 @@ class HttpCacheSource(Generic[T]):
         elif event.name == "bookmark":
             age_s = math.inf if body["age_s"] is None else body["age_s"]
             contents.advance_to(event.cursor, age_s)
-            if age_s > _MAX_LAG_S and not self._has_new_changes:
+            if age_s > MAX_LAG_S and not self._has_new_changes:
                 raise ResponseLost("the node is behind the cluster")
             self._has_new_changes = False
         elif event.name in ("put", "delete"):

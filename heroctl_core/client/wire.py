@@ -32,6 +32,7 @@ from .intermediaries import describe_response, is_from_node, parse_retry_after
 from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES, URGENT_REQUESTS
 from .response_parser import MalformedResponse, ResponseHead
 
+MAX_LAG_S: Final = 10.0  # A stream leaves a node that is further behind the cluster.
 _DEFAULT_PARAMETER: Final = ("consistency", "linearizable")
 _METHODS: Final = ("GET", "PUT", "POST", "DELETE")
 _PATH: Final = re.compile(r"/[\x21-\x7e]*")

@@ -6,13 +6,14 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from time import monotonic
 from typing import Final, Self
 
-from ...errors import NodeFault, RightsChanged
+from ...errors import NodeFault, NotApplied, RightsChanged, Unreachable
 from ...values.rows import Change
 from ..documents import parse_change
-from ..wire import ResponseLost, ServerSentEvent, build_call
+from ..wire import MAX_LAG_S, ResponseLost, ServerSentEvent, build_call
 from .backend import sleep
 from .calls import ClientTransport, EventStream
 
@@ -20,10 +21,16 @@ from .calls import ClientTransport, EventStream
 _RECONNECT_JITTER_S: Final = 0.1
 
 
+def _is_late(event: ServerSentEvent) -> bool:
+    """Return whether this is a bookmark of a node that may be far behind the cluster."""
+    age_s = event.body.get("age_s", 0) if event.name == "bookmark" else 0
+    return age_s is None or age_s > MAX_LAG_S
+
+
 class Watch:
     """A stream of changes in log order: an iterator for one thread, and a context manager.
 
-    If its node fails, the watch resumes on another node without missing a change.
+    If its node fails or is cut off, the watch resumes on another node without missing a change.
 
     Attributes:
         cursor: The position to resume from. Every change up to it has been read.
@@ -37,6 +44,7 @@ class Watch:
         self._prefix = prefix
         self._stream: EventStream | None = None
         self._events: deque[ServerSentEvent] = deque()
+        self._lagging_bookmarks = 0  # How many in a row have said that the node is behind.
         self._on_connect: Callable[[], None] = lambda: None
         self.cursor = since
         self.is_closed = False
@@ -84,11 +92,16 @@ class Watch:
         while not self.is_closed and not self._events:
             try:
                 if self._stream is None:
-                    query = {"prefix": self._prefix or None, "since": self.cursor}
-                    call = build_call("GET", "/v1/watch", query=query)
-                    self._stream = self._calls.open_event_stream(call, self._timeout_s)
-                    self._on_connect()
+                    self._stream = self._open_stream()
+                elif self._lagging_bookmarks > 1:  # A stream starts with one, so wait for another.
+                    lagging = self._stream
+                    self._calls.nodes.mark_failed(lagging.node, monotonic())
+                    with suppress(NotApplied, Unreachable):  # Stay if no node accepts the watch.
+                        self._stream = self._open_stream()
+                        lagging.close()
                 self._events.extend(self._stream.read_events())
+                for event in self._events:
+                    self._lagging_bookmarks = self._lagging_bookmarks + 1 if _is_late(event) else 0
             except (ResponseLost, NodeFault, RightsChanged) as error:
                 stream, self._stream = self._stream, None
                 if stream is not None:
@@ -96,6 +109,14 @@ class Watch:
                     if not isinstance(error, RightsChanged):
                         self._calls.nodes.mark_failed(stream.node, monotonic())
                 sleep(random.uniform(0, _RECONNECT_JITTER_S))
+
+    def _open_stream(self) -> EventStream:
+        query = {"prefix": self._prefix or None, "since": self.cursor}
+        call = build_call("GET", "/v1/watch", query=query)
+        self._lagging_bookmarks = 0
+        stream = self._calls.open_event_stream(call, self._timeout_s)
+        self._on_connect()
+        return stream
 
     def __repr__(self) -> str:
         return f"<Watch {self._prefix!r} at {self.cursor}{', closed' * self.is_closed}>"

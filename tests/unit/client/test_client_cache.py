@@ -208,7 +208,7 @@ def test_cache_fails_over_from_a_lagging_node(
     two_nodes: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That node would otherwise keep serving its outdated rows forever."""
-    monkeypatch.setattr(cache_source, "_MAX_LAG_S", 0.1)
+    monkeypatch.setattr(cache_source, "MAX_LAG_S", 0.1)
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.02)
     with connect_to_all(two_nodes).jobs.follow() as copy:
         [first] = copy

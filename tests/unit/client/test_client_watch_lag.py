@@ -1,0 +1,48 @@
+"""A node that is cut off keeps sending bookmarks, so only their age tells a watch to leave."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from heroctl_core import Unreachable
+from heroctl_core.client.blocking import watching
+from heroctl_core.client.wire import ServerSentEvent
+
+
+def make_stream(*ages_s: float | None, then: str) -> Mock:
+    """Return a stream of bookmarks with these ages, followed by the change `then`."""
+    events = [ServerSentEvent("bookmark", "1.7", {"age_s": age_s}) for age_s in ages_s]
+    events.append(ServerSentEvent("put", "1.8", then))
+    return Mock(read_events=Mock(side_effect=[[event] for event in events]))
+
+
+def read_first_change(*streams: Mock | Exception) -> tuple[object, Mock]:
+    calls = Mock(open_event_stream=Mock(side_effect=streams))
+    return next(iter(watching.Watch(calls, "jobs/", None, 1).begin())), calls
+
+
+@pytest.fixture(autouse=True)
+def skip_parsing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watching, "parse_change", str)
+
+
+@pytest.mark.parametrize("age_s", [11, None])
+def test_watch_leaves_a_node_that_is_behind(age_s: float | None) -> None:
+    old = make_stream(0, age_s, age_s, then="old")
+    change, calls = read_first_change(old, make_stream(age_s, then="new"))
+    assert change == "new"
+    assert calls.nodes.mark_failed.call_args.args[0] is old.node
+    assert "since=1.7" in repr(calls.open_event_stream.call_args)
+    old.close.assert_called_once()
+
+
+def test_watch_stays_after_a_brief_lag() -> None:
+    assert read_first_change(make_stream(None, 0, 11, 9, 9, then="old"))[0] == "old"
+
+
+def test_watch_stays_if_no_other_node_accepts_it() -> None:
+    old = make_stream(11, 13, then="old")
+    assert read_first_change(old, Unreachable("no node responded"))[0] == "old"
+    old.close.assert_not_called()
