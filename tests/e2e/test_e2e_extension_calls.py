@@ -108,6 +108,11 @@ class Service:
     def connect(self, *names: str) -> Client:
         return Client([self.address(name) for name in names or NAMES]).within(60)
 
+    def call_once(self, name: str, command: str) -> None:
+        """Call without retries, of which the last could time out with an unknown outcome."""
+        with Client(self.address(name), fail_fast=True).within(60) as client:
+            TABLE.bind(client).call(command)
+
     def read_rows(self, name: str) -> dict[str, Any]:
         """Return a node's rows from a watch, which a node without the extension serves too."""
         with self.connect(name) as client:
@@ -180,11 +185,8 @@ def test_upgrade_from_the_last_release_then_a_plain_server_joins(
         assert rows[0] == rows[1] == rows[2] and rows[0]["total"] == 3 * (number + 1)
         assert rows[0]["list"] == []  # Release 0.6.0 loses a change in place, so all nodes must.
         if number:
-            with (
-                service.connect("n0") as client,
-                pytest.raises(NotApplied, match="without results"),
-            ):
-                TABLE.bind(client.within(2)).call("reply")
+            with pytest.raises(NotApplied, match="without results"):
+                service.call_once("n0", "reply")
         service.kill(upgraded)  # The new release replays the old log.
         service.start(upgraded)
         service.wait_until_normal()
@@ -208,7 +210,7 @@ def test_upgrade_from_the_last_release_then_a_plain_server_joins(
 def check_cluster_with_server(service: Service) -> None:
     with service.connect("server") as client, client.watch("") as watch:
         with pytest.raises(NotApplied, match="this node has no extension t") as caught:
-            TABLE.bind(client.within(1)).call("reply")
+            service.call_once("server", "reply")
         assert caught.value.hint == "send the request to node n0 or n1 or n2"
         with pytest.raises(NotFound):
             client.extensions["unknown"].call(b"")
@@ -223,11 +225,8 @@ def check_cluster_with_server(service: Service) -> None:
 
         assert asyncio.run(call_and_follow()) == (2, 2)
         assert next(c for c in watch if c.kind == "ext-t").name == "count"
-    with (
-        service.connect("n1") as client,
-        pytest.raises(NotApplied, match="server has not registered"),
-    ):
-        TABLE.bind(client.within(1)).call("revision")
+    with pytest.raises(NotApplied, match="server has not registered"):
+        service.call_once("n1", "revision")
     assert all(process.poll() is None for process in service.processes.values())
 
 
