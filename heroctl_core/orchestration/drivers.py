@@ -23,6 +23,8 @@ class DriverError(HeroctlError):
 class PullInProgress(DriverError):
     """The image has not arrived yet. The pull continues, so try again later."""
 
+    reason = "pull_in_progress"
+
 
 @dataclass(frozen=True)
 class InstanceConfig:
