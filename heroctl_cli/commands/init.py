@@ -119,7 +119,7 @@ def _check_service_owns(directory: Path | None, node: NodeOptions) -> None:
     if directory.stat().st_uid == 0 and (user := data_dir.stat().st_uid) != 0:
         raise StorageError(
             f"{directory} belongs to root, not to the service's user: nothing was changed",
-            hint=f"chown -R {user} {shell_quote(directory)}",
+            hint=f"chown -R {user:d} {shell_quote(directory)}",
         )
 
 

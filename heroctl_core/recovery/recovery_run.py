@@ -177,7 +177,7 @@ class RecoveryRun:
                 f"cluster {min(others)} is also called {self._catalog.cluster}, and {hidden[0]} "
                 "may have its state at that point, but cannot be read",
                 hint=f"make it readable, or choose cluster {self.timeline.cluster_id} with "
-                f"--timeline {self.timeline.id}",
+                f"--timeline {shell_quote(self.timeline.id)}",
             )
 
     def _describe_retired_segment(self) -> HeroctlError | None:
