@@ -53,7 +53,7 @@ _WAITS: Final = {
         "see heroctl backup status",
     ),
     "clients": (
-        5.0,
+        25.0,  # An idle agent reports its CAs with its next heartbeat, one of which may be lost.
         "the old key is locked out, but no client with these tokens has trusted the new CA",
         (
             "append the output of heroctl tls ca to each client's CA file and use it once; for "
