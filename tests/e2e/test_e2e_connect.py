@@ -26,6 +26,7 @@ from heroctl_core import (
     connect,
     generate_key_file,
 )
+from heroctl_core.node.key_cache import read_key_cache
 from heroctl_core.node_process import decide_exit
 from tests.harness.polling import wait
 from tests.harness.worker_nodes import find_node_processes, list_started_nodes, stop_node
@@ -99,10 +100,12 @@ def test_node_is_shared_restarted_and_replaced_once(state: Path) -> None:
 
 def test_key_can_be_added_to_a_shared_node_but_not_replaced(state: Path) -> None:
     """Without secrets, the node would start with the other key, and use it for new backups."""
-    generate_key_file("key")
+    key_id = generate_key_file("key").key_id
     generate_key_file("other.key")
     with connect(data_dir=state), connect(data_dir=state, key_file="key") as service:
         service.settings.put("a", 1)
+        # The check reads this file, which the node updates shortly after it has begun to serve.
+        wait(lambda: (cached := read_key_cache(state)) and cached.presented == key_id)
         with pytest.raises(WrongKey):
             connect(data_dir=state, key_file="other.key")
         assert len(list_started_nodes(state)) == 2

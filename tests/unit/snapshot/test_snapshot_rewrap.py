@@ -41,7 +41,8 @@ def test_rewrap_is_idempotent(workshop: Workshop) -> None:
     rewrap(workshop.target, [NEW, workshop.key], [NEW])
     before = workshop.target.stat()
     assert rewrap(workshop.target, [NEW, workshop.key], [NEW]) is None
-    assert workshop.target.stat() == before
+    after = workshop.target.stat()  # Reading the file may have changed its access time.
+    assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
 
 
 def test_rewrapping_back_gives_the_same_bytes(workshop: Workshop) -> None:
