@@ -144,6 +144,7 @@ def test_manual_backup_waits_for_its_copies(site: Site) -> None:
 
 def test_old_backups_are_pruned_after_next_good_one(site: Site) -> None:
     first, store = json.loads(site.backup().stdout)["archive"], DirectoryStorage("far", site.far)
+    _wait_for_retention(site, "far")  # This run's pass would delete the old snapshot already.
     real = outline(site.far / first)
     header = replace(real.manifest.header, created_ms=time.time_ns() // 1_000_000 - 40 * DAY_MS)
     old = replace(real, manifest=replace(real.manifest, header=header))
@@ -157,6 +158,18 @@ def test_old_backups_are_pruned_after_next_good_one(site: Site) -> None:
     assert status.returncode == 10, status.stderr
     assert status.stdout.splitlines()[-1] == "3-2-1: no copy offsite"
     assert "retention" not in status.stderr
+
+
+def _wait_for_retention(site: Site, destination: str) -> None:
+    """Wait until retention has passed over `destination` after the newest run."""
+
+    def has_passed() -> bool:
+        with site.client() as client:
+            history = client.get("/v1/backup/history").body
+        passed_ms = history["pruned"].get(destination, {}).get("time_ms", 0)
+        return bool(passed_ms >= history["archives"][0]["copies"][destination]["tried_ms"])
+
+    site.cluster.wait(has_passed, "retention has passed")
 
 
 def test_pending_copy_is_uploaded_after_node_and_destination_return(site: Site) -> None:
