@@ -37,10 +37,13 @@ def flush_changes(addr: str | None) -> None:
             output.print_line(f"{name}: {state}, stored up to revision {revision}")
 
     output.print_result(position, text=print_stored_revisions)
+    for name, reason in position.get("unchecked", {}).items():
+        output.warn(f"{name} acknowledged the uploads, but its contents were not checked: {reason}")
     if position["behind"]:
         raise PartialCopy(
             f"some changes are not yet stored at {', '.join(position['behind'])}",
-            hint="see heroctl backup status; a paused cluster stores nothing",
+            hint="see heroctl backup status, or run heroctl backup verify; "
+            "a paused cluster stores nothing",
         )
 
 

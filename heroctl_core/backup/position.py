@@ -24,6 +24,8 @@ class ClusterPosition:
         revision: A backup that reaches this revision has every change made so far. It is None
             without continuous backup.
         stored: The highest restorable revision by destination.
+        unchecked: The destinations whose contents a flush could not check, each with the reason.
+            For these, `stored` is what they have acknowledged.
     """
 
     cluster_id: str
@@ -32,6 +34,7 @@ class ClusterPosition:
     restored_ms: int | None = None
     revision: int | None = None
     stored: Mapping[str, int] = field(default_factory=dict)
+    unchecked: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def ancestry(self) -> tuple[str, ...]:
@@ -58,6 +61,7 @@ class ClusterPosition:
             "stored": dict(self.stored),
             "timeline": self.ancestry[-1],
             "behind": self.behind,
+            "unchecked": dict(self.unchecked),
         }
 
     @classmethod
@@ -72,4 +76,4 @@ class ClusterPosition:
         """
         lineage = tuple((int(number), str(restore_id)) for number, restore_id in body["lineage"])
         rest = body["epoch"], body["restored_ms"], body["revision"], body["stored"]
-        return cls(body["cluster_id"], lineage, *rest)
+        return cls(body["cluster_id"], lineage, *rest, body.get("unchecked", {}))

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from ..backup.safety import Safety
     from ..backup.save import SnapshotSaver
     from ..backup.scheduler import Scheduler
-    from ..backup.storage.base import BackupStorage
     from ..backup.timeline_monitor import Advance
     from ..recovery.restore_tests import RestoreTests
 
@@ -169,6 +168,7 @@ class NodeBackups:
 
     def open_continuous_backup(self) -> ContinuousBackup:
         """Return the interface for flushing changes, which follows configuration reloads."""
+        from ..backup.catalog import open_location
         from ..backup.continuous.flush import ContinuousBackup
 
         return ContinuousBackup(
@@ -176,15 +176,8 @@ class NodeBackups:
             self._backups,
             lambda: self._continuous,
             self._clock,
-            _open_storages=self._open_leader_storages,
+            _open_locations=lambda: [*map(open_location, self._config.backup.storage)],
         )
-
-    def _open_leader_storages(self) -> list[BackupStorage]:
-        """Return the destinations that are the same as the leader's. A directory may not be."""
-        from ..backup.storage.factory import open_storage
-
-        leads, entries = self._replicator.status().role == "leader", self._config.backup.storage
-        return [open_storage(entry) for entry in entries if leads or entry.type != "local"]
 
     def locate_for_recovery(self, flush: bool, *, needs_all: bool = True) -> ClusterPosition:
         """Return the cluster's generation and revision for a point-in-time recovery.

@@ -193,6 +193,7 @@ class PositionJson(TypedDict):
     stored: dict[str, int]
     timeline: str
     behind: list[str]
+    unchecked: NotRequired[Newer[dict[str, str]]]
 
 
 class RangeJson(TypedDict):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import Final, Protocol
 
 from ...base.clock import Clock
@@ -18,15 +19,16 @@ from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.backups import FLUSH, Backups
 from ...catalogue.reads import call_between_entries
-from ...errors import NotApplied, OutcomeUnknown, ReadOnly, UsageError
+from ...errors import HeroctlError, NotApplied, OutcomeUnknown, ReadOnly, UsageError
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
-from ..names import parse_archive_name
+from ..catalog import Location
+from ..names import parse_archive_name, segment_listing_marker
 from ..position import ClusterPosition
 from ..rehearsal import refuse_in_rehearsal
 from ..safety import lower_lag, read_evidence
-from ..storage.base import BackupStorage
 from ..stored_archives import call_in_parallel
+from .inspection import filter_own_segments
 from .lag import DestinationLag
 
 FLUSH_TIMEOUT_S: Final = 10.0
@@ -56,13 +58,13 @@ class ContinuousBackup(Service):
         threads: Callable[[], SegmentThreads | None],
         clock: Clock,
         *,
-        _open_storages: Callable[[], Sequence[BackupStorage]] = tuple,
+        _open_locations: Callable[[], Sequence[Location]] = tuple,
     ) -> None:
         self._replicator = replicator
         self._backups = backups
         self._threads = threads
         self._clock = clock
-        self._open_storages = _open_storages
+        self._open_locations = _open_locations
 
     def flush(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Store all changes made so far, without waiting for the next interval.
@@ -74,7 +76,7 @@ class ContinuousBackup(Service):
 
         Returns:
             The cluster's position. Its `behind` lists the destinations that are still missing
-            changes.
+            changes, and `unchecked` those whose contents could not be listed afterwards.
 
         Raises:
             Denied: The caller lacks permission.
@@ -93,21 +95,33 @@ class ContinuousBackup(Service):
                 hint="set backup.continuous in server.yaml, or run heroctl backup run",
             )
         position = self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
-        return self._reset_wiped_destinations(position) if needs_all else position
+        return self._check_destinations(position) if needs_all else position
 
-    def _reset_wiped_destinations(self, position: ClusterPosition) -> ClusterPosition:
-        """Return `position` with revision 0 for each destination that lists no snapshot.
+    def _check_destinations(self, position: ClusterPosition) -> ClusterPosition:
+        """Return `position`, lowered to what a listing of each destination shows.
 
-        One that cannot be listed, as with write-only credentials, keeps what it has acknowledged.
+        An uploaded object may have been deleted since. A destination that cannot be checked, as
+        with write-only credentials, keeps what it has acknowledged and is named in `unchecked`.
         """
-        calls = {
-            storage.name: partial(_has_snapshot, storage, position.cluster_id)
-            for storage in self._open_storages()
-            if storage.name in position.stored and storage.name not in position.behind
+        locations = {
+            location.name: location
+            for location in self._open_locations()
+            if location.name in position.stored and location.name not in position.behind
         }
-        results = call_in_parallel(calls, _CALL_TIMEOUT_S)
-        wiped = {name: 0 for name, has_snapshot in results.items() if has_snapshot is False}
-        return replace(position, stored={**position.stored, **wiped})
+        calls = {
+            name: partial(_list_restorable_revision, location, position)
+            for name, location in locations.items()
+        }
+        stored, unchecked = dict(position.stored), {}
+        is_leader = self._replicator.status().role == "leader"
+        for name, listed in call_in_parallel(calls, _CALL_TIMEOUT_S).items():
+            if isinstance(listed, HeroctlError):
+                unchecked[name] = listed.message.removeprefix(f"{name}: ")
+            elif listed < stored[name] and locations[name].is_directory and not is_leader:
+                unchecked[name] = "this node does not see the changes in it; ask the leader"
+            else:
+                stored[name] = min(stored[name], listed)
+        return replace(position, stored=stored, unchecked=unchecked)
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.
@@ -203,6 +217,21 @@ class ContinuousBackup(Service):
         )
 
 
-def _has_snapshot(storage: BackupStorage, cluster_id: str) -> bool:
-    names = (parse_archive_name(listed.name) for listed in storage.list())
-    return any(name and cluster_id.startswith(name.cluster_id) for name in names)
+def _list_restorable_revision(location: Location, position: ClusterPosition) -> int:
+    """Return the revision that the newest snapshot and the segments after it reach, or 0."""
+    cluster_id, generation = position.cluster_id, position.lineage[-1]
+    names = (parse_archive_name(listed.name) for listed in location.snapshots.list())
+    revisions = [
+        name.revision
+        for name in names
+        if name and cluster_id.startswith(name.cluster_id) and name.generation == generation[0]
+    ]
+    if not revisions or location.segments is None:
+        return max(revisions, default=0)
+    revision = max(revisions)
+    listed = location.segments.list(segment_listing_marker(cluster_id, revision))
+    segments = [each.parsed_name for each in filter_own_segments(listed, cluster_id, generation)]
+    for segment in sorted(segments, key=attrgetter("after")):
+        if segment.after <= revision:
+            revision = max(revision, segment.revision)
+    return revision

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 from continuous_node import ContinuousNode, put, store_first_backup
 
+from heroctl_core.backup.catalog import Location
 from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.continuous.lag import DestinationLag
@@ -49,10 +50,13 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ContinuousNode:
 
 
 def open_backup(node: ContinuousNode, *, reacts: bool = True) -> ContinuousBackup:
-    threads = Threads(node, reacts)
-    replicator, stores = node.node.replicator, [*node.stores.values()]
+    threads, replicator = Threads(node, reacts), node.node.replicator
+    locations = [
+        Location(store, node.changes[name], is_directory=name == "near")
+        for name, store in node.stores.items()
+    ]
     return ContinuousBackup(
-        replicator, node.backups, lambda: threads, node.clock, _open_storages=lambda: stores
+        replicator, node.backups, lambda: threads, node.clock, _open_locations=lambda: locations
     )
 
 
@@ -61,7 +65,7 @@ def test_flush_stores_and_records_pending_changes_before_they_are_due(node: Cont
     position = open_backup(node).flush()
     assert node.clock.monotonic_s() - started_s == 1
     assert position.revision == node.ranges("far")[-1][1] >= pending
-    assert position.behind == []
+    assert (position.behind, position.unchecked) == ([], {})
     # Followers learn the progress from this record, which is otherwise up to a minute old.
     assert (node.backups.record("changes/far") or {})["revision"] == position.revision
     assert ClusterPosition.from_json(position.to_json()) == position
@@ -95,7 +99,40 @@ def test_wiped_destination_stays_behind(node: ContinuousNode) -> None:
 
 def test_write_only_destination_does_not_look_wiped(node: ContinuousNode) -> None:
     node.stores["far"].failures["list"] = StorageDenied("far: access denied")
+    position = open_backup(node).flush()
+    assert (position.behind, position.unchecked) == ([], {"far": "access denied"})
+    assert ClusterPosition.from_json(position.to_json()) == position
+
+
+@pytest.mark.parametrize("name", ["near", "far"])
+def test_destination_that_lost_a_segment_stays_behind(node: ContinuousNode, name: str) -> None:
+    [*_, segment], (after, _) = node.changes[name].list(), node.ranges(name)[-1]
+    node.changes[name].delete(segment.name)
+    position = open_backup(node).flush()
+    assert (position.behind, position.stored[name]) == ([name], after)
+
+
+def test_lost_segment_before_the_newest_snapshot_is_not_needed(node: ContinuousNode) -> None:
+    [*_, segment] = node.changes["far"].list()
+    node.clock.advance(24 * 3600)
+    assert node.save()
+    node.changes["far"].delete(segment.name)
+    put(node, "later")
     assert open_backup(node).flush().behind == []
+
+
+def test_follower_does_not_judge_a_directory_that_may_be_on_the_leader(
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup, replicator = open_backup(node), node.node.replicator
+    backup.flush()
+    as_follower = replace(replicator.status(), role="follower")
+    monkeypatch.setattr(replicator, "status", lambda: as_follower)
+    assert backup.flush().unchecked == {}  # The directory is shared.
+    for store in node.stores.values():
+        store.delete(node.newest.name)
+    position = backup.flush()
+    assert (position.behind, [*position.unchecked]) == (["far"], ["near"])
 
 
 @pytest.mark.parametrize(("needs_all", "waited_s"), [(True, flush.FLUSH_TIMEOUT_S), (False, 2)])

@@ -14,13 +14,14 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import Client, ControlPlane, RecoveryRequest, Rule, generate_key_file
+from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.findings import Judgement, build_finding
 from heroctl_core.backup.repair import rules
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from heroctl_core.catalogue.backup_records import to_json
 from heroctl_core.catalogue.backups import change_damage, list_damage
 from heroctl_core.catalogue.damage import DamageFinding
-from heroctl_core.errors import CommandRejected, Denied
+from heroctl_core.errors import CommandRejected, Denied, StorageDenied
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process
@@ -195,6 +196,19 @@ def test_reading_backups_by_token_needs_the_restore_permission(
     assert flushed.code == 0 and flushed.out.startswith("far: up to date, stored up to revision")
     with by_token.plane.repository.recover(RecoveryRequest()) as state:
         assert state.revision >= written
+
+
+def test_flush_warns_about_a_destination_that_it_cannot_list(
+    cli: Cli, by_token: Production, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(*_: object) -> int:
+        raise StorageDenied("far: access denied")
+
+    assert cli("backup", "flush").err == ""
+    monkeypatch.setattr(flush, "_list_restorable_revision", deny)
+    flushed = cli("backup", "flush")
+    assert flushed.code == 0
+    assert "far acknowledged the uploads, but its contents were not checked" in flushed.err
 
 
 def test_time_that_is_not_stored_yet_is_flushed_or_refused(
