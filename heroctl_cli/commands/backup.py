@@ -30,20 +30,22 @@ def flush_changes(addr: str | None) -> None:
     """Upload pending changes. Exit with code 10 if a destination is still behind."""
     with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
         position = TypedApi(client).flush_backup()
+    unchecked = position.get("unchecked", {})
 
     def print_stored_revisions() -> None:
         for name, revision in position["stored"].items():
-            state = "behind" if name in position["behind"] else "up to date"
+            state = "not checked" if name in unchecked else "up to date"
+            state = "behind" if name in position["behind"] else state
             output.print_line(f"{name}: {state}, stored up to revision {revision}")
 
     output.print_result(position, text=print_stored_revisions)
-    for name, reason in position.get("unchecked", {}).items():
+    for name, reason in unchecked.items():
         output.warn(f"{name} acknowledged the uploads, but its contents were not checked: {reason}")
     if position["behind"]:
         raise PartialCopy(
-            f"some changes are not yet stored at {', '.join(position['behind'])}",
-            hint="see heroctl backup status, or run heroctl backup verify; "
-            "a paused cluster stores nothing",
+            f"some changes are not stored at {', '.join(position['behind'])}",
+            hint="see heroctl backup status; if objects were lost, run heroctl backup verify "
+            "and heroctl backup run; a paused cluster stores nothing",
         )
 
 

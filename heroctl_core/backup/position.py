@@ -25,7 +25,7 @@ class ClusterPosition:
             without continuous backup.
         stored: The highest restorable revision by destination.
         unchecked: The destinations whose contents a flush could not check, each with the reason.
-            For these, `stored` is what they have acknowledged.
+            Unless they are behind, `stored` is what they have acknowledged.
     """
 
     cluster_id: str

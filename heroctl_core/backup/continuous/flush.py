@@ -19,7 +19,14 @@ from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.backups import FLUSH, Backups
 from ...catalogue.reads import call_between_entries
-from ...errors import HeroctlError, NotApplied, OutcomeUnknown, ReadOnly, UsageError
+from ...errors import (
+    HeroctlError,
+    NotApplied,
+    OutcomeUnknown,
+    ReadOnly,
+    StorageUnavailable,
+    UsageError,
+)
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
 from ..catalog import Location
@@ -30,6 +37,7 @@ from ..safety import lower_lag, read_evidence
 from ..stored_archives import call_in_parallel
 from .inspection import filter_own_segments
 from .lag import DestinationLag
+from .progress import find_newest_snapshot_at
 
 FLUSH_TIMEOUT_S: Final = 10.0
 _CALL_TIMEOUT_S: Final = 5.0
@@ -101,7 +109,8 @@ class ContinuousBackup(Service):
         """Return `position`, lowered to what a listing of each destination shows.
 
         An uploaded object may have been deleted since. A destination that cannot be checked, as
-        with write-only credentials, keeps what it has acknowledged and is named in `unchecked`.
+        with write-only credentials, is named in `unchecked`. It keeps what it has acknowledged,
+        unless it is a directory that the leader cannot reach.
         """
         locations = {
             location.name: location
@@ -113,15 +122,26 @@ class ContinuousBackup(Service):
             for name, location in locations.items()
         }
         stored, unchecked = dict(position.stored), {}
-        is_leader = self._replicator.status().role == "leader"
         for name, listed in call_in_parallel(calls, _CALL_TIMEOUT_S).items():
-            if isinstance(listed, HeroctlError):
+            is_directory = locations[name].is_directory
+            if is_directory and not self._can_judge_directory(name, listed, position):
+                unchecked[name] = "this node does not see its newest snapshot; ask the leader"
+            elif isinstance(listed, HeroctlError):
                 unchecked[name] = listed.message.removeprefix(f"{name}: ")
-            elif listed < stored[name] and locations[name].is_directory and not is_leader:
-                unchecked[name] = "this node does not see the changes in it; ask the leader"
+                if is_directory and isinstance(listed, StorageUnavailable):  # It is not mounted.
+                    stored[name] = 0
             else:
                 stored[name] = min(stored[name], listed)
         return replace(position, stored=stored, unchecked=unchecked)
+
+    def _can_judge_directory(
+        self, name: str, listed: int | HeroctlError, position: ClusterPosition
+    ) -> bool:
+        """Check whether this node sees the leader's directory, which need not be shared."""
+        if self._replicator.status().role == "leader":
+            return True
+        newest = find_newest_snapshot_at(name, self._backups.archives(), position.lineage[-1][0])
+        return isinstance(listed, int) and newest is not None and listed >= newest.revision
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.

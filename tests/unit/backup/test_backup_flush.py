@@ -121,7 +121,16 @@ def test_lost_segment_before_the_newest_snapshot_is_not_needed(node: ContinuousN
     assert open_backup(node).flush().behind == []
 
 
-def test_follower_does_not_judge_a_directory_that_may_be_on_the_leader(
+def test_unreachable_destination_is_unchecked_and_a_directory_is_behind(
+    node: ContinuousNode,
+) -> None:
+    for name, store in node.stores.items():
+        store.failures["list"] = StorageUnavailable(f"{name}: no answer")
+    position = open_backup(node).flush()
+    assert (position.behind, [*position.unchecked]) == (["near"], ["near", "far"])
+
+
+def test_follower_judges_a_directory_only_if_it_sees_the_newest_snapshot(
     node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup, replicator = open_backup(node), node.node.replicator
@@ -129,6 +138,9 @@ def test_follower_does_not_judge_a_directory_that_may_be_on_the_leader(
     as_follower = replace(replicator.status(), role="follower")
     monkeypatch.setattr(replicator, "status", lambda: as_follower)
     assert backup.flush().unchecked == {}  # The directory is shared.
+    [*_, segment] = node.changes["near"].list()
+    node.changes["near"].delete(segment.name)
+    assert backup.flush().behind == ["near"]
     for store in node.stores.values():
         store.delete(node.newest.name)
     position = backup.flush()

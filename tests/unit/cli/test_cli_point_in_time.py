@@ -207,7 +207,7 @@ def test_flush_warns_about_a_destination_that_it_cannot_list(
     assert cli("backup", "flush").err == ""
     monkeypatch.setattr(flush, "_list_restorable_revision", deny)
     flushed = cli("backup", "flush")
-    assert flushed.code == 0
+    assert flushed.code == 0 and flushed.out.startswith("far: not checked, stored up to revision")
     assert "far acknowledged the uploads, but its contents were not checked" in flushed.err
 
 
