@@ -23,6 +23,8 @@ class _TaskLock(Lock):
 
     def __init__(self, lock: Lock) -> None:
         vars(self).update(_lock=lock, lost=_TaskLostEvent(lock))
+        # Since Python 3.12, `isinstance(self, FencedLock)` does not call `__getattr__`.
+        vars(self).update(name=lock.name, fence=lock.fence)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._lock, name)

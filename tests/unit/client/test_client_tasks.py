@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 import subprocess
 import sys
 import threading
@@ -212,6 +213,14 @@ def test_coroutine_awaits_the_loss_of_its_lock(served: ServedNode) -> None:
             assert await asyncio.wait_for(results.get(), WAIT_S) is False
 
     asyncio.run(main())
+
+
+def test_lock_of_a_coroutine_is_a_fenced_lock_on_every_python() -> None:
+    """Python 3.12 and newer look up the members of a protocol statically."""
+    lock = Lock("tasks/a", b"lease", 15, seconds_since_boot(), lambda _: None)
+    lock.fence = 7
+    proxy = AsyncActiveRun(Mock(lock=lock)).lock
+    assert [inspect.getattr_static(proxy, name) for name in ("name", "fence")] == ["tasks/a", 7]
 
 
 def test_lock_of_a_coroutine_can_be_used_without_await() -> None:
