@@ -24,14 +24,16 @@ from tests.harness.simulated_agents import SimulatedFleet, open_fleet
 BEFORE_RESYNC_S = 25  # A change that only the periodic resync notices would take 30 s.
 
 
-def run_agents_until_stable(fleet: SimulatedFleet, job: str, starts: int) -> None:
+def run_agents_until_stable(fleet: SimulatedFleet, job: str, starts: int, stops: int = 0) -> None:
+    """The counts are needed, because the status is written only after the agents' orders."""
+
     def is_done() -> bool:
         for agent in fleet.agents.values():
             agent.take_orders(fleet.cp)
             agent.execute_orders()
             agent.report(fleet.cp)
-        has_started = sum(event.startswith("start") for event in fleet.events) == starts
-        return has_started and fleet.read_status(job).state == "stable"
+        counts = [sum(e.startswith(verb) for e in fleet.events) for verb in ("start", "stop")]
+        return counts == [starts, stops] and fleet.read_status(job).state == "stable"
 
     wait(is_done, BEFORE_RESYNC_S)
 
@@ -50,7 +52,7 @@ def test_scheduler_writes_nothing_until_a_job_needs_it(node_kind: str, tmp_path:
             cp.secrets.put("key", "one", metadata={"jobs": "web"})
             run_agents_until_stable(fleet, "web", starts=1)
             cp.settings.put(DRAINS_PREFIX + "a", True)
-            run_agents_until_stable(fleet, "web", starts=2)
+            run_agents_until_stable(fleet, "web", starts=2, stops=1)
             assert fleet.find_images("web") == {"b": "v1"}
             assert cp.jobs.get("stored").status is None
 
@@ -110,7 +112,7 @@ def test_another_node_takes_over_scheduling(tmp_path: Path) -> None:
         stack.enter_context(Scheduler(cluster.nodes[1]))
         first.close()
         fleet.put("web", "v2", replicas=2)
-        run_agents_until_stable(fleet, "web", starts=4)
+        run_agents_until_stable(fleet, "web", starts=4, stops=2)
 
 
 def test_report_queues_only_the_jobs_that_it_changes(node_kind: str, tmp_path: Path) -> None:
