@@ -5,11 +5,10 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from time import monotonic
 from typing import Final, Self
 
-from ...errors import NodeFault, NotApplied, RightsChanged, Unreachable
+from ...errors import Compacted, NodeFault, NotApplied, RightsChanged, Unreachable
 from ...values.rows import Change
 from ..documents import parse_change
 from ..wire import MAX_LAG_S, ResponseLost, ServerSentEvent, build_call
@@ -44,6 +43,7 @@ class Watch:
         self._stream: EventStream | None = None
         self._events: deque[ServerSentEvent] = deque()
         self._lagging_bookmarks = 0  # How many in a row have said that the node is behind.
+        self._was_move_compacted = False  # Since this node fell behind.
         self._on_connect: Callable[[], None] = lambda: None
         self.cursor = since
         self.is_closed = False
@@ -93,14 +93,11 @@ class Watch:
                 if self._stream is None:
                     self._stream = await self._open_stream()
                 elif self._lagging_bookmarks > 1:  # A stream starts with one, so wait for another.
-                    lagging = self._stream
-                    self._calls.nodes.mark_failed(lagging.node, monotonic())
-                    with suppress(NotApplied, Unreachable):  # Stay if no node accepts the watch.
-                        self._stream = await self._open_stream()
-                        lagging.close()
+                    self._stream = await self._replace_stream(self._stream)
                 self._events.extend(await self._stream.read_events())
                 for event in self._events:
                     self._lagging_bookmarks = self._lagging_bookmarks + 1 if _is_late(event) else 0
+                    self._was_move_compacted &= self._lagging_bookmarks > 0
             except (ResponseLost, NodeFault, RightsChanged) as error:
                 stream, self._stream = self._stream, None
                 if stream is not None:
@@ -108,6 +105,22 @@ class Watch:
                     if not isinstance(error, RightsChanged):
                         self._calls.nodes.mark_failed(stream.node, monotonic())
                 await sleep(random.uniform(0, _RECONNECT_JITTER_S))
+
+    async def _replace_stream(self, lagging: EventStream) -> EventStream:
+        """Return a new stream, or `lagging` if no node accepts the watch."""
+        self._calls.nodes.mark_failed(lagging.node, monotonic())
+        try:
+            stream = await self._open_stream()
+        except (NotApplied, Unreachable):
+            return lagging
+        except Compacted:
+            # A node that has just restarted has little history, but may restore the quorum.
+            if self._was_move_compacted:
+                raise
+            self._was_move_compacted = True
+            return lagging
+        lagging.close()
+        return stream
 
     async def _open_stream(self) -> EventStream:
         query = {"prefix": self._prefix or None, "since": self.cursor}

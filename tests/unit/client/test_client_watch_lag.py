@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core import Unreachable
+from heroctl_core import Compacted, Unreachable
 from heroctl_core.client.blocking import watching
 from heroctl_core.client.wire import ServerSentEvent
 
@@ -46,3 +46,15 @@ def test_watch_stays_if_no_other_node_accepts_it() -> None:
     old = make_stream(11, 13, then="old")
     assert read_first_change(old, Unreachable("no node responded"))[0] == "old"
     old.close.assert_not_called()
+
+
+def test_watch_stays_if_a_restarted_node_restores_the_quorum() -> None:
+    """That node's history starts at its Raft snapshot, which can be later than the cursor."""
+    old = make_stream(11, 13, 15, 0, 11, 13, 0, then="old")
+    assert read_first_change(old, Compacted("too old"), Compacted("too old"))[0] == "old"
+
+
+def test_watch_ends_if_its_node_stays_cut_off_and_the_cursor_is_compacted() -> None:
+    old = make_stream(11, 13, 15, 17, then="old")
+    with pytest.raises(Compacted):
+        read_first_change(old, Compacted("too old"), Compacted("too old"))
