@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.base.codec import unpack
-from heroctl_core.errors import HeroctlError, OutcomeUnknown
+from heroctl_core.errors import HeroctlError, NotApplied, OutcomeUnknown
 from heroctl_core.raft.guard import REGULAR
 from heroctl_core.raft.interface import Waiter
 from heroctl_core.raft.waiter_ids import (
@@ -77,7 +77,8 @@ class _Contender:
         elif self.attempt.done():
             outcome = self.attempt.exception() or self.attempt.result()
             self.attempt, self.fence = None, outcome.revision if isinstance(outcome, Applied) else 0
-            if not isinstance(outcome, OutcomeUnknown):  # Otherwise retry with the same request id.
+            # A retry that was not applied says nothing about the earlier attempts with its id.
+            if not isinstance(outcome, OutcomeUnknown | NotApplied):
                 self.envelope = None
 
     def release(self) -> None:
@@ -124,7 +125,11 @@ def check_fifo_order(world: LockWorld) -> None:
         return _Contender(world, name, rng.choice(nodes), None if polls else rng.randbytes(8))
 
     def is_disturbed() -> bool:
-        return [node.core.term for node in nodes] != terms or not set(nodes) <= set(world.nodes)
+        if [node.core.term for node in nodes] != terms or not set(nodes) <= set(world.nodes):
+            return True
+        # A replacement may still remove a node, whose own configuration never shows that.
+        leaders = [node for node in world.nodes if node.leading]
+        return any(n.member_id not in each.configuration.members for each in leaders for n in nodes)
 
     if rng.random() < 0.7:  # Only a lock that changes hands quickly leads to invitations.
         world.network.conditions = world.network.conditions._replace(latency_s=(0, 0.002))
