@@ -190,8 +190,8 @@ def find_state_differences(
 def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMachine:
     """Load the state machine from the data directory of a stopped node.
 
-    With `revision`, replay only the commands up to that revision. This requires that no Raft
-    snapshot is newer.
+    With `revision`, replay only the commands up to that revision. A busy node compacts its log
+    even in a short run, but the compacted entries stay in the first log segment.
     """
     with closing(DataDirectory.open_existing(data_dir)) as directory:
         assert directory.header is not None
@@ -199,9 +199,7 @@ def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMach
             path, header = directory.generation_directory, directory.header
             return read_stored_state(path, header, include_uncommitted=True).machine
         machine = StateMachine()
-        for data, index, _ in scan_log(
-            directory.generation_directory / "log"
-        ).replay.list_entries():
+        for data, index, _ in scan_log(directory.generation_directory / "log").replay.known:
             if data[:1] != bytes([guard.REGULAR]):
                 continue
             time_ms, commands = unpack(memoryview(data)[1:])
