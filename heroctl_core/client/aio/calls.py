@@ -394,8 +394,10 @@ class ClientTransport:
         Pools from another process or event loop are dropped without being closed, because their
         owner still uses them.
         """
-        if self._owner != (owner := get_connection_owner()):
-            self._pools, self._owner = {}, owner
+        if (previous := self._owner) != (owner := get_connection_owner()):
+            if previous is not None:  # At the first use, another thread may have added a pool.
+                self._pools = {}
+            self._owner = owner
         if (pool := self._pools.get(node)) is None:
             pool = self._pools.setdefault(node, ConnectionPool(node))
         return pool

@@ -10,6 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -30,6 +31,7 @@ from heroctl_core import (
 )
 from heroctl_core.client import retry
 from heroctl_core.client.aio import coalescing
+from heroctl_core.client.blocking import calls as blocking_calls
 from heroctl_core.client.blocking import coalescing as blocking_coalescing
 from heroctl_core.client.blocking.backend import RequestSlots
 from heroctl_core.client.dialing import NodeAddress
@@ -537,3 +539,18 @@ def test_released_connection_slot_goes_to_the_thread_that_waits() -> None:
     waiting.join()
     slots.release()
     slots.acquire(0)
+
+
+def test_first_requests_of_two_threads_share_a_pool() -> None:
+    """The second thread runs between the first one's check of the owner and its next step."""
+    node = NodeAddress("unix:/nonexistent")
+    transport, pools = Client("unix:/nonexistent")._calls, []
+    get_owner = blocking_calls.get_connection_owner
+
+    def run_second_thread() -> object:
+        with patch.object(blocking_calls, "get_connection_owner", get_owner):
+            pools.append(transport._get_pool(node))
+        return get_owner()
+
+    with patch.object(blocking_calls, "get_connection_owner", run_second_thread):
+        assert transport._get_pool(node) is pools[0]
