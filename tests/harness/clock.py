@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import time
+from types import ModuleType, SimpleNamespace
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import pytest
 
 
 class ManualClock:
@@ -45,3 +50,8 @@ class AdjustableClock:
     def set_time_ms(self, time_ms: int) -> None:
         """Set the wall clock. The monotonic clock, which Raft's timeouts use, is not affected."""
         self._offset_ms = time_ms - int(time.monotonic() * 1000)
+
+
+def patch_time(monkeypatch: pytest.MonkeyPatch, module: ModuleType, **functions: object) -> None:
+    """Replace functions of `time` for `module` only, because other threads also call them."""
+    monkeypatch.setattr(module, "time", SimpleNamespace(**vars(time) | functions))

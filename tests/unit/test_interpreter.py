@@ -9,11 +9,12 @@ import sys
 import pytest
 
 from heroctl_core import interpreter
+from tests.harness.clock import patch_time
 
 
 def test_adaptive_pause_sleeps_more_while_others_are_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     sleeps: list[float] = []
-    monkeypatch.setattr(interpreter.time, "sleep", sleeps.append)
+    patch_time(monkeypatch, interpreter, sleep=sleeps.append)
     revision = 0
     pause = interpreter.AdaptivePause(lambda: revision)
     for _ in range(80):

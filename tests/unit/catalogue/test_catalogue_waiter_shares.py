@@ -7,14 +7,14 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.catalogue import lock_shares
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
-from tests.harness.clock import ManualClock
+from tests.harness.clock import ManualClock, patch_time
 
 
 def test_last_tenth_of_the_waiters_is_kept_for_other_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock, shares = ManualClock(), lock_shares.WaiterShares()
-    monkeypatch.setattr(lock_shares.time, "monotonic", clock.monotonic_s)
+    patch_time(monkeypatch, lock_shares, monotonic=clock.monotonic_s)
     monkeypatch.setattr(limits, "LOCK_WAITERS", 100)
     ids = [bytes([number]) for number in range(200)]
     assert shares.admit(ids, Actor("greedy"), 2.0) == set(ids[:90])

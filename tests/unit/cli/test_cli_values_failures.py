@@ -15,6 +15,7 @@ from heroctl_cli.values.selection import Selector, StoredValue
 from heroctl_cli.values.templates import ValueTemplate
 from heroctl_core.errors import CommandRejected, Denied, HeroctlError
 from heroctl_core.toolkit.variables import fetch_value_documents, watch_changed_names
+from tests.harness.clock import patch_time
 from tests.harness.memory_node import ServedNode
 
 
@@ -121,7 +122,7 @@ def test_first_read_waits_for_a_quorum(
 ) -> None:
     served.node.settings.put("shop/a", "b")
     served.node.replicator.go_read_only()
-    monkeypatch.setattr(outages.time, "sleep", lambda _: served.node.replicator.go_normal())
+    patch_time(monkeypatch, outages, sleep=lambda _: served.node.replicator.go_normal())
     done = cli("setting", "export", "shop/")
     assert (done.code, done.out) == (0, "A='b'\n") and "waiting up to 30 s" in done.err
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import errno
 import os
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from heroctl_core import interpreter
 from heroctl_core.errors import FileFault
 from heroctl_core.raft.dumps import store
 from heroctl_core.raft.dumps.install import InstallableDump, LoadFailed
@@ -23,6 +23,7 @@ from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
+from tests.harness.clock import patch_time
 
 LINEAGE = (Generation(1, "abcdefgh12345678"),)
 MEMBERS = Configuration({"a" * 32: MemberSpec("node-1", "127.0.0.1:7101", voter=True)})
@@ -277,7 +278,7 @@ def test_close_aborts_a_running_write(node: Node, monkeypatch: pytest.MonkeyPatc
         began.set()
         assert gate.wait(DEADLINE_S)
 
-    monkeypatch.setattr(time, "sleep", pause)
+    patch_time(monkeypatch, interpreter, sleep=pause)
     node.begin(7, jobs=2000)
     assert began.wait(DEADLINE_S)
     closing = threading.Thread(target=node.dumps.close)

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from concurrent.futures import Future
 
 import pytest
 
+from heroctl_core.raft.generations import opening
 from heroctl_core.raft.generations.opening import transfer_leadership_and_drain
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.outcome import Applied
+from tests.harness.clock import patch_time
 from tests.harness.raft_bench import RaftBench
 
 
@@ -24,7 +25,7 @@ def call(function: Callable[[], bool]) -> Future[bool]:
 def shut_down(bench: RaftBench, node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> float:
     """Transfer leadership and drain while the cluster runs; return the simulated duration."""
     began_s = bench.clock.monotonic_s()
-    monkeypatch.setattr(time, "sleep", lambda _: bench.run(0.01))
+    patch_time(monkeypatch, opening, sleep=lambda _: bench.run(0.01))
     monkeypatch.setattr(node.admin_requests, "_wake", lambda: bench.run(0.3))
     transfer_leadership_and_drain(node, call)
     return bench.clock.monotonic_s() - began_s

@@ -17,7 +17,7 @@ from heroctl_core.base import refusals
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.server.http.admission import FairQueue
-from tests.harness.clock import ManualClock
+from tests.harness.clock import ManualClock, patch_time
 from tests.harness.memory_node import ServedNode
 from tests.harness.polling import wait
 
@@ -152,7 +152,7 @@ def test_refused_write_is_not_proposed_and_is_counted(served: ServedNode) -> Non
 
 def test_overload_ends_after_a_minute_without_refusals(monkeypatch: pytest.MonkeyPatch) -> None:
     clock, counter = ManualClock(), refusals.RefusalCounter()
-    monkeypatch.setattr(refusals.time, "monotonic", clock.monotonic_s)
+    patch_time(monkeypatch, refusals, monotonic=clock.monotonic_s)
     for pause_s, expected in ((59, 1), (59, 2), (61, 0), (0, 1)):
         counter.record("/v1/jobs")
         clock.advance(pause_s)
