@@ -157,7 +157,8 @@ class Operator:
                     generations, world.now_s, rival.lineage[-1][1]
                 )
             return True
-        for member in world.running_members:
+        # Members with a quorum come last, or one of them would be moved back and forth forever.
+        for member in sorted(world.running_members, key=_has_quorum):
             generations = member.running
             if member.directory is not None and markers.read_departure_record(member.directory):
                 hosts = [
@@ -191,6 +192,10 @@ class Operator:
             return False
         self.restore(max(up, key=lambda m: len(m.lineage)))
         return True
+
+
+def _has_quorum(member: Member) -> bool:
+    return member.node is not None and member.node.has_quorum()
 
 
 def _read_target_facts(member: Member) -> TargetFacts:

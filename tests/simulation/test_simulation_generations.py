@@ -24,6 +24,7 @@ SEEDS = 10
 # The bug that each seed once revealed.
 RECORDED = {
     22: "two confirmed forks, and no way to give one of them up",
+    75: "the operator moved a node back and forth between a fork with a quorum and one without",
     192: "a node that only asked to join said that it had a quorum, so no restore was allowed",
     264: "an archive newer than the folder: the child was confirmed by voters of a grandparent",
     5003: "the operator named a fork that the node had not heard of lately, and was refused",
