@@ -30,8 +30,10 @@ session._RELEASE_TIMEOUT_S = 0.05  # The interrupted thread can keep other threa
 RemoteLocks._send_write = lambda *_, **__: {"revision": 1}
 
 def interrupt(frame, event, argument):
-    # Python 3.14 runs handlers after `__enter__` too, so `Thread.start` would keep a global lock.
-    if getattr(argument, "__name__", "") == "__enter__" and frame.f_code.co_name == "start":
+    # Only Python 3.14 runs handlers between a `with` statement's `__enter__` and its body. An
+    # exception there leaves any lock held, whatever the library does.
+    is_with_entry = getattr(argument, "__name__", "") == "__enter__" != frame.f_code.co_name
+    if is_with_entry and sys.argv[1] == "raise":
         return
     if event in ("call", "c_return") and next(points) == point:
         sys.setprofile(None)
