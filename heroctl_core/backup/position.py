@@ -26,6 +26,8 @@ class ClusterPosition:
         stored: The highest restorable revision by destination.
         unchecked: The destinations whose contents a flush could not check, each with the reason.
             Unless they are behind, `stored` is what they have acknowledged.
+        uploaded: The highest revision that each destination has acknowledged, even if it has since
+            lost objects.
     """
 
     cluster_id: str
@@ -35,6 +37,7 @@ class ClusterPosition:
     revision: int | None = None
     stored: Mapping[str, int] = field(default_factory=dict)
     unchecked: Mapping[str, str] = field(default_factory=dict)
+    uploaded: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def ancestry(self) -> tuple[str, ...]:
@@ -62,6 +65,7 @@ class ClusterPosition:
             "timeline": self.ancestry[-1],
             "behind": self.behind,
             "unchecked": dict(self.unchecked),
+            "uploaded": dict(self.uploaded),
         }
 
     @classmethod
@@ -76,4 +80,5 @@ class ClusterPosition:
         """
         lineage = tuple((int(number), str(restore_id)) for number, restore_id in body["lineage"])
         rest = body["epoch"], body["restored_ms"], body["revision"], body["stored"]
-        return cls(body["cluster_id"], lineage, *rest, body.get("unchecked", {}))
+        uploaded = body.get("uploaded", body["stored"])  # A 0.6.0 node does not lower `stored`.
+        return cls(body["cluster_id"], lineage, *rest, body.get("unchecked", {}), uploaded)

@@ -147,13 +147,34 @@ class RecoveryRun:
             Shortfall(shortfalls.describe_unreadable(error, consequence), name)
             for name, error in unlisted.items()
         )
-        if not any(objects) and (gap := replay.find_gap()) is not None:
-            found.append(Shortfall(self._describe_retired_segment() or gap))
+        if not any(objects):
+            if (gap := replay.find_gap()) is not None:
+                found.append(Shortfall(self._describe_retired_segment() or gap))
+            elif self._query.is_latest and not self._request.snapshot_only:
+                found += self._find_lost_last_changes(replay, unlisted)
         for name in self._list_empty_destinations(unlisted):
             text = f"there is no snapshot of this cluster at {name}; {consequence}"
             error = RecoveryError(text, hint="mount its disk, or check its path")
             found.append(Shortfall(error, name))
         return found
+
+    def _find_lost_last_changes(self, replay: Replay, unlisted: Collection[str]) -> list[Shortfall]:
+        """Return the destinations that end below the revision that the running cluster stored.
+
+        The loss of the newest objects leaves no gap, so only the cluster's records reveal it.
+        """
+        running = self._running
+        if running is None or running.ancestry[-1] != self.timeline.id:
+            return []
+        errors = (
+            RecoveryError(
+                f"the cluster stored revision {running.uploaded[name]} at {name}, but the backups "
+                f"end at {_describe_state(replay)}"
+            )
+            for name in sorted(self._list_destinations_with_backups().difference(unlisted))
+            if running.uploaded.get(name, 0) > replay.revision
+        )
+        return [*map(Shortfall, errors)]
 
     def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
         """Return the destinations that look like the mount point of a disk that is not mounted."""

@@ -194,6 +194,7 @@ class PositionJson(TypedDict):
     timeline: str
     behind: list[str]
     unchecked: NotRequired[Newer[dict[str, str]]]
+    uploaded: NotRequired[Newer[dict[str, int]]]
 
 
 class RangeJson(TypedDict):

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from typing import Final, Protocol
 
 from ...base.clock import Clock
@@ -30,13 +29,14 @@ from ...errors import (
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
 from ..catalog import Location
-from ..names import parse_archive_name, segment_listing_marker
+from ..damage_recorder import read_expectations, record_judgement
+from ..findings import ExpectedContents, Judgement, ObservedContents, judge_observation
 from ..position import ClusterPosition
 from ..rehearsal import refuse_in_rehearsal
 from ..safety import lower_lag, read_evidence
 from ..stored_archives import call_in_parallel
-from .inspection import filter_own_segments
 from .lag import DestinationLag
+from .newest_backups import NewestBackups, list_newest_backups
 from .progress import find_newest_snapshot_at
 
 FLUSH_TIMEOUT_S: Final = 10.0
@@ -103,9 +103,11 @@ class ContinuousBackup(Service):
                 hint="set backup.continuous in server.yaml, or run heroctl backup run",
             )
         position = self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
-        return self._check_destinations(position) if needs_all else position
+        return self._check_destinations(position, threads.lags) if needs_all else position
 
-    def _check_destinations(self, position: ClusterPosition) -> ClusterPosition:
+    def _check_destinations(
+        self, position: ClusterPosition, lags: Sequence[DestinationLag]
+    ) -> ClusterPosition:
         """Return `position`, lowered to what a listing of each destination shows.
 
         An uploaded object may have been deleted since. A destination that cannot be checked, as
@@ -117,31 +119,42 @@ class ContinuousBackup(Service):
             for location in self._open_locations()
             if location.name in position.stored and location.name not in position.behind
         }
+        expected = read_expectations(self._backups, self._replicator.status(), locations, lags)
         calls = {
-            name: partial(_list_restorable_revision, location, position)
+            name: partial(list_newest_backups, location, position)
             for name, location in locations.items()
         }
         stored, unchecked = dict(position.stored), {}
         for name, listed in call_in_parallel(calls, _CALL_TIMEOUT_S).items():
             is_directory = locations[name].is_directory
-            if is_directory and not self._can_judge_directory(name, listed, position):
+            # A directory need not be shared, and only the leader's counts.
+            is_foreign = is_directory and self._replicator.status().role != "leader"
+            if is_foreign and not self._reaches_newest_snapshot(name, listed, position):
                 unchecked[name] = "this node does not see its newest snapshot; ask the leader"
             elif isinstance(listed, HeroctlError):
                 unchecked[name] = listed.message.removeprefix(f"{name}: ")
                 if is_directory and isinstance(listed, StorageUnavailable):  # It is not mounted.
                     stored[name] = 0
-            else:
-                stored[name] = min(stored[name], listed)
+            elif listed.revision < stored[name]:
+                stored[name] = listed.revision
+                if not is_foreign:
+                    self._record_losses(name, expected[name], listed.contents)
         return replace(position, stored=stored, unchecked=unchecked)
 
-    def _can_judge_directory(
-        self, name: str, listed: int | HeroctlError, position: ClusterPosition
+    def _reaches_newest_snapshot(
+        self, name: str, listed: NewestBackups | HeroctlError, position: ClusterPosition
     ) -> bool:
-        """Check whether this node sees the leader's directory, which need not be shared."""
-        if self._replicator.status().role == "leader":
-            return True
         newest = find_newest_snapshot_at(name, self._backups.archives(), position.lineage[-1][0])
-        return isinstance(listed, int) and newest is not None and listed >= newest.revision
+        if newest is None or isinstance(listed, HeroctlError):
+            return False
+        return listed.revision >= newest.revision
+
+    def _record_losses(self, name: str, expected: ExpectedContents, seen: ObservedContents) -> None:
+        """Record what a listing proves to be lost, so that the status and self-repair know it."""
+        judgement = Judgement(judge_observation(expected, seen, "listing").found)
+        revision, now_ms = self._replicator.machine.revision, self._replicator.clock_ms()
+        with suppress(NotApplied, OutcomeUnknown):  # The caller still learns of the loss.
+            record_judgement(self._backups, name, judgement, revision, now_ms)
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.
@@ -215,6 +228,7 @@ class ContinuousBackup(Service):
         if flushed is None and threads is not None:
             complete = (lag.sent_revision for lag in lags if lag.waiting_since_ms is None)
             flushed = min(complete, default=machine.revision)
+        uploaded = {lag.destination: lag.sent_revision for lag in lags}
         if lags:  # Changes that follow known damage were uploaded, but cannot be restored.
             evidence = read_evidence(self._backups, status.lineage[-1].number)
             archives = evidence.judge_archives()
@@ -226,6 +240,7 @@ class ContinuousBackup(Service):
             self._find_last_restore_time_ms() if machine.epoch > 1 else None,
             flushed,
             {lag.destination: lag.sent_revision for lag in lags},
+            uploaded=uploaded,
         )
 
     def _find_last_restore_time_ms(self) -> int | None:
@@ -235,23 +250,3 @@ class ContinuousBackup(Service):
         return next(
             (record[1] for record in audit.security.iter_newest_first() if is_restore(record)), None
         )
-
-
-def _list_restorable_revision(location: Location, position: ClusterPosition) -> int:
-    """Return the revision that the newest snapshot and the segments after it reach, or 0."""
-    cluster_id, generation = position.cluster_id, position.lineage[-1]
-    names = (parse_archive_name(listed.name) for listed in location.snapshots.list())
-    revisions = [
-        name.revision
-        for name in names
-        if name and cluster_id.startswith(name.cluster_id) and name.generation == generation[0]
-    ]
-    if not revisions or location.segments is None:
-        return max(revisions, default=0)
-    revision = max(revisions)
-    listed = location.segments.list(segment_listing_marker(cluster_id, revision))
-    segments = [each.parsed_name for each in filter_own_segments(listed, cluster_id, generation)]
-    for segment in sorted(segments, key=attrgetter("after")):
-        if segment.after <= revision:
-            revision = max(revision, segment.revision)
-    return revision

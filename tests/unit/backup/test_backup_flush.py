@@ -15,7 +15,7 @@ from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.continuous.lag import DestinationLag
 from heroctl_core.backup.findings import build_finding
 from heroctl_core.backup.position import ClusterPosition
-from heroctl_core.catalogue.backups import change_damage
+from heroctl_core.catalogue.backups import change_damage, read_damage
 from heroctl_core.errors import StorageDenied, StorageUnavailable, UsageError
 
 
@@ -112,6 +112,28 @@ def test_destination_that_lost_a_segment_stays_behind(node: ContinuousNode, name
     assert (position.behind, position.stored[name]) == ([name], after)
 
 
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_lost_segment_is_recorded(node: ContinuousNode, is_emptied: bool) -> None:
+    [*_, segment], extent = node.changes["far"].list(), node.ranges("far")[-1]
+    node.changes["far"].delete(segment.name)
+    if is_emptied:
+        node.changes["far"].put_bytes(segment.name, b"")
+    backup = open_backup(node)
+    assert backup.flush().behind == ["far"]
+    [finding] = read_damage(node.backups, "far").findings
+    assert ((finding.after, finding.revision), finding.is_missing) == (extent, not is_emptied)
+    assert not read_damage(node.backups, "near").findings
+    position = backup.position()
+    assert position.stored["far"] == extent[0] < position.uploaded["far"]
+
+
+def test_lost_snapshot_is_recorded_without_the_segments_after_it(node: ContinuousNode) -> None:
+    node.stores["far"].delete(node.newest.name)
+    open_backup(node).flush()
+    [finding] = read_damage(node.backups, "far").findings
+    assert (finding.name, finding.is_missing) == (node.newest.name, True)
+
+
 def test_lost_segment_before_the_newest_snapshot_is_not_needed(node: ContinuousNode) -> None:
     [*_, segment] = node.changes["far"].list()
     node.clock.advance(24 * 3600)
@@ -141,6 +163,7 @@ def test_follower_judges_a_directory_only_if_it_sees_the_newest_snapshot(
     [*_, segment] = node.changes["near"].list()
     node.changes["near"].delete(segment.name)
     assert backup.flush().behind == ["near"]
+    assert not read_damage(node.backups, "near").findings  # The leader's may be another directory.
     for store in node.stores.values():
         store.delete(node.newest.name)
     position = backup.flush()

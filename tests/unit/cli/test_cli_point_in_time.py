@@ -205,10 +205,29 @@ def test_flush_warns_about_a_destination_that_it_cannot_list(
         raise StorageDenied("far: access denied")
 
     assert cli("backup", "flush").err == ""
-    monkeypatch.setattr(flush, "_list_restorable_revision", deny)
+    monkeypatch.setattr(flush, "list_newest_backups", deny)
     flushed = cli("backup", "flush")
     assert flushed.code == 0 and flushed.out.startswith("far: not checked, stored up to revision")
     assert "far acknowledged the uploads, but its contents were not checked" in flushed.err
+
+
+@pytest.mark.parametrize("has_config", [True, False])
+def test_latest_is_refused_after_the_last_segment_is_lost(
+    cli: Cli, by_token: Production, monkeypatch: pytest.MonkeyPatch, has_config: bool
+) -> None:
+    if has_config:
+        monkeypatch.setenv("HEROCTL_CONFIG", str(by_token.config))
+    monkeypatch.setattr(rules, "may_repair", lambda _: False)
+    by_token.put("lost")
+    stored = by_token.plane.continuous_backup.flush().stored["far"]
+    max((by_token.config.parent / "far").rglob("*.piece"), key=lambda path: path.name).unlink()
+
+    refused = cli("snapshot", "restore", "--latest", *CONFIRMED)
+    assert refused.code == 9 and f"the cluster stored revision {stored} at far" in refused.err
+    assert by_token.settings() == {"lost"}
+    done = cli("snapshot", "restore", "--latest", "--allow-older", *CONFIRMED)
+    assert done.code == 0 and done.out.startswith("POSSIBLE DATA LOSS"), done.err
+    assert by_token.settings() == set()
 
 
 def test_time_that_is_not_stored_yet_is_flushed_or_refused(

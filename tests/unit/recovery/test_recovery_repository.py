@@ -101,6 +101,43 @@ def site(tmp_path: Path) -> Site:
     return Site(tmp_path)
 
 
+def lose_last_segment(site: Site) -> None:
+    """Store the rows a and b for a running cluster, and delete the segment that has b."""
+    site.write("a")
+    segment = site.write("b")
+    site.run(uploaded={"far": site.cluster.machine.revision})
+    assert site.recover() == {"a", "b"}
+    site.far.location.segments.delete(segment)
+
+
+@pytest.mark.parametrize("prefer_running", [True, False])
+def test_latest_state_is_refused_if_the_running_cluster_stored_more(
+    site: Site, prefer_running: bool
+) -> None:
+    lose_last_segment(site)
+    revision = site.cluster.machine.revision
+    with pytest.raises(RecoveryError, match=f"stored revision {revision} at far") as refusal:
+        site.recover(prefer_running=prefer_running)
+    assert f"--before {revision}" in refusal.value.hint
+    assert site.recover(prefer_running=prefer_running, allow_older=True) == {"a"}
+    assert f"the backups end at revision {revision - 1}" in site.warnings
+
+
+def test_lost_last_segment_does_not_affect_earlier_states(site: Site) -> None:
+    lose_last_segment(site)
+    assert site.recover(before=site.cluster.machine.revision) == {"a"}
+    assert site.recover(snapshot_only=True) == set()
+
+
+def test_revision_at_another_destination_or_timeline_is_not_expected(site: Site) -> None:
+    site.write("a")
+    higher = site.cluster.machine.revision + 1
+    site.run(uploaded={"near": higher})
+    assert site.recover(destination="far") == {"a"}
+    site.run(uploaded={"far": higher}, lineage=((1, "f" * 32),))
+    assert site.recover(prefer_running=False) == {"a"}
+
+
 def test_latest_state_is_assembled_from_all_destinations(site: Site) -> None:
     site.write("a")
     put(site.cluster, "b")
