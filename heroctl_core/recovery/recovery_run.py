@@ -166,15 +166,19 @@ class RecoveryRun:
         running = self._running
         if running is None or running.ancestry[-1] != self.timeline.id:
             return []
-        errors = (
-            RecoveryError(
-                f"the cluster stored revision {running.uploaded[name]} at {name}, but the backups "
-                f"end at {_describe_state(replay)}"
+        if self._query.timeline in self._catalog.snapshots:
+            return []  # It may select the history from before a disk was reverted.
+        skipped, found = {*unlisted, *self._list_empty_destinations(unlisted)}, []
+        for name in self._list_configured_destinations():
+            if name in skipped or (uploaded := running.uploaded.get(name, 0)) <= replay.revision:
+                continue
+            error = RecoveryError(
+                f"the cluster stored revision {uploaded} at {name}, but the backups end at "
+                f"{_describe_state(replay)}"
             )
-            for name in sorted(self._list_destinations_with_backups().difference(unlisted))
-            if running.uploaded.get(name, 0) > replay.revision
-        )
-        return [*map(Shortfall, errors)]
+            is_lost_site = name not in self._list_destinations_with_backups()
+            found.append(Shortfall(error, name if is_lost_site else None))
+        return found
 
     def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
         """Return the destinations that look like the mount point of a disk that is not mounted."""

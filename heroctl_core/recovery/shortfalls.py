@@ -19,7 +19,7 @@ from ..errors import HeroctlError, RecoveryError, StorageDenied, StorageError
 class Shortfall:
     """One reason why a better state may exist.
 
-    `destination` is set if the reason is that this destination could not be listed.
+    `destination` is set if the reason is that this destination could not be listed, or is empty.
     """
 
     error: HeroctlError

@@ -16,7 +16,8 @@ from typing import Final, Protocol
 from ...base.clock import Clock
 from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ...catalogue.backups import FLUSH, Backups
+from ...catalogue.backups import DELETING_PREFIX, FLUSH, Backups
+from ...catalogue.damage import DamageFinding
 from ...catalogue.reads import call_between_entries
 from ...errors import (
     HeroctlError,
@@ -31,6 +32,7 @@ from ...state.audit import is_restore
 from ..catalog import Location
 from ..damage_recorder import read_expectations, record_judgement
 from ..findings import ExpectedContents, Judgement, ObservedContents, judge_observation
+from ..names import is_same_snapshot
 from ..position import ClusterPosition
 from ..rehearsal import refuse_in_rehearsal
 from ..safety import lower_lag, read_evidence
@@ -151,10 +153,28 @@ class ContinuousBackup(Service):
 
     def _record_losses(self, name: str, expected: ExpectedContents, seen: ObservedContents) -> None:
         """Record what a listing proves to be lost, so that the status and self-repair know it."""
-        judgement = Judgement(judge_observation(expected, seen, "listing").found)
+        found = judge_observation(expected, seen, "listing").found
+        judgement = Judgement(
+            tuple(each for each in found if not self._was_removed_on_purpose(name, each, seen))
+        )
         revision, now_ms = self._replicator.machine.revision, self._replicator.clock_ms()
         with suppress(NotApplied, OutcomeUnknown):  # The caller still learns of the loss.
             record_judgement(self._backups, name, judgement, revision, now_ms)
+
+    def _was_removed_on_purpose(
+        self, destination: str, finding: DamageFinding, seen: ObservedContents
+    ) -> bool:
+        """Check whether a snapshot is missing because it was deleted or rewrapped."""
+        if finding.kind != "snapshot" or (name := finding.name) is None:
+            return False
+        # A deletion removes its marker last, so the marker is read first.
+        is_deleting = self._backups.record(f"{DELETING_PREFIX}{destination}/{name}") is not None
+        is_recorded = any(
+            archive.name == name and destination in archive.copies
+            for archive in self._backups.archives()
+        )
+        is_rewrapped = any(is_same_snapshot(name, listed) for listed in seen.unchecked)
+        return is_deleting or is_rewrapped or not is_recorded
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.

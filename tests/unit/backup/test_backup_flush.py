@@ -15,7 +15,7 @@ from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.continuous.lag import DestinationLag
 from heroctl_core.backup.findings import build_finding
 from heroctl_core.backup.position import ClusterPosition
-from heroctl_core.catalogue.backups import change_damage, read_damage
+from heroctl_core.catalogue.backups import DELETING_PREFIX, change_damage, read_damage
 from heroctl_core.errors import StorageDenied, StorageUnavailable, UsageError
 
 
@@ -132,6 +132,25 @@ def test_lost_snapshot_is_recorded_without_the_segments_after_it(node: Continuou
     open_backup(node).flush()
     [finding] = read_damage(node.backups, "far").findings
     assert (finding.name, finding.is_missing) == (node.newest.name, True)
+
+
+def test_snapshot_that_is_being_deleted_is_not_recorded(node: ContinuousNode) -> None:
+    name = node.newest.name
+    marker = {"destination": "far", "name": name}
+    node.backups.change(f"{DELETING_PREFIX}far/{name}", lambda _: marker)
+    node.stores["far"].delete(name)
+    assert open_backup(node).flush().behind == ["far"]
+    assert not read_damage(node.backups, "far").findings
+
+
+def test_rewrapped_snapshot_is_not_recorded_with_a_lost_segment(node: ContinuousNode) -> None:
+    name, [*_, segment] = node.newest.name, node.changes["far"].list()
+    rewrapped = name.removesuffix(".tar.gz")[:-8] + "00000000.tar.gz"
+    node.stores["far"].put_bytes(rewrapped, b"rewrapped")
+    node.stores["far"].delete(name)
+    node.changes["far"].delete(segment.name)
+    open_backup(node).flush()
+    assert [each.kind for each in read_damage(node.backups, "far").findings] == ["segment"]
 
 
 def test_lost_segment_before_the_newest_snapshot_is_not_needed(node: ContinuousNode) -> None:

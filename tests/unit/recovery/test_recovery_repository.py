@@ -129,6 +129,18 @@ def test_lost_last_segment_does_not_affect_earlier_states(site: Site) -> None:
     assert site.recover(snapshot_only=True) == set()
 
 
+def test_history_that_is_chosen_by_a_snapshot_may_end_below_the_running_one(site: Site) -> None:
+    lose_last_segment(site)
+    assert site.recover(timeline=site.snapshot) == {"a"}
+
+
+def test_emptied_bucket_that_had_more_is_reported_as_a_possible_loss(site: Site) -> None:
+    site.write("a")
+    site.run(uploaded={"near": site.cluster.machine.revision + 1})
+    assert site.recover() == {"a"}
+    assert "at near, but the backups end at" in site.warnings
+
+
 def test_revision_at_another_destination_or_timeline_is_not_expected(site: Site) -> None:
     site.write("a")
     higher = site.cluster.machine.revision + 1
