@@ -137,8 +137,8 @@ class ContinuousBackup(Service):
                 unchecked[name] = listed.message.removeprefix(f"{name}: ")
                 if is_directory and isinstance(listed, StorageUnavailable):  # It is not mounted.
                     stored[name] = 0
-            elif listed.revision < stored[name]:
-                stored[name] = listed.revision
+            else:
+                stored[name] = min(stored[name], listed.revision)
                 if not is_foreign:
                     self._record_losses(name, expected[name], listed.contents)
         return replace(position, stored=stored, unchecked=unchecked)
@@ -154,12 +154,12 @@ class ContinuousBackup(Service):
     def _record_losses(self, name: str, expected: ExpectedContents, seen: ObservedContents) -> None:
         """Record what a listing proves to be lost, so that the status and self-repair know it."""
         found = judge_observation(expected, seen, "listing").found
-        judgement = Judgement(
-            tuple(each for each in found if not self._was_removed_on_purpose(name, each, seen))
-        )
+        losses = tuple(each for each in found if not self._was_removed_on_purpose(name, each, seen))
+        if not losses:
+            return
         revision, now_ms = self._replicator.machine.revision, self._replicator.clock_ms()
-        with suppress(NotApplied, OutcomeUnknown):  # The caller still learns of the loss.
-            record_judgement(self._backups, name, judgement, revision, now_ms)
+        with suppress(NotApplied, OutcomeUnknown):  # Self-repair also lists every hour.
+            record_judgement(self._backups, name, Judgement(losses), revision, now_ms)
 
     def _was_removed_on_purpose(
         self, destination: str, finding: DamageFinding, seen: ObservedContents

@@ -134,6 +134,16 @@ def test_lost_snapshot_is_recorded_without_the_segments_after_it(node: Continuou
     assert (finding.name, finding.is_missing) == (node.newest.name, True)
 
 
+def test_lost_snapshot_is_recorded_although_segments_make_up_for_it(node: ContinuousNode) -> None:
+    node.clock.advance(24 * 3600)
+    assert node.save()
+    put(node, "later")
+    name = node.newest.name
+    node.stores["far"].delete(name)
+    assert open_backup(node).flush().behind == []
+    assert [finding.name for finding in read_damage(node.backups, "far").findings] == [name]
+
+
 def test_snapshot_that_is_being_deleted_is_not_recorded(node: ContinuousNode) -> None:
     name = node.newest.name
     marker = {"destination": "far", "name": name}
