@@ -164,10 +164,8 @@ class RecoveryRun:
         The loss of the newest objects leaves no gap, so only the cluster's records reveal it.
         """
         running = self._running
-        if running is None or running.ancestry[-1] != self.timeline.id:
+        if running is None or not self._should_reach_running_cluster(running):
             return []
-        if self._query.timeline in self._catalog.snapshots:
-            return []  # It may select the history from before a disk was reverted.
         skipped, found = {*unlisted, *self._list_empty_destinations(unlisted)}, []
         for name in self._list_configured_destinations():
             if name in skipped or (uploaded := running.uploaded.get(name, 0)) <= replay.revision:
@@ -179,6 +177,17 @@ class RecoveryRun:
             is_lost_site = name not in self._list_destinations_with_backups()
             found.append(Shortfall(error, name if is_lost_site else None))
         return found
+
+    def _should_reach_running_cluster(self, running: ClusterPosition) -> bool:
+        """Return whether the selected history should contain all that the cluster has stored."""
+        timeline_id = self.timeline.id
+        if self._query.timeline is None:
+            # An ancestor is selected if every object of the cluster's own timeline is lost.
+            return timeline_id in running.ancestry
+        # A snapshot's name can exclude one of the two histories that a reverted disk leaves.
+        points = [point for point in self._catalog.points if point.timeline_id == timeline_id]
+        is_whole = filter_requested_points(points, self._query) == points
+        return is_whole and timeline_id == running.ancestry[-1]
 
     def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
         """Return the destinations that look like the mount point of a disk that is not mounted."""

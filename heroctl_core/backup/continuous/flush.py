@@ -248,7 +248,7 @@ class ContinuousBackup(Service):
         if flushed is None and threads is not None:
             complete = (lag.sent_revision for lag in lags if lag.waiting_since_ms is None)
             flushed = min(complete, default=machine.revision)
-        uploaded = {lag.destination: lag.sent_revision for lag in lags}
+        uploaded = {lag.destination: lag.acknowledged_revision for lag in lags}
         if lags:  # Changes that follow known damage were uploaded, but cannot be restored.
             evidence = read_evidence(self._backups, status.lineage[-1].number)
             archives = evidence.judge_archives()

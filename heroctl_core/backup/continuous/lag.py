@@ -45,6 +45,13 @@ class DestinationLag:
     uploaded: UploadedChanges | None = None
     is_lowered: bool = False
 
+    @property
+    def acknowledged_revision(self) -> int:
+        """The newest revision that was uploaded to it, even if it has no snapshot any more."""
+        if self.uploaded is None or not self.uploaded.time_ms:  # No segment was uploaded.
+            return self.sent_revision
+        return max(self.sent_revision, self.uploaded.revision)
+
     def seconds_at(self, now_ms: int) -> float:
         """Return the age of the oldest change that the destination is missing, or 0."""
         if self.waiting_since_ms is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.continuous.lag import DestinationLag
 from heroctl_core.backup.findings import build_finding
 from heroctl_core.backup.position import ClusterPosition
+from heroctl_core.catalogue.backup_records import CopyState, replace_archive_copy
 from heroctl_core.catalogue.backups import DELETING_PREFIX, change_damage, read_damage
 from heroctl_core.errors import StorageDenied, StorageUnavailable, UsageError
 
@@ -142,6 +144,16 @@ def test_lost_snapshot_is_recorded_although_segments_make_up_for_it(node: Contin
     node.stores["far"].delete(name)
     assert open_backup(node).flush().behind == []
     assert [finding.name for finding in read_damage(node.backups, "far").findings] == [name]
+
+
+def test_uploaded_revision_outlasts_the_loss_of_the_only_snapshot(node: ContinuousNode) -> None:
+    backup = open_backup(node)
+    uploaded = backup.flush().uploaded["far"]
+    missing = replace(node.newest.copies["far"], state=CopyState.MISSING)
+    node.backups.change_archive(node.newest.name, partial(replace_archive_copy, "far", missing))
+    node.segment_writer.update_lag()
+    position = backup.position()
+    assert position.stored["far"] == 0 < uploaded == position.uploaded["far"]
 
 
 def test_snapshot_that_is_being_deleted_is_not_recorded(node: ContinuousNode) -> None:

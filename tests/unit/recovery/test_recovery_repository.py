@@ -129,9 +129,37 @@ def test_lost_last_segment_does_not_affect_earlier_states(site: Site) -> None:
     assert site.recover(snapshot_only=True) == set()
 
 
-def test_history_that_is_chosen_by_a_snapshot_may_end_below_the_running_one(site: Site) -> None:
+def test_naming_a_snapshot_of_the_only_history_does_not_hide_the_loss(site: Site) -> None:
     lose_last_segment(site)
-    assert site.recover(timeline=site.snapshot) == {"a"}
+    with pytest.raises(RecoveryError, match="but the backups end at"):
+        site.recover(timeline=site.snapshot)
+
+
+def test_history_that_is_chosen_by_a_snapshot_may_end_below_the_running_one(site: Site) -> None:
+    reverted = site.cluster.copy(3)
+    put(site.cluster, "a")
+    put(site.cluster, "b")
+    chosen = site.far.store_snapshot(site.cluster)
+    reverted.time_ms = site.cluster.time_ms + HOUR_MS
+    put(reverted, "reverted")
+    site.far.store_snapshot(reverted)
+    site.run(uploaded={"far": site.cluster.machine.revision + 1})
+    assert site.recover(timeline=chosen) == {"a", "b"}
+
+
+@pytest.mark.parametrize("prefer_running", [True, False])
+def test_latest_state_is_refused_if_the_whole_running_timeline_is_lost(
+    site: Site, prefer_running: bool
+) -> None:
+    site.write("a")
+    previous = get_timeline_id(site.cluster)
+    site.cluster = restore(site.cluster, 7, 10_000)
+    site.run(uploaded={"far": site.cluster.machine.revision})
+    with pytest.raises(RecoveryError, match="but the backups end at"):
+        site.recover(prefer_running=prefer_running)
+    assert site.recover(prefer_running=prefer_running, allow_older=True) == {"a"}
+    assert "is from before a later restore" in site.warnings
+    assert site.recover(prefer_running=prefer_running, timeline=previous) == {"a"}
 
 
 def test_emptied_bucket_that_had_more_is_reported_as_a_possible_loss(site: Site) -> None:
