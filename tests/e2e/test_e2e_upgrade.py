@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core import Applied
+from heroctl_core import Applied, Client
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
@@ -184,8 +184,8 @@ NEW: list[tuple[str, dict[str, Any]]] = [
 
 
 def write_new(cluster: LocalCluster, name: str) -> None:
-    """Send the schema 8 requests through an upgraded node."""
-    with cluster.nodes[name].client() as client:
+    """Send the schema 8 requests, with retries until the node has learned of every upgrade."""
+    with Client([f"unix:{cluster.nodes[name].socket}"]) as client:
         for path, body in NEW:
             client.request("PUT", path, body=body)
 
