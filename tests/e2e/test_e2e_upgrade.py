@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -144,6 +145,21 @@ def back_up(cluster: LocalCluster, name: str) -> None:
         client.request("POST", "/v1/backup/runs", body={})
 
 
+def wait_for_refusal(cluster: LocalCluster, request: Callable[[], object], words: str) -> None:
+    """Repeat a request, which must be refused every time, until the refusal contains `words`.
+
+    A follower learns the schema of a restarted follower only when the two have reconnected.
+    Until then, its refusal can name that node instead of the one that is still old.
+    """
+
+    def is_refused_with_words() -> bool:
+        with pytest.raises(NotApplied) as refusal:
+            request()
+        return words in str(refusal.value)
+
+    cluster.wait(is_refused_with_words, f"the refusal says: {words}")
+
+
 def is_backed_up(cluster: LocalCluster, name: str) -> bool:
     """Check whether the scheduled backup, which also had to wait, is done."""
     with cluster.nodes[name].client() as client:
@@ -200,8 +216,8 @@ def check_refused(cluster: LocalCluster, name: str, older: str) -> None:
     """Assert that the node refuses the schema 8 requests and names the older node."""
     with cluster.nodes[name].client() as client:
         for path, body in NEW:
-            with pytest.raises(NotApplied, match=f"node {older} supports only schema 7"):
-                client.request("PUT", path, body=body)
+            request = partial(client.request, "PUT", path, body=body)
+            wait_for_refusal(cluster, request, f"node {older} supports only schema 7")
 
 
 def jobs(cluster: LocalCluster, name: str) -> list[str]:
@@ -364,12 +380,11 @@ def test_rolling_upgrade_and_downgrade_lose_no_write(old: Path, tmp_path: Path) 
             cluster.wait(writer.more(), "writes are acknowledged")
             switch_release(cluster, writer, first, None)
             switch_release(cluster, writer, second, None)
-            with pytest.raises(NotApplied, match=f"node {third} supports only schema 4"):
-                back_up(cluster, first)
+            request = partial(back_up, cluster, first)
+            wait_for_refusal(cluster, request, f"node {third} supports only schema 4")
             switch_release(cluster, writer, second, old)
             switch_release(cluster, writer, third, None)
-            with pytest.raises(NotApplied, match=f"node {second} supports only schema 4"):
-                back_up(cluster, first)
+            wait_for_refusal(cluster, request, f"node {second} supports only schema 4")
             switch_release(cluster, writer, second, None)
             cluster.wait(lambda: is_backed_up(cluster, first), "the backup is made")
         finally:
