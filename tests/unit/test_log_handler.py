@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import os
 import re
@@ -40,6 +41,8 @@ def attach_handler(fd: int) -> NonBlockingLogHandler:
 @pytest.mark.parametrize("blocking", [True, False])
 def test_every_line_is_written_or_reported_as_dropped(*, blocking: bool) -> None:
     read_fd, write_fd = os.pipe()
+    # The pipe starts full, so the handler cannot report any drop before the test reads from it.
+    filler_bytes = os.write(write_fd, b"\n" * fcntl.fcntl(write_fd, fcntl.F_GETPIPE_SZ))
     os.set_blocking(write_fd, blocking)
     handler, count = attach_handler(write_fd), 2000
     with ThreadPoolExecutor(1) as pool, os.fdopen(read_fd) as reader:
@@ -48,6 +51,7 @@ def test_every_line_is_written_or_reported_as_dropped(*, blocking: bool) -> None
         assert 0 < dropped <= count - limits.LOG_QUEUE_BYTES // 1000
         assert f"dropped {dropped} log lines" in log_handler.list_drop_warnings()[0]
 
+        reader.read(filler_bytes)
         written, reported = [], 0
         while len(written) + reported < count:
             line = reader.readline()
