@@ -182,12 +182,20 @@ class RecoveryRun:
         """Return whether the selected history should contain all that the cluster has stored."""
         timeline_id = self.timeline.id
         if self._query.timeline is None:
-            # An ancestor is selected if every object of the cluster's own timeline is lost.
-            return timeline_id in running.ancestry
+            # Another timeline is selected if every object of the cluster's own is lost.
+            return self._is_running_or_superseded_timeline(running)
         # A snapshot's name can exclude one of the two histories that a reverted disk leaves.
         points = [point for point in self._catalog.points if point.timeline_id == timeline_id]
         is_whole = filter_requested_points(points, self._query) == points
         return is_whole and timeline_id == running.ancestry[-1]
+
+    def _is_running_or_superseded_timeline(self, running: ClusterPosition) -> bool:
+        """Return whether the timeline is the running one, or an earlier generation of it."""
+        timeline = self.timeline
+        return timeline.id in running.ancestry or (
+            timeline.cluster_id == running.cluster_id[:12]
+            and timeline.generation < running.lineage[-1][0]
+        )
 
     def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
         """Return the destinations that look like the mount point of a disk that is not mounted."""
@@ -294,7 +302,7 @@ class RecoveryRun:
             for snapshot in self._selector.list_unreadable_snapshots()
             if snapshot.parsed.cluster_id == timeline.cluster_id
         )
-        if running is not None and timeline.id in running.ancestry:
+        if running is not None and self._is_running_or_superseded_timeline(running):
             known.append((running.lineage[-1][0], running.epoch))
         return shortfalls.may_be_abandoned(self._base, points, self._query, max(known))
 

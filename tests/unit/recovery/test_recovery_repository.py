@@ -162,6 +162,19 @@ def test_latest_state_is_refused_if_the_whole_running_timeline_is_lost(
     assert site.recover(prefer_running=prefer_running, timeline=previous) == {"a"}
 
 
+@pytest.mark.parametrize("prefer_running", [True, False])
+def test_abandoned_timeline_does_not_stand_in_for_the_lost_running_one(
+    site: Site, prefer_running: bool
+) -> None:
+    abandoned = get_timeline_id(site.rehearse())
+    site.cluster = restore(site.cluster, 8, 20_000)
+    site.cluster.lineage = (site.cluster.lineage[0], (3, site.cluster.lineage[1][1]))
+    site.run(uploaded={"far": site.cluster.machine.revision})
+    with pytest.raises(RecoveryError, match="but the backups end at"):
+        site.recover(prefer_running=prefer_running)
+    assert site.recover(prefer_running=prefer_running, timeline=abandoned) == {"restored"}
+
+
 def test_emptied_bucket_that_had_more_is_reported_as_a_possible_loss(site: Site) -> None:
     site.write("a")
     site.run(uploaded={"near": site.cluster.machine.revision + 1})
