@@ -69,9 +69,11 @@ def _age_cluster(site: AgingSite, client: Client, *, is_busy: bool) -> None:
     for number in range(ROWS):
         _write(client, number)
     site.clock.step((4 * _HOUR_S - site.clock.now_s()) % _DAY_S)
+    # A skipped day takes its snapshot late, so none expires on the first day that runs in full.
+    full_days = _WINDOW_DAYS if is_busy else 1
     for days_left in range(MONTH_DAYS + 1, 0, -1):
-        if is_busy and days_left <= _WINDOW_DAYS:
-            _run_for(_DAY_S, site, client, is_busy=True)
+        if days_left <= full_days:
+            _run_for(_DAY_S, site, client, is_busy=is_busy)
         else:
             site.advance(5)
             site.clock.step(_DAY_S - 5)
