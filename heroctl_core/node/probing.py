@@ -36,7 +36,7 @@ def identify_member(address: str) -> Greeting:
         raise UsageError(f"{address} does not use TLS 1.3", hint=hint) from error
     except TimeoutError as error:
         message = f"{address} did not respond within {_TIMEOUT_S:g} s"
-        raise Unreachable(message, hint=hint) from error
+        raise Unreachable(message, hint=f"try again if that node is busy, or {hint}") from error
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise Unreachable(f"{address} is unreachable: {reason}", hint=hint) from error

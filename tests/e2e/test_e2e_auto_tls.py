@@ -261,6 +261,7 @@ def test_silent_address_is_reported_as_a_timeout(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("heroctl_core.node.probing._TIMEOUT_S", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
-        pytest.raises(Unreachable, match="did not respond within"),
+        pytest.raises(Unreachable, match="did not respond within") as raised,
     ):
         identify_member(f"127.0.0.1:{silent.getsockname()[1]}")
+    assert "try again" in raised.value.hint
