@@ -156,6 +156,11 @@ def _poll_jobs(
                 heartbeats.reset()
             elif timeout_s >= MAX_HEARTBEAT_GAP_S:
                 obstacles = _describe_unconfirmed(heartbeats.find_unconfirmed(statuses))
+            else:
+                output.warn(
+                    "heartbeats were not checked, so a machine may have just failed: "
+                    f"pass a --timeout of at least {MAX_HEARTBEAT_GAP_S:g} s to check them"
+                )
             if not obstacles:
                 return statuses
         except (NotApplied, Unreachable) as error:  # A failover does not end the wait.

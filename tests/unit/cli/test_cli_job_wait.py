@@ -160,9 +160,11 @@ def test_wait_needs_a_new_heartbeat_from_each_replica(
     fleet.agents["b"].is_connected = fleet.agents["c"].is_connected = False
     done = cli("job", "wait", "web", "--timeout=15")
     assert done.code == 1 and "after 15 s: waiting for a heartbeat from b\n" in done.err
-    assert cli("job", "wait", "web", "--timeout=14").code == 0
+    done = cli("job", "wait", "web", "--timeout=14")
+    assert done.code == 0 and "heartbeats were not checked" in done.err
     fleet.agents["b"].is_connected = True
-    assert cli("job", "wait", "web", "--timeout=15").code == 0
+    done = cli("job", "wait", "web", "--timeout=15")
+    assert done.code == 0 and "not checked" not in done.err
 
 
 def test_wait_believes_a_report_that_the_scheduler_has_not_seen(
