@@ -66,15 +66,19 @@ def _find_schema_error(
     for member_id, spec in sorted(configuration.members.items()):
         known = schemas.get(member_id, oldest)  # Assume the oldest schema for an unknown member.
         if spec.voter and known < needed:
-            status = (
-                "supports only"
-                if member_id in schemas
-                else "has not been contacted yet and may support only"
-            )
+            if member_id in schemas:
+                status = "supports only"
+                hint = f"upgrade node {spec.name}, or remove it from the cluster; then try again"
+            else:
+                status = "has not been contacted yet and may support only"
+                hint = (
+                    f"try again; if node {spec.name} is down, start it, or remove it from the "
+                    "cluster if it is permanently lost"
+                )
             return NotApplied(
                 f"this write needs command schema {needed}, but node {spec.name} {status} schema "
                 f"{known}",
-                hint=f"upgrade node {spec.name}, or remove it from the cluster; then try again",
+                hint=hint,
             )
     return None
 

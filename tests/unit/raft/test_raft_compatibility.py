@@ -80,7 +80,8 @@ def test_every_voter_must_support_the_command_schema(
     assert find_compatibility_error(OLD, ABC, {}, {}) is None
     refusal = find_compatibility_error(NEW, ABC, schemas, {})
     assert (refusal and refusal.message) == words
-    assert refusal is None or "upgrade node" in str(refusal.hint)
+    advice = "upgrade node" if "c" in schemas else "try again; if node node-c is down, start it"
+    assert refusal is None or str(refusal.hint).startswith(advice)
 
 
 RULE = {"resource": "setting", "name": "*", "actions": ["read"], "effect": "allow"}
