@@ -112,6 +112,8 @@ def _report_if_last_success_too_old(
     facts: AlertFacts, last_ms: int | None, max_age_ms: int, event: str, cause: str = ""
 ) -> ProblemsBySubject:
     """Report a last success that is older than `max_age_ms`, even if no cause is known."""
+    if last_ms is None and facts.is_state_incomplete:
+        return {}
     since_ms = facts.since_ms if last_ms is None else last_ms
     if facts.now_ms - since_ms <= max_age_ms:
         return {}
@@ -320,7 +322,7 @@ def check_key_outdated(facts: AlertFacts) -> ProblemsBySubject:
 def check_key_not_copied(facts: AlertFacts) -> ProblemsBySubject:
     """Report a backup key that has no confirmed copy outside the cluster."""
     key_id = facts.backups.uncopied_key if facts.backups else None
-    if key_id is None:
+    if key_id is None or facts.is_state_incomplete:
         return {}
     message = f"cluster key {key_id} has no confirmed copy outside the cluster"
     return {"": AlertProblem(message, "backups cannot be restored without it")}

@@ -115,6 +115,7 @@ class AlertFacts:
     read_only_ms: int | None = None  # When this node stopped accepting writes.
     is_joining: bool = False  # This node has found its cluster, but has not been added.
     is_catching_up: bool = False  # This node has a leader, but not yet its data.
+    is_state_incomplete: bool = False  # A record that this node does not have may still exist.
     is_starting: bool = False  # Whether work that was missed during a stop may still be pending.
     contested: bool = False
     diverged: str | None = None

@@ -108,6 +108,7 @@ class Observer:
             is_joining=status.role == "learner"
             and all(member.member_id != status.member_id for member in status.members),
             is_catching_up=status.mode is Mode.STARTING and status.leader_id is not None,
+            is_state_incomplete=status.mode is Mode.STARTING,
             is_starting=self.uptime_s() < CATCH_UP_S,
             contested=status.fencing == "contested",
             diverged=status.diverged,

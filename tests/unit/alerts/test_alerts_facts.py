@@ -124,6 +124,19 @@ def test_member_that_is_catching_up_does_not_report_missing_nodes(
     assert alert.name == "read_only" and alert.advice.startswith(advice)
 
 
+@pytest.mark.parametrize("mode", [Mode.STARTING, Mode.READ_ONLY])
+def test_records_count_as_missing_only_once_the_node_has_started(
+    watched: Watched, monkeypatch: pytest.MonkeyPatch, mode: Mode
+) -> None:
+    watched.observer = replace(watched.observer, uncopied_key=lambda: "ab")
+    status = replace(watched.replicator.status(), mode=mode, mode_since_ms=NOW_MS)
+    monkeypatch.setattr(watched.replicator, "status", lambda: status)
+    expected = {"read_only"}
+    if mode is not Mode.STARTING:
+        expected |= {"key_not_copied", "backup_overdue", "restore_test_overdue"}
+    assert watched.names_after(100 * DAY_MS) == expected
+
+
 def test_repeated_dst_hour_does_not_make_a_backup_overdue(watched: Watched) -> None:
     last_ms = 1_792_889_100_000  # 2026-10-25T00:45:00Z, the last quarter before the change
     watched.clock.set_time_ms(last_ms)
