@@ -33,6 +33,7 @@ from ..state.exact_calls import (
 )
 from ..state.outcome import CallFailure
 from .interface import WRITE_TIMEOUT_S
+from .members.compatibility import find_compatibility_error
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -67,7 +68,7 @@ class LeaderCalls:
         self._node, self._wake = node, wake
         self.start_worker: Callable[[Callable[[], None]], None] = _start_thread
         self.is_holding = False
-        self._ready: deque[bytes] = deque()  # These commands enter the log next, as they are.
+        self._ready: deque[bytes] = deque()  # These commands enter the log next.
         self._held: deque[bytes] = deque()  # These follow them.
         self._deadline_s = math.inf
         self._run: _Run | None = None
@@ -121,12 +122,26 @@ class LeaderCalls:
         commands: list[bytes] = []
         room_bytes = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
         while self._ready:
+            if self._is_unsupported_call(self._ready[0]):
+                self._ready[0] = encode_skipped_call(self._ready[0])
             room_bytes -= len(self._ready[0]) + 8
             if commands and room_bytes < 0:
                 break
             commands.append(self._ready.popleft())
         self.is_holding = bool(self._ready or self._held)
         return commands
+
+    def _is_unsupported_call(self, command: bytes) -> bool:
+        """Check for a call that every member must run, although one of them cannot.
+
+        That member may have joined while the call was held. It would not be sent the entry, so
+        nothing would commit while the quorum depends on it.
+        """
+        if not needs_replacement(command):
+            return False
+        node = self._node
+        error = find_compatibility_error(command, node.configuration, node.schemas, node.extensions)
+        return error is not None
 
     def _has_applied_log(self) -> bool:
         return self._node.core.applied_index == self._node.log.entries[-1][1]

@@ -296,13 +296,17 @@ class Replication:
         return {m for m, f in followers if now_s - f.answered_s - f.excused_s < within_s}
 
     def get_caught_up_followers(self) -> frozenset[str]:
-        """Return the followers that are missing at most the last few entries."""
-        threshold = self._log.entries[-1][1] - CAUGHT_UP_ENTRIES
-        return frozenset(
-            m
-            for m in self.followers
-            if self._core.match_index(m) >= max(threshold, self._log.entries[0][1])
-        )
+        """Return the followers that are missing at most a few entries, and can be sent those."""
+        return frozenset(filter(self._is_caught_up, self.followers))
+
+    def _is_caught_up(self, member_id: str) -> bool:
+        entries, matched = self._log.entries, self._core.match_index(member_id)
+        first, last = entries[0][1], entries[-1][1]
+        if matched < max(first, last - CAUGHT_UP_ENTRIES, self.followers[member_id].withheld[0]):
+            return False
+        # It gets past such a call only after the commit, which must therefore not need its vote.
+        own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
+        return not find_unsupported_call(entries[matched + 1 - first :], own, theirs)
 
 
 def _build_entry_batch(entries: list[Entry], start: int) -> tuple[list[Entry], int]:

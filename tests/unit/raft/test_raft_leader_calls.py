@@ -13,10 +13,11 @@ from heroctl_core import CallStamp, Extension, NotApplied, Reply, TableView, lim
 from heroctl_core.base import codec
 from heroctl_core.raft import guard, leader_calls
 from heroctl_core.raft.interface import AdminOperation
+from heroctl_core.raft.members.membership import EMPTY, Candidate
 from heroctl_core.state.commands import CallExtension, Command, CommitEffects, StageChanges
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode, replace_command
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.state.outcome import Applied, FailedOnLeader, Outcome, Rejected
+from heroctl_core.state.outcome import Applied, FailedOnLeader, Outcome, Rejected, Stale
 from heroctl_core.state.rows import LOCKS
 from heroctl_core.state.staged_changes import STAGED_CHANGES
 from tests.harness.raft_bench import RaftBench
@@ -57,6 +58,13 @@ class Cluster(RaftBench):
 
     def pause(self) -> None:
         self.nodes["a"].leader_calls.start_worker = self.workers.append
+
+    def start_node_without_extensions(self) -> None:
+        """Start the empty node d, which the leader then adds and promotes."""
+        self.start("d", EMPTY)
+        leader = self.nodes["a"]
+        leader.candidates["d"] = Candidate("node-d", "d:1")
+        leader.schemas["d"], leader.extensions["d"] = SCHEMA, {}
 
     def send(self, through: str, command: Command, number: int = 0) -> Future[Outcome]:
         self.requests += 1
@@ -268,3 +276,39 @@ def test_text_of_an_exception_bypasses_the_log(
 def test_malformed_notice_of_an_exception_closes_the_connection(notice: bytes) -> None:
     with pytest.raises(ConnectionError):
         Cluster().receive("b", "a", ["told", leader_calls.CALL_FAILURE, notice])
+
+
+def test_held_call_is_not_logged_after_a_member_without_the_extension_has_joined() -> None:
+    """With c down, a commit needs d, which is never sent a call that it cannot run."""
+    bench = Cluster(schema=CommitEffects.since_schema)
+    bench.stop("c")
+    bench.pause()
+    call = bench.call("a", b"fixed")
+    bench.run(0.05)
+    bench.start_node_without_extensions()
+    bench.run(1.0)
+    assert "d" in bench.nodes["a"].configuration.voters
+    bench.workers.pop()()
+    skipped, written = bench.finish(call, bench.write("a", 1))
+    assert isinstance(skipped, Stale) and written == Applied(1)
+    with pytest.raises(NotApplied, match="node-d has not registered it"):
+        bench.call("a", b"fixed")
+
+
+def test_learner_is_promoted_only_after_it_has_passed_a_call_that_it_cannot_run() -> None:
+    bench = Cluster(schema=CommitEffects.since_schema)
+    leader = bench.nodes["a"]
+    bench.stop("c")
+    bench.start_node_without_extensions()
+    leader.candidates["d"] = Candidate("node-d", "d:1", may_vote=False)
+    leader.extensions["d"] = leader.extensions["a"]
+    bench.run(1.0)
+    call = bench.call("a", b"fixed")
+    bench.run(0.05, cut="bd")
+    leader.extensions["d"] = {}  # It has restarted without them.
+    leader.candidates["d"] = Candidate("node-d", "d:1")
+    bench.run(0.4, cut="b")
+    assert not call.done() and "d" not in leader.configuration.voters
+    bench.run(2.0)
+    assert bench.finish(call, bench.write("a", 1)) == [Applied(1), Applied(2)]
+    assert "d" in leader.configuration.voters
