@@ -12,7 +12,7 @@ from ..crypto.keys import BackupKey, expand_keys
 from ..errors import Unreachable, UsageError
 from ..raft.network.authentication import Certificate, Greeting
 from ..raft.network.credentials import DerivedTls, TlsCredentials
-from ..raft.network.inspection import inspect_address
+from ..raft.network.inspection import inspect_address, retry_if_disconnected
 from ..raft.network.probe import ProbeFailure, ProbeIdentity, probe_addresses
 from ..recovery.facts import ProbedPeer
 from .keys import derive_proof_key, read_credentials
@@ -31,7 +31,7 @@ def identify_member(address: str) -> Greeting:
     """
     hint = "pass the Raft address of a running node that has tls.auto"
     try:
-        greeting = inspect_address(address, _TIMEOUT_S)
+        greeting = retry_if_disconnected(lambda: inspect_address(address, _TIMEOUT_S))
     except (ssl.SSLError, ConnectionResetError) as error:
         raise UsageError(f"{address} does not use TLS 1.3", hint=hint) from error
     except TimeoutError as error:

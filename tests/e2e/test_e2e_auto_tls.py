@@ -24,6 +24,7 @@ from heroctl_core.crypto.pki import create_ca, issue_certificate
 from heroctl_core.errors import ConfigError, HeroctlError, Unreachable, UsageError, WrongKey
 from heroctl_core.node.probing import identify_member, probe_peers
 from heroctl_core.raft.interface import Mode
+from heroctl_core.raft.network.transport import Transport
 from tests.harness.polling import wait
 from tests.harness.skewed_clock import SkewedClocks
 from tests.harness.tls import connect_strictly
@@ -168,6 +169,31 @@ def test_member_is_identified_and_probed_with_any_of_the_keys(cluster: TlsNodes)
         assert probe_peers([address], "test", [other, key], config, SystemClock())[0].has_quorum
         with pytest.raises(WrongKey, match=key.key_id):
             probe_peers([address], "test", [other], config, SystemClock())
+
+
+def close_all_connections_once(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+    """Make a node close its connections when it next reaches the `Transport` method `step`."""
+    original = getattr(Transport, step)
+
+    def close_all(transport: Transport, *_: object) -> None:
+        setattr(Transport, step, original)
+        transport.close_all()
+
+    monkeypatch.setattr(Transport, step, close_all)
+
+
+@pytest.mark.parametrize("step", ["_begin_tls", "_handle_handshake_frame"])
+def test_member_is_found_although_it_closes_its_connections(
+    cluster: TlsNodes, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """A restored node does so when its generation is confirmed, just as other nodes join."""
+    key, address = load_key_file(cluster.key_file), cluster.addresses["n0"]
+    with ControlPlane.open(cluster.config("n0", raft=Raft(address)), bootstrap=True):
+        close_all_connections_once(monkeypatch, step)
+        (peer,) = probe_peers([address], "test", [key], cluster.config("n1"), SystemClock())
+        assert peer.name == "n0", peer.problem
+        close_all_connections_once(monkeypatch, "_begin_tls")
+        assert identify_member(address).name == "n0"
 
 
 def test_node_without_auto_is_not_identified(cluster: TlsNodes) -> None:

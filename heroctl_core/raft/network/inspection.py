@@ -11,10 +11,13 @@ from __future__ import annotations
 
 import socket
 import ssl
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 from ...base.addresses import split_address
 from .authentication import NONCE_BYTES, Greeting, parse_greeting
+
+T = TypeVar("T")
 
 _MEMBER: Final = "heroctl-member"
 _EMPTY: Final = "heroctl-empty"
@@ -64,3 +67,14 @@ def inspect_address(address: str, timeout_s: float) -> Greeting | None:
         create_inspection_context().wrap_socket(plain) as sock,
     ):
         return read_inspection_result(sock)
+
+
+def retry_if_disconnected(query: Callable[[], T]) -> T:
+    """Run a query that opens its own connection, and repeat it once if the node closes that.
+
+    A healthy node closes all its connections when the state of its generation or its key changes.
+    """
+    try:
+        return query()
+    except (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        return query()

@@ -23,7 +23,7 @@ from .authentication import NONCE_BYTES, Greeting, HandshakeResult, PeerHandshak
 from .channel import FRAME_HEAD, NO_TAG
 from .credentials import TlsCredentials, parse_certificate_subject
 from .handshake import Hello, describe_key_mismatch
-from .inspection import inspect_address
+from .inspection import inspect_address, retry_if_disconnected
 
 _TIMEOUT_S: Final = 2.0
 _CONCURRENT_PROBES_MAX: Final = 8
@@ -69,10 +69,14 @@ def probe_addresses(
 
 def _probe_address(address: str, identity: ProbeIdentity) -> Hello | ProbeFailure | None:
     """Return None if the address is down, or its node says that it is not of this cluster."""
+
+    def query(key_id: str | None) -> HandshakeResult | None:
+        return retry_if_disconnected(lambda: _connect_and_handshake(address, identity, key_id))
+
     try:
-        result = _connect_and_handshake(address, identity, next(iter(identity.proof_keys), None))
+        result = query(next(iter(identity.proof_keys), None))
         if result and result.other_key and result.other_key.key_id in identity.proof_keys:
-            result = _connect_and_handshake(address, identity, result.other_key.key_id)
+            result = query(result.other_key.key_id)
     except TimeoutError:  # The kernel accepts connections even for a frozen process.
         return ProbeFailure(f"it was silent for {_TIMEOUT_S:g} s", is_silent=True)
     except (OSError, ValueError) as error:
@@ -191,6 +195,6 @@ def _read_exactly(sock: socket.socket, length: int) -> bytes:
     while len(data) < length:
         chunk = sock.recv(length - len(data))
         if not chunk:
-            raise ValueError("the connection was closed in the middle of a frame")
+            raise ConnectionResetError("the connection was closed in the middle of a frame")
         data += chunk
     return bytes(data)
