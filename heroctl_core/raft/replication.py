@@ -161,8 +161,7 @@ class Replication:
                 return sent
             follower.is_read_postponed = False
             if own and (index := find_unsupported_call(batch, own, theirs)):
-                follower.withheld = index, theirs
-                self.withheld_index = max(index, self.withheld_index)
+                self._withhold_call(member_id, index, theirs)
                 continue
             self.seq += 1
             previous = log.entries[next_index - 1 - first]
@@ -172,6 +171,16 @@ class Replication:
             core.set_next_index(member_id, next_index + len(batch))
             sent = True
         return sent
+
+    def _withhold_call(self, member_id: str, index: int, theirs: Extensions) -> None:
+        self.followers[member_id].withheld = index, theirs
+        self.withheld_index = max(index, self.withheld_index)
+        if index > self._core.commit_index:
+            _logger.warning(
+                "member %s cannot run an extension call that is not committed yet: "
+                "if writes time out, restart it with the same extensions as this node",
+                member_id,
+            )
 
     def _send_heartbeat(self, member_id: str, seq: int) -> None:
         first = self._log.entries[0][1]

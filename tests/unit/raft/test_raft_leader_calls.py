@@ -312,3 +312,18 @@ def test_learner_is_promoted_only_after_it_has_passed_a_call_that_it_cannot_run(
     bench.run(2.0)
     assert bench.finish(call, bench.write("a", 1)) == [Applied(1), Applied(2)]
     assert "d" in leader.configuration.voters
+
+
+def test_leader_names_the_voter_whose_missing_extension_blocks_a_commit(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    bench = Cluster(schema=CommitEffects.since_schema)
+    extensions = bench.nodes["a"].extensions
+    bench.stop("c")
+    call = bench.call("a", b"fixed")
+    bench.run(0.05, cut="b")
+    extensions["b"] = {}
+    bench.run(2.0)
+    assert not call.done() and caplog.text.count("member b cannot run an extension call") == 1
+    extensions["b"] = extensions["a"]
+    assert bench.finish(call) == [Applied(1)]
