@@ -163,7 +163,7 @@ def _probe_member(member: str, config: Config, keys: list[BackupKey]) -> ProbedP
         if peer.problem:
             raise Unreachable(
                 f"{member} did not prove that it has the key: {peer.problem}",
-                hint="give a running member's Raft address, not its API address",
+                hint="try again, or give a running member's Raft address, not its API address",
             )
         return peer
     raise Unreachable(
