@@ -10,11 +10,11 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import suppress
-from functools import cached_property
 from typing import TYPE_CHECKING, Self
 
 from .base.clock import Clock, SystemClock
 from .base.deadlines import check_timeout
+from .base.properties import atomic_cached_property
 from .base.service import attach_service, attach_services
 from .base.threads import is_library_thread
 from .catalogue.access_control.authorization import OPERATOR, Actor
@@ -327,7 +327,7 @@ class ControlPlane(NodeCoordination):
         self._runtime.generations.serves_api = True
         self._serving.listen(self.config, on_socket=False, on_network=True)
 
-    @cached_property
+    @atomic_cached_property
     def snapshot(self) -> Snapshots:
         """The service that saves the state to an archive and restores it."""
         from .node.snapshots import Snapshots
@@ -335,14 +335,14 @@ class ControlPlane(NodeCoordination):
         snapshots = Snapshots(self._snapshot_saver, self.lifecycle, self._data_dir.spool)
         return attach_service(snapshots, self)
 
-    @cached_property
+    @atomic_cached_property
     def shared_config(self) -> SharedConfigService:
         """The service that reads and changes the `backup` and `alerts` blocks of all nodes."""
         from .node.shared_config import SharedConfigService
 
         return attach_service(SharedConfigService(self._shared_replica), self)
 
-    @cached_property
+    @atomic_cached_property
     def _shared_replica(self) -> SharedConfigReplica:
         from .node.shared_config import SharedConfigReplica
 
@@ -371,7 +371,7 @@ class ControlPlane(NodeCoordination):
         if len(self._keys.all_keys) > 1:  # Otherwise there is no older key to replace.
             self._shared_replica.reseal()
 
-    @cached_property
+    @atomic_cached_property
     def _snapshot_saver(self) -> Saving:
         from .backup.runs.save import SnapshotSaver as Saving
 
@@ -387,7 +387,7 @@ class ControlPlane(NodeCoordination):
             retention=self._node_backups.get_retention_policy,
         )
 
-    @cached_property
+    @atomic_cached_property
     def stored(self) -> StoredBackups:
         """The backups stored at the destinations and in this node's data directory."""
         # This import loads the archive and storage code.
@@ -397,7 +397,7 @@ class ControlPlane(NodeCoordination):
         stored = open_stored_backups(self.config, self._runtime, backups, self._data_dir, keys)
         return attach_service(stored, self)
 
-    @cached_property
+    @atomic_cached_property
     def continuous_backup(self) -> ContinuousBackup:
         """The service that flushes changes to the backup destinations and reports their lag."""
         return attach_service(self._node_backups.open_continuous_backup(), self)
@@ -435,7 +435,7 @@ class ControlPlane(NodeCoordination):
         )
         return attach_service(planned, self)
 
-    @cached_property
+    @atomic_cached_property
     def doctor(self) -> Doctor:
         """The service that diagnoses this node's backup setup."""
         from .node.doctor import Doctor
@@ -462,7 +462,7 @@ class ControlPlane(NodeCoordination):
         """
         return self.watches.open(prefix, since=since, actor=actor)
 
-    @cached_property
+    @atomic_cached_property
     def drill_host(self) -> DrillHost:
         """The service that runs other clusters' restore tests, if this cluster may be wiped."""
         from .node.restore_test_host import DrillHost

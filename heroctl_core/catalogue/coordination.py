@@ -8,11 +8,11 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Iterable, Mapping, Sized
-from functools import cached_property
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
 from ..base.forks import detect_fork, register_fork_cleanup
+from ..base.properties import atomic_cached_property
 from ..base.quoting import quote
 from ..base.service import attach_service
 from ..errors import UsageError
@@ -77,7 +77,7 @@ class CoordinationMixin:
     _is_closing = False
     _timeout_s: float = math.inf  # The time limit of each call; see `within`.
 
-    @cached_property
+    @atomic_cached_property
     def _holder_name(self) -> str:
         """A description of this process, shown as the holder of its locks."""
         from ..base.user import describe_process
@@ -85,22 +85,22 @@ class CoordinationMixin:
         self._fork_reset = _ForkReset(vars(self))
         return describe_process()
 
-    @cached_property
+    @atomic_cached_property
     def _lock_session(self) -> LockSession:
         from ..locks.session import LockSession
 
         return LockSession(self._get_lock_service(), self._holder_name)
 
-    @cached_property
+    @atomic_cached_property
     def _elections(self) -> list[Election]:
         return []
 
-    @cached_property
+    @atomic_cached_property
     def _controllers(self) -> list[Controller]:
         self._fork_reset = _ForkReset(vars(self))
         return []
 
-    @cached_property
+    @atomic_cached_property
     def _task_runners(self) -> dict[str, TaskRunner]:
         return {}
 

@@ -10,9 +10,10 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import wait
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, Unpack, cast
 
+from ...base.properties import atomic_cached_property
 from ...base.service import attach_service
 from ...errors import LockLost, NotFound, UsageError
 from ..blocking.calls import ClientTransport
@@ -86,7 +87,7 @@ class ClientCoordination:
     _background_calls: ClientTransport
     _timeout_s: float
 
-    @cached_property
+    @atomic_cached_property
     def _blocking(self) -> Threads:
         from ..blocking.coordination import ClientCoordination as Threads
 

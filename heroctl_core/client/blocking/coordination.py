@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from functools import cached_property
 from typing import TYPE_CHECKING
 
+from ...base.properties import atomic_cached_property
 from ...catalogue.coordination import CoordinationMixin
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ class ClientCoordination(CoordinationMixin):
 
     _background_calls: ClientTransport
 
-    @cached_property
+    @atomic_cached_property
     def _remote_locks(self) -> RemoteLocks:
         from ..remote_locks import RemoteLocks
 
@@ -29,7 +29,7 @@ class ClientCoordination(CoordinationMixin):
     def _get_task_service(self) -> RemoteTasks:
         return self._remote_tasks
 
-    @cached_property
+    @atomic_cached_property
     def _remote_tasks(self) -> RemoteTasks:
         from ..remote_locks import RemoteTasks
 

@@ -80,6 +80,23 @@ def test_waiters_are_served_in_order_without_polling(
     assert order == list(range(6)) and "upgrade" not in caplog.text
 
 
+def test_threads_that_take_their_first_locks_together_share_one_session(
+    cp: Plane, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`close` would miss a second session, whose locks would then stay held."""
+    barrier, initialize = threading.Barrier(2, timeout=WAIT_S), session.LockSession.__init__
+
+    def initialize_together(*arguments: Any) -> None:
+        barrier.wait()
+        initialize(*arguments)
+
+    monkeypatch.setattr(session.LockSession, "__init__", initialize_together)
+    with ThreadPoolExecutor(2) as pool:
+        locks = list(pool.map(cp.lock, ["first", "second"]))
+    cp.close()
+    assert [lock.is_held for lock in locks] == [False, False]
+
+
 def test_waiter_that_gives_up_leaves_the_queue(cp: Plane) -> None:
     with cp.lock("impatient"), ThreadPoolExecutor(1) as pool:
         with pytest.raises(LockHeld):

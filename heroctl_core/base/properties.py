@@ -1,0 +1,25 @@
+"""A cached property for objects that several threads use."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+__all__ = ["atomic_cached_property"]
+
+if TYPE_CHECKING:  # Type checkers treat only the standard decorator as a property.
+    from functools import cached_property as atomic_cached_property
+else:
+
+    class atomic_cached_property(cached_property):  # noqa: N801
+        """A cached property that gives every thread the value that was stored first.
+
+        Since Python 3.12, threads that race for a `cached_property` each get their own value.
+        This class takes no lock, because a forked child could inherit it while it is held. The
+        getter may therefore run more than once, and must not start anything that needs closing.
+        """
+
+        def __get__(self, instance: object, owner: type | None = None) -> object:
+            if instance is None:
+                return self
+            return vars(instance).setdefault(self.attrname, self.func(instance))
