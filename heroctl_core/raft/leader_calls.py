@@ -124,6 +124,7 @@ class LeaderCalls:
         while self._ready:
             if self._is_unsupported_call(self._ready[0]):
                 self._ready[0] = encode_skipped_call(self._ready[0])
+                self._deadline_s = now  # The held calls are skipped too, or they would overtake it.
             room_bytes -= len(self._ready[0]) + 8
             if commands and room_bytes < 0:
                 break

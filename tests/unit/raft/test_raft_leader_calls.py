@@ -283,14 +283,15 @@ def test_held_call_is_not_logged_after_a_member_without_the_extension_has_joined
     bench = Cluster(schema=CommitEffects.since_schema)
     bench.stop("c")
     bench.pause()
-    call = bench.call("a", b"fixed")
+    call, next_call = bench.call("a", b"fixed"), bench.call("a")
     bench.run(0.05)
     bench.start_node_without_extensions()
     bench.run(1.0)
     assert "d" in bench.nodes["a"].configuration.voters
+    bench.nodes["a"].leader_calls.start_worker = lambda work: work()
     bench.workers.pop()()
-    skipped, written = bench.finish(call, bench.write("a", 1))
-    assert isinstance(skipped, Stale) and written == Applied(1)
+    *skipped, written = bench.finish(call, next_call, bench.write("a", 1))
+    assert [type(outcome) for outcome in skipped] == [Stale, Stale] and written == Applied(1)
     with pytest.raises(NotApplied, match="node-d has not registered it"):
         bench.call("a", b"fixed")
 
