@@ -26,6 +26,7 @@ from .drivers import (
     Instance,
     InstanceConfig,
     PullInProgress,
+    RemovalInProgress,
     decode_secret_variables,
 )
 from .engine import ENGINE_TIMEOUT_S, PARSE_ERRORS, ContainerEngine, normalize_path
@@ -65,6 +66,7 @@ class ContainerDriver:
         self._lock = threading.Lock()
         self._containers: dict[str, _Container] = {}
         self._changed: set[str] = set()  # the names of containers that must be inspected again
+        self._removing: set[str] = set()
         self._listing_expires_s = -math.inf
         self._listing_error: str | None = None
         self._failed_starts: set[str] = set()
@@ -124,8 +126,7 @@ class ContainerDriver:
             volumes.pop(path) for path in self._nested.read_mounts(config) if path in volumes
         ]
         self.orphans.add(config.job, replaced)
-        with self._changing(config):
-            self._engine.run("rm", config.name)
+        self._remove_container(config)
         self._create(config, variables, volumes)
 
     def start(self, config: InstanceConfig) -> None:
@@ -153,6 +154,8 @@ class ContainerDriver:
         window = [f"--since={_format_time(position)}"] if position else []
         arguments = ("logs", *window, f"--until={_format_time(end)}", config.name)
         result = self._engine.execute(arguments, _LISTING_TIMEOUT_S, stderr=subprocess.STDOUT)
+        if result.returncode and config.name in self._removing:
+            raise RemovalInProgress(f"{self._engine.name} is removing {config.name}")
         if result.returncode:  # The engine's reason is mixed with the job's output.
             raise DriverError(f"{self._engine.name} logs: code {result.returncode}")
         return result.stdout[-limits.OUTPUT_BYTES :], end
@@ -163,8 +166,7 @@ class ContainerDriver:
         self._adopt_nested_volumes(config.job)
         volumes = [*self._select_disposable(known).values()] if known else []
         self.orphans.add(config.job, volumes)
-        with self._changing(config):
-            self._engine.run("rm", config.name)
+        self._remove_container(config)
         if volumes:
             self.orphans.delete(config.job, kept=volumes)
         self._failed_starts.discard(config.name)
@@ -182,6 +184,15 @@ class ContainerDriver:
                 log.info("keeping the image %s: %s", image, error)
             else:
                 marker.unlink(missing_ok=True)
+
+    def _remove_container(self, config: InstanceConfig) -> None:
+        """Run `rm`, which makes the container unreadable some time before it returns."""
+        self._removing.add(config.name)
+        try:
+            with self._changing(config):
+                self._engine.run("rm", config.name)
+        finally:
+            self._removing.discard(config.name)
 
     def _adopt_nested_volumes(self, job: str) -> None:
         """Keep the nested volumes that the job used last. An older agent did not record them."""

@@ -26,6 +26,12 @@ class PullInProgress(DriverError):
     reason = "pull_in_progress"
 
 
+class RemovalInProgress(DriverError):
+    """The instance cannot be read because it is being removed. It may still be listed."""
+
+    reason = "removal_in_progress"
+
+
 @dataclass(frozen=True)
 class InstanceConfig:
     """One version of a job on one machine. A driver stores it with the instance for adoption."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from .. import limits
 from ..errors import HeroctlError
 from ..toolkit.jobs import OUTPUT_REQUESTS_PREFIX, OutputRequest
-from .drivers import Driver, DriverError, InstanceConfig
+from .drivers import Driver, DriverError, InstanceConfig, RemovalInProgress
 from .orders import OrderStore
 from .saved_output import SavedOutput
 
@@ -158,6 +158,8 @@ class OutputSender:
         driver, name = self._drivers[config.version.spec.driver], config.name
         try:
             data, stream.positions[name] = driver.read_output(config, stream.positions.get(name))
+        except RemovalInProgress:
+            return None
         except (DriverError, OSError):
             if config in self._list_instances(config.job):
                 raise

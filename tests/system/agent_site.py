@@ -6,6 +6,7 @@ arguments and environment and then runs Podman's compatible command line.
 
 from __future__ import annotations
 
+import fcntl
 import http.client
 import json
 import os
@@ -50,7 +51,12 @@ fi
 httpd -f -p "$PORT_HTTP" -h /www & wait
 """
 PAGE = '#!/bin/sh\nsleep 0.5\nprintf "Content-Type: text/plain\\r\\n\\r\\n$VERSION"\n'
-DOCKER = '#!/bin/sh\n{{ echo "$@"; env; }} >> {calls}\nexec podman "$@"\n'
+# After it has removed a container, `docker rm` returns only once nobody locks the file of calls.
+DOCKER = """#!/bin/sh
+{{ echo "$@"; env; }} >> {calls}
+[ "$1" = rm ] || exec podman "$@"
+podman "$@" && exec flock {calls} true
+"""
 ENGINE_SETTINGS = """[containers]
 cgroups = "disabled"
 netns = "slirp4netns"
@@ -140,6 +146,13 @@ class Site:
         """Return how many creations, starts, stops and removals the agents have begun."""
         logs = "".join(agent.log_file.read_text() for agent in self.agents.values())
         return len(re.findall(r": (create|start|stop|remove) job ", logs))
+
+    @contextmanager
+    def delay_removals(self) -> Iterator[None]:
+        """Keep the agent on m2 from learning that its engine has removed a container."""
+        with self.docker_calls.open() as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            yield
 
     def request(self, host: str) -> str:
         """Return the version that answers through nginx, or a text that starts with `failed`."""

@@ -121,18 +121,29 @@ def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
     def count_containers() -> int:
         return len(site.engine.must("podman", "ps", "-aq", "--filter=name=-talker-").split())
 
-    site.put("talker", "1", "m1")
-    site.wait_for("talker", "m1 1")
+    def count_lines() -> int:
+        lines.extend(reader.read_lines())
+        assert reader.ending is None
+        return len(lines)
+
+    site.put("talker", "1", "m2")
+    site.wait_for("talker", "m2 1")
     lines: list[str] = []
-    with closing(OutputReader(site.client, "talker", "m1", follow=True)) as reader:
-        wait(lambda: lines.extend(reader.read_lines()) or len(lines) >= 2, every_s=0.2)
-        site.put("talker", "2", "m1")
-        site.wait_for("talker", "m1 2")
-        wait(lambda: lines.extend(reader.read_lines()) or len(lines) >= 4, every_s=0.2)
-    assert sorted(lines) == ["on m1", "on m1", "version 1", "version 2"]
-    wait(lambda: count_containers() == 1, every_s=0.5)
-    previous = run_cli(site, "job", "logs", "talker", "--previous")
-    assert sorted(previous.splitlines()) == ["on m1", "version 1"]
+    reader = OutputReader(site.client, "talker", "m2", follow=True)
+    with closing(reader), site.delay_removals():
+        wait(lambda: count_lines() >= 2, every_s=0.2)
+        site.put("talker", "2", "m2")
+        wait(lambda: count_lines() >= 4 and count_containers() == 1, every_s=0.2)
+        (container,) = site.inspect("-talker-").values()
+        # The second line needs a read that began after the old container was removed.
+        for count in (5, 6):
+            Path(f"/proc/{container['State']['Pid']}/fd/1").write_text("more\n")
+            wait(lambda count=count: count_lines() >= count, every_s=0.2)
+        during_removal = run_cli(site, "job", "logs", "talker", "--previous")
+    assert sorted(lines) == ["more", "more", "on m2", "on m2", "version 1", "version 2"]
+    site.wait_for("talker", "m2 2")
+    for previous in (during_removal, run_cli(site, "job", "logs", "talker", "--previous")):
+        assert sorted(previous.splitlines()) == ["on m2", "version 1"]
     site.client.jobs.delete("talker")
     wait(lambda: count_containers() == 0, every_s=0.5)
 
