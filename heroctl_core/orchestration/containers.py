@@ -256,12 +256,25 @@ class ContainerDriver:
             except DriverError:  # A container may have been removed, or was never created.
                 self._listing_expires_s = -math.inf
         if time.monotonic() >= self._listing_expires_s:
-            # The engines disagree on the format of `ps`, but not on that of `inspect`.
-            label = f"label={_MACHINE_LABEL}={self._machine}"
-            ids = self._engine.run("ps", "-aq", "--filter", label, timeout_s=_LISTING_TIMEOUT_S)
-            self._containers = self._inspect(ids.split())
+            self._containers = self._inspect_all()
             self._listing_expires_s = time.monotonic() + LISTING_MAX_AGE_S
         self._changed.clear()
+
+    def _inspect_all(self) -> dict[str, _Container]:
+        """Inspect this machine's containers, and start again if one is removed meanwhile."""
+        # The engines disagree on the format of `ps`, but not on that of `inspect`.
+        ids = self._list_ids()
+        while True:
+            try:
+                return self._inspect(ids)
+            except DriverError:
+                previous, ids = ids, self._list_ids()
+                if set(previous) <= set(ids):
+                    raise
+
+    def _list_ids(self) -> list[str]:
+        arguments = ("ps", "-aq", "--filter", f"label={_MACHINE_LABEL}={self._machine}")
+        return self._engine.run(*arguments, timeout_s=_LISTING_TIMEOUT_S).split()
 
     def _inspect(self, names: Collection[str]) -> dict[str, _Container]:
         if not names:

@@ -112,7 +112,10 @@ class Driver(Protocol):
         """Ask an instance to exit, and kill it after `timeout_s`, or at most twice that."""
 
     def read_output(self, config: InstanceConfig, position: int | None) -> tuple[bytes, int]:
-        """Return the last OUTPUT_BYTES of output after `position`, and the position of its end."""
+        """Return the last OUTPUT_BYTES of output after `position`, and the position of its end.
+
+        This may raise RemovalInProgress while the instance is being removed.
+        """
 
     def remove(self, config: InstanceConfig) -> None:
         """Delete a stopped instance with its secrets and logs, but not its volumes."""

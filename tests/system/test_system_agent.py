@@ -126,21 +126,25 @@ def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
         assert reader.ending is None
         return len(lines)
 
+    def follow_new_lines() -> None:
+        """Write two lines in turn. The second needs a read that began during this call."""
+        (container,) = site.inspect("-talker-").values()
+        for count in (len(lines) + 1, len(lines) + 2):
+            Path(f"/proc/{container['State']['Pid']}/fd/1").write_text("more\n")
+            wait(lambda count=count: count_lines() >= count, every_s=0.2)
+
     site.put("talker", "1", "m2")
     site.wait_for("talker", "m2 1")
     lines: list[str] = []
-    reader = OutputReader(site.client, "talker", "m2", follow=True)
-    with closing(reader), site.delay_removals():
+    with closing(OutputReader(site.client, "talker", "m2", follow=True)) as reader:
         wait(lambda: count_lines() >= 2, every_s=0.2)
-        site.put("talker", "2", "m2")
-        wait(lambda: count_lines() >= 4 and count_containers() == 1, every_s=0.2)
-        (container,) = site.inspect("-talker-").values()
-        # The second line needs a read that began after the old container was removed.
-        for count in (5, 6):
-            Path(f"/proc/{container['State']['Pid']}/fd/1").write_text("more\n")
-            wait(lambda count=count: count_lines() >= count, every_s=0.2)
-        during_removal = run_cli(site, "job", "logs", "talker", "--previous")
-    assert sorted(lines) == ["more", "more", "on m2", "on m2", "version 1", "version 2"]
+        with site.delay_removals():
+            site.put("talker", "2", "m2")
+            wait(lambda: count_lines() >= 4 and count_containers() == 1, every_s=0.2)
+            follow_new_lines()
+            during_removal = run_cli(site, "job", "logs", "talker", "--previous")
+        follow_new_lines()
+    assert sorted(lines) == [*["more"] * 4, "on m2", "on m2", "version 1", "version 2"]
     site.wait_for("talker", "m2 2")
     for previous in (during_removal, run_cli(site, "job", "logs", "talker", "--previous")):
         assert sorted(previous.splitlines()) == ["on m2", "version 1"]

@@ -237,6 +237,27 @@ def test_unreadable_engine_output_is_an_error(tmp_path: Path, output: str, messa
         list_containers(tmp_path, output)
 
 
+# Each `ps` prints the next line of a file. Only the container `a` can be inspected.
+CHANGING_ENGINE = """#!/bin/sh
+case "$*" in
+  ps*) head -n 1 "$0.ids"; sed -i.old 1d "$0.ids" ;;
+  "container inspect a") echo "[]" ;;
+  *) echo "cannot inspect" >&2; exit 125 ;;
+esac
+"""
+
+
+@pytest.mark.process
+def test_failed_listing_is_repeated_only_if_a_container_has_disappeared(tmp_path: Path) -> None:
+    (engine := tmp_path / "engine").write_text(CHANGING_ENGINE)
+    engine.chmod(0o755)
+    (tmp_path / "engine.ids").write_text("a b c\na b\na\n")
+    assert ContainerDriver(str(engine), "m1", tmp_path).list_instances() == []
+    (tmp_path / "engine.ids").write_text("a b\nb a c\na\n")
+    with pytest.raises(DriverError, match="cannot inspect"):
+        ContainerDriver(str(engine), "m1", tmp_path).list_instances()
+
+
 @pytest.mark.parametrize(
     ("path", "response", "problem"),
     [
