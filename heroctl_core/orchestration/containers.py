@@ -264,10 +264,13 @@ class ContainerDriver:
         """Inspect this machine's containers, and start again if one is removed meanwhile."""
         # The engines disagree on the format of `ps`, but not on that of `inspect`.
         ids = self._list_ids()
+        deadline_s = time.monotonic() + _LISTING_TIMEOUT_S
         while True:
             try:
                 return self._inspect(ids)
             except DriverError:
+                if time.monotonic() >= deadline_s:
+                    raise
                 previous, ids = ids, self._list_ids()
                 if set(previous) <= set(ids):
                     raise

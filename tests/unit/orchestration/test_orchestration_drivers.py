@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import signal
 import socket
@@ -10,6 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -254,6 +256,19 @@ def test_failed_listing_is_repeated_only_if_a_container_has_disappeared(tmp_path
     (tmp_path / "engine.ids").write_text("a b c\na b\na\n")
     assert ContainerDriver(str(engine), "m1", tmp_path).list_instances() == []
     (tmp_path / "engine.ids").write_text("a b\nb a c\na\n")
+    with pytest.raises(DriverError, match="cannot inspect"):
+        ContainerDriver(str(engine), "m1", tmp_path).list_instances()
+
+
+@pytest.mark.process
+def test_failed_listing_is_not_repeated_after_its_timeout(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (engine := tmp_path / "engine").write_text(CHANGING_ENGINE)
+    engine.chmod(0o755)
+    (tmp_path / "engine.ids").write_text("a b\na\n")
+    clock = SimpleNamespace(monotonic=itertools.count(step=3600).__next__)
+    monkeypatch.setattr(containers, "time", clock)
     with pytest.raises(DriverError, match="cannot inspect"):
         ContainerDriver(str(engine), "m1", tmp_path).list_instances()
 
