@@ -119,7 +119,8 @@ cache = cp.settings.follow(on_change=lambda *_: None)
 if os.fork() == 0:
     cache.wait(cp.settings.put("a", 1).revision, 30)
     os._exit(0)
-monkey.get_original("os", "waitpid")(-1, 0)  # This keeps the parent's greenlet from reading.
+# This keeps the parent's greenlet from reading.
+assert monkey.get_original("os", "waitpid")(-1, 0)[1] == 0
 cache.wait(cp.settings.put("b", 1).revision, 30)
 assert set(cache) == {"a", "b"}
 """
