@@ -1,6 +1,6 @@
 """Print the command version and schema with which a release writes each kind of command.
 
-command_versions.json is the output of release 0.7.0. Run this script with the source of a release
+command_versions.json is the output of release 0.8.0. Run this script with the source of a release
 on PYTHONPATH; it uses only names that every release since 0.6.0 has.
 """
 
