@@ -34,8 +34,9 @@ COMPILED: Final = (
     *(
         f"heroctl_core/state/{name}.py"
         for name in (
-            *("audit", "command_kinds", "compatibility", "envelope", "events", "machine", "names"),
-            *("outcome", "points", "requests", "rows", "tables", "validation", "versions"),
+            *("audit", "command_kinds", "compatibility", "envelope", "events", "isolation"),
+            *("machine", "names", "outcome", "points", "requests", "rows", "tables", "validation"),
+            "versions",
         )
     ),
 )

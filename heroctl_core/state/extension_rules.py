@@ -52,7 +52,8 @@ def _write_extension_changes(
     with rows.rollback_on_error():
         assert rows.undo is not None
         rows.undo.append(partial(setattr, table, "version", table.version))
-        table.version = newest_version  # A reader that sees a new row must also see its version.
+        rows.committed.preserve_totals(section)
+        table.version = newest_version
         # The order of events must not depend on the extension's iteration order.
         for key, row in sorted(changes.items()):
             if row is not None:

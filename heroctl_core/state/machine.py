@@ -1,13 +1,14 @@
 """The state machine, which applies commands in log order and produces outcomes and rows.
 
 The same commands and stamps produce the same rows, outcomes and fingerprints on every node. One
-thread applies commands. `get` and all methods of a view are safe to call from any thread.
+thread applies commands. Other threads may use views and the methods that are marked thread-safe,
+which never show a command that has not finished; see isolation.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
@@ -225,8 +226,8 @@ class StateMachine:
 
     @property
     def revision(self) -> int:
-        """The state revision, which increases by one with each applied command."""
-        return self._rows.revision
+        """The state revision, which increases by one with each applied command. Thread-safe."""
+        return self._rows.committed.checkpoint.revision
 
     @property
     def time_ms(self) -> int:
@@ -235,8 +236,8 @@ class StateMachine:
 
     @property
     def epoch(self) -> int:
-        """A counter that increases with each generation and each online restore."""
-        return self._rows.epoch
+        """A counter that increases with each generation and each online restore. Thread-safe."""
+        return self._rows.committed.checkpoint.epoch
 
     @property
     def is_paused(self) -> bool:
@@ -351,6 +352,15 @@ class StateMachine:
             outcome = Rejected(refusal.reason, _truncate_message(refusal.message), rows.revision)
         else:
             rows.revision += 1
+            is_call = kind in (_EFFECTS, _CALL) and rows.command_version >= EFFECTS_VERSION
+            outcome = (
+                self._record_call(request_id, kind, body) if is_call else Applied(rows.revision)
+            )
+        # The order matters to other threads. One that sees the rows also finds the outcome, which
+        # a repeated request relies on, and one that receives an event also sees the rows.
+        requests.record(request_id, request_ms, rows.time_ms, outcome)
+        rows.publish()
+        if type(outcome) is Applied:
             if view_before_restore is not None:
                 self._reset_change_history()
                 self._keep_restored_state(rows.time_ms)
@@ -362,11 +372,6 @@ class StateMachine:
                 if self.journal is not None and kind not in _NOT_JOURNALED:
                     self.journal.append_events(rows.time_ms, rows.events)
                 rows.events.clear()
-            is_call = kind in (_EFFECTS, _CALL) and rows.command_version >= EFFECTS_VERSION
-            outcome = (
-                self._record_call(request_id, kind, body) if is_call else Applied(rows.revision)
-            )
-        requests.record(request_id, request_ms, rows.time_ms, outcome)
         if rows.command_version >= 2 and kind not in UNAUDITED_KINDS:
             audited_kind = _CALL if kind == _EFFECTS else kind
             self.audit.add(
@@ -451,48 +456,47 @@ class StateMachine:
 
     def get(self, kind: str, key: str) -> bytes | None:
         """Return one encoded row, or None. Thread-safe."""
-        return self._rows.tables[kind].get(key)
+        return self._rows.committed.get(kind, key)
 
-    def current_rows(self, kind: str) -> TableView:
-        """Return a live view of one table, which may reflect later writes.
+    def copy_rows(self, kind: str) -> dict[str, bytes]:
+        """Return the rows of a table without waiting for the apply thread. Thread-safe.
 
-        Any thread may call this. While another thread writes, only lookups with `TableView.get` are
-        safe; iteration is not.
+        Unlike those of a view, they may be of different revisions.
         """
-        return replace(self._rows.tables[kind].current_rows(), stands_still=False)
+        return self._rows.committed.copy_rows(kind)
 
     @property
     def _row_count(self) -> int:
-        """The number of rows in all tables."""
+        """The number of rows in all tables. For other threads, this is only an estimate."""
         return self._rows.row_count
 
     @property
     def size_bytes(self) -> int:
-        """The total size of all rows."""
+        """The total size of all rows. For other threads, this is only an estimate."""
         return self._rows.size_bytes
 
     def count(self, kind: str) -> int:
-        """Return the number of rows in a table."""
-        return self._rows.tables[kind].count
+        """Return the number of rows in a table. Thread-safe."""
+        return self._rows.committed.get_totals(kind).count
 
     def fingerprint(self, kind: str) -> int:
-        """Return a table's hash: the sum modulo 2^256 of SHA-256 over each kind, key and row."""
-        return self._rows.tables[kind].fingerprint
+        """Return a table's hash, which changes at the same moment as its rows. Thread-safe."""
+        return self._rows.committed.get_totals(kind).fingerprint
 
     def fingerprints(self) -> dict[str, int]:
-        """Return the fingerprint of every non-empty table."""
+        """Return the fingerprint of every non-empty table. Only the apply thread may call this."""
         tables = self._rows.tables
         return {kind: table.fingerprint for kind, table in tables.items() if table.count}
 
     @property
     def extension_versions(self) -> dict[str, int]:
-        """The version of the extension that wrote each table, where it is known."""
+        """The known versions of the extensions' tables. Only the apply thread may read them."""
         return _collect_extension_versions(self._rows.tables)
 
     def get_extension_version(self, kind: str) -> int:
         """Return the version of the extension that wrote a table, or 0. Thread-safe."""
-        table = self._rows.tables[kind]
-        return table.version if table.count else 0
+        totals = self._rows.committed.get_totals(kind)
+        return totals.version if totals.count else 0
 
     def view(self) -> View:
         """Return an immutable view of the current state. Only the apply thread may call this.
@@ -530,16 +534,8 @@ class StateMachine:
             ValueError: A table is neither built in nor an extension's, or a key appears twice.
             StateDefect: A row is malformed, or a newer version of an extension wrote it.
         """
-        loaded = _load_rows(
-            rows, StateRows(revision=revision, epoch=epoch, time_ms=time_ms), fingerprints or {}
-        )
-        for kind, version in (versions or {}).items():
-            if kind in loaded.tables:
-                loaded.tables[kind].version = version
-        loaded.register(self.extensions)
-        self._rows = loaded
-        self._requests = RequestTable()
-        self._reset_change_history()
+        empty = StateRows(revision=revision, epoch=epoch, time_ms=time_ms)
+        self._replace_state(_load_rows(rows, empty, fingerprints, versions), RequestTable())
 
     def load_dump(
         self,
@@ -559,19 +555,17 @@ class StateMachine:
         `Audit.to_bytes`, or empty if the snapshot predates the audit log. For the other arguments,
         see `load`.
         """
-        table, log = (
-            RequestTable.from_bytes(requests),
-            Audit.from_bytes(audit) if audit else Audit(),
-        )
-        self.load(
-            rows,
-            revision=revision,
-            epoch=epoch,
-            time_ms=time_ms,
-            fingerprints=fingerprints,
-            versions=versions,
-        )
-        self._requests, self.audit = table, log
+        request_table = RequestTable.from_bytes(requests)
+        audit_log = Audit.from_bytes(audit) if audit else Audit()
+        empty = StateRows(revision=revision, epoch=epoch, time_ms=time_ms)
+        self._replace_state(_load_rows(rows, empty, fingerprints, versions), request_table)
+        self.audit = audit_log
+
+    def _replace_state(self, rows: StateRows, requests: RequestTable) -> None:
+        rows.register(self.extensions)
+        self._requests = requests  # As in `apply`, a thread that sees rows finds their outcomes.
+        self._rows = rows
+        self._reset_change_history()
 
 
 def _collect_extension_versions(tables: Mapping[str, Table | TableView]) -> dict[str, int]:
@@ -580,14 +574,21 @@ def _collect_extension_versions(tables: Mapping[str, Table | TableView]) -> dict
 
 
 def _load_rows(
-    source: Iterable[Row], rows: StateRows, fingerprints: Mapping[str, int]
+    source: Iterable[Row],
+    rows: StateRows,
+    fingerprints: Mapping[str, int] | None,
+    versions: Mapping[str, int] | None,
 ) -> StateRows:
     """Load `source` into `rows`, rebuild the totals and references, and return `rows`."""
+    fingerprints = fingerprints or {}
     for kind, table_rows in groupby(source, itemgetter(0)):
         table_name = kind.removeprefix(STAGED)
         if table_name not in _BUILTIN_TABLES and not is_extension(table_name):
             raise ValueError(f"section {kind} is not known to this release")
         rows.bulk_load(kind, map(itemgetter(1, 2), table_rows), fingerprints.get(kind))
+    for kind, version in (versions or {}).items():
+        if kind in rows.tables:
+            rows.tables[kind].version = version
     rows.recount_totals()
     try:
         ingress.rebuild_references(rows)

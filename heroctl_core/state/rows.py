@@ -1,7 +1,8 @@
 """The mutable tables of the state, and the metadata, limits and checks common to all rows.
 
 The rules for each kind of row are in the module for that kind. A rule rejects a command by raising
-RuleViolation before it writes anything, and the state machine turns that into an outcome.
+RuleViolation, either before it writes anything or inside `rollback_on_error`. The state machine
+turns that into an outcome. Other threads must read through `StateRows.committed`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from ..errors import StateDefect
 from .compatibility import ROW_LIMIT_EXEMPT_VERSION, VERSION
 from .events import TABLES_WITHOUT_EVENTS, Event
 from .extensions import BUILTIN_SECTIONS, SHARED_CONFIG, Extension
+from .isolation import CommittedState
 from .names import find_name_error, has_hidden_characters
 from .tables import STAGED, Table
 
@@ -120,6 +122,7 @@ class StateRows:
         "acl_references",
         "administrators",
         "command_version",
+        "committed",
         "deferred_checks",
         "epoch",
         "events",
@@ -145,6 +148,7 @@ class StateRows:
         self.tables: dict[str, Table] = {name: Table(name) for name in names}
         self.revision = revision
         self.epoch = epoch
+        self.committed = CommittedState(self.tables, revision, epoch)  # for other threads
         self.events: list[Event] = []  # the changes made by the current command
         self.time_ms = time_ms
         # The version of the current command. The effect of a version never changes.
@@ -239,11 +243,16 @@ class StateRows:
             self.undo.append(
                 partial(table.delete, key) if old is None else partial(table.put, key, old)
             )
+        self.committed.preserve_row(kind, key)
         table.put(key, row)
         if kind not in TABLES_WITHOUT_EVENTS:
             self.events.append((self.revision + 1, kind, key, row, False))
         self.row_count += table.count - before
         self.size_bytes += table.size_bytes - size_bytes
+
+    def publish(self) -> None:
+        """Show the current rows, revision and epoch to other threads, after a command has ended."""
+        self.committed.publish(self.tables, self.revision, self.epoch)
 
     @contextmanager
     def rollback_on_error(self) -> Iterator[None]:
@@ -291,6 +300,7 @@ class StateRows:
     def delete(self, kind: str, key: str) -> None:
         """Delete a row, which must exist."""
         table = self.tables[kind]
+        self.committed.preserve_row(kind, key)
         old = table.delete(key)
         if self.undo is not None:
             self.undo.append(partial(table.put, key, old))

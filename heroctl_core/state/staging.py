@@ -102,6 +102,7 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
         raise RuleViolation("invalid", "versions must map each kind to an integer")
     for extension in rows.extensions.values():
         check_extension_not_downgraded(extension, versions.get(extension.section, 0))
+    rows.tables = rows.tables.copy()  # Other threads read the old tables until the command ends.
     _discard_staged_tables(rows)
     for kind in {*rows.tables, *staged}.difference(NOT_ARCHIVED):
         if kind in staged or kind != "keyring":

@@ -79,7 +79,7 @@ class TableView:
         fingerprint: The order-independent hash of all rows.
         version: The newest extension version that wrote the table; 0 if built in or unknown.
         orders: The sorted-key cache of each part, or None to sort on every read.
-        stands_still: False for a live view. Its sorted keys may miss a row and are not cached.
+        stands_still: Always True, because a view never changes.
     """
 
     kind: str
@@ -181,9 +181,7 @@ class TableView:
     ) -> tuple[Sequence[str], range]:
         """Return the sorted keys of one part and the range of those that match."""
         order = SortedKeys() if self.orders is None else self.orders[part_index]
-        keys = (order if self.stands_still else SortedKeys(order.keys)).get_or_sort(
-            self.parts[part_index]
-        )
+        keys = order.get_or_sort(self.parts[part_index])
         begin = bisect_left(keys, prefix)
         if after is not None:
             begin = max(begin, bisect_right(keys, after))

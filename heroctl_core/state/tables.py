@@ -80,7 +80,7 @@ def _digest_prefix(kind: str) -> bytes:
 
 
 class Table:
-    """The rows of one kind. One thread writes, and `get` is safe from any thread."""
+    """The rows of one kind. One thread writes; others read through views or isolation.py."""
 
     __slots__ = (
         *("_digest_prefix", "_orders", "_shared", "_views"),
@@ -135,8 +135,6 @@ class Table:
             change -= _hash_to_integer(head + old)
             self.size_bytes -= len(old)
         self.size_bytes += len(row)
-        # Write the row first, so that a lock-free reader who sees the new fingerprint also sees the
-        # row.
         part[key] = row
         self.fingerprint = (self.fingerprint + change) & FINGERPRINT_MASK
 

@@ -117,7 +117,8 @@ class CallMachine(WatchedMachine):
             self.world.violation = "a payload entered the log"
         if call is None or call.outcome is not None:
             return super().apply(command, stamp)
-        rows = self.current_rows(TABLE) if TABLE in self._rows.tables else _NO_ROWS
+        table = self._rows.tables.get(TABLE)
+        rows = _NO_ROWS if table is None else table.current_rows()
         seen = observe(rows, call.payload)
         rows_before = set(map(rows.get, LARGE_KEYS))
         outcome = super().apply(command, stamp)

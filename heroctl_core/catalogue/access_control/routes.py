@@ -27,8 +27,7 @@ def check_route_permissions(actor: Actor, command: Command, machine: StateMachin
         return
     foreign_hosts = {
         unpack(row)["host"].lower()
-        for part in filter(None, machine.current_rows("ingress").parts)
-        for name, row in part.copy().items()  # Another thread may be applying a write.
+        for name, row in machine.copy_rows("ingress").items()
         if not actor.may("write", "ingress", name)
     }
     for put in puts:

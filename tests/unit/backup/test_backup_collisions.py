@@ -86,6 +86,7 @@ def test_collision_stops_everything_until_a_new_epoch(node: CheckedNode, kind: s
     assert describe_other_history(node.node.replicator, node.backups, "near", node.stores)
 
     node.node.replicator.machine._rows.epoch += 1
+    node.node.replicator.machine._rows.publish()
     node.advance(1)
     assert node.ranges("near") and node.get_lag("far").problem is None
     assert node.back_up().state is RunState.DONE and set(node.copies().values()) == {"ok"}
@@ -139,5 +140,6 @@ def test_name_of_an_unreadable_object_is_trusted_until_it_is_accepted(node: Chec
     assert node.back_up().state is RunState.FAILED
     assert node.check.verdict and "cannot read or decrypt" in node.check.verdict.text
     node.node.replicator.machine._rows.epoch += 1
+    node.node.replicator.machine._rows.publish()
     node.back_up(accept_older=True)
     assert node.back_up().state is RunState.DONE

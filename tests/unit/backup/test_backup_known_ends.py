@@ -93,6 +93,7 @@ def test_surveys_and_missed_write_check_list_from_the_known_end(
     status = replace(replicator.status(), cluster_id=CLUSTER_ID, lineage=lineage)
     monkeypatch.setattr(replicator, "status", lambda: status)
     replicator.machine._rows.epoch = 2
+    replicator.machine._rows.publish()
     record = MissedWrites(
         site.old.name, CLUSTER_ID[:12], 2, revision, CONTINUED, {"1": revision}, True
     )

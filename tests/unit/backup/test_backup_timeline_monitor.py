@@ -94,6 +94,7 @@ class Leader(BackedUp):
         restored = replace(status, lineage=(*status.lineage, Generation(2, "b" * 16)))
         monkeypatch.setattr(replicator, "status", lambda: restored)
         replicator.machine._rows.epoch += 1
+        replicator.machine._rows.publish()
 
     def open_retention(self, storage: BackupStorage | None = None, **policy: Any) -> Retention:
         """Return retention at `far` or at `storage`. It keeps one day and at least one snapshot."""

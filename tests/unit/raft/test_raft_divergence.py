@@ -145,6 +145,7 @@ def test_differing_revision_is_detected() -> None:
     """No fingerprint covers the revision."""
     bench = FaultRecordingBench()
     bench.nodes["c"].machine._rows.revision += 1
+    bench.nodes["c"].machine._rows.publish()
     bench.run(2.0)
     assert list(bench.faults) == ["c"]
     assert "revision is 6 here, 5 on node-a and node-b" in bench.faults["c"].message

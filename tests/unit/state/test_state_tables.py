@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import gc
-import sys
 from collections.abc import Callable
-from contextlib import suppress
 from hashlib import sha256
 from random import Random
-from types import FrameType
-from typing import Any
 
 import pytest
 
@@ -18,6 +14,7 @@ from heroctl_core.base.codec import shard_for_key
 from heroctl_core.state import table_view
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.tables import Table, row_digest, sum_row_digests
+from tests.harness.interleaving import interrupt_at
 
 
 def make_table(count: int) -> Table:
@@ -95,32 +92,8 @@ def test_write_invalidates_only_the_order_of_its_shard() -> None:
     assert [order.keys for order in table.view().orders].count(None) == 2
 
 
-def interrupt_at(write: Callable[[], object], look: Callable[[], object], step: int) -> bool:
-    """Call `look` at bytecode `step` of `write`, as a thread switch would.
-
-    Return whether `write` had that many steps. Compiled code has none.
-    """
-    remaining, before = step, sys.gettrace()
-
-    def trace(frame: FrameType, event: str, _: object) -> Any:
-        nonlocal remaining
-        frame.f_trace_opcodes = True
-        remaining -= event == "opcode"
-        if not remaining:
-            sys.settrace(None)
-            look()
-        return trace if remaining else None
-
-    sys.settrace(trace)
-    try:
-        write()
-    finally:
-        sys.settrace(before)
-    return not remaining
-
-
 def test_read_during_a_write_corrupts_no_view() -> None:
-    """Extension calls are tried on other threads, and snapshots must still have every row."""
+    """Routes are checked on other threads, and snapshots must still have every row."""
     machine = StateMachine()
     table = machine._rows.tables["jobs"]
     keys = [
@@ -131,8 +104,7 @@ def test_read_during_a_write_corrupts_no_view() -> None:
     table.bulk_load((key, b"row") for key in keys)
 
     def read_rows() -> None:
-        with suppress(KeyError):  # A row was deleted concurrently.
-            list(machine.current_rows("jobs").items())
+        machine.copy_rows("jobs")
 
     writes: dict[Callable[[], object], list[str]] = {
         lambda: table.delete("job-0"): sorted(keys[1:]),
@@ -160,7 +132,7 @@ def test_current_rows_sorts_only_changed_shards(monkeypatch: pytest.MonkeyPatch)
     table.put("job-49x", b"row")
     parts: list[object] = []
     monkeypatch.setattr(table_view, "sorted", lambda p: parts.append(p) or sorted(p), raising=False)
-    assert machine.current_rows("jobs").count_with_prefix("job-49") == 112
+    assert table.current_rows().count_with_prefix("job-49") == 112
     assert len(parts) == 1
 
 
