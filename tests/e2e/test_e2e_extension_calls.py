@@ -191,8 +191,16 @@ def call_through_every_node(service: Service, *more: str) -> dict[str, Any]:
     return rows[0]
 
 
-def test_replicas_agree_during_a_rolling_upgrade(service: Service, tmp_path: Path) -> None:
-    release = install_release(LATEST, tmp_path / "release")
+# A leader with release 0.7.0 lets every node run the calls that are large or read their revision.
+@pytest.mark.parametrize(
+    "archive",
+    [LATEST, pytest.param(RELEASES["0.7.0"], marks=pytest.mark.long)],
+    ids=["latest", "0.7.0"],
+)
+def test_replicas_agree_during_a_rolling_upgrade(
+    service: Service, tmp_path: Path, archive: Path
+) -> None:
+    release = install_release(archive, tmp_path / "release")
     for name in NAMES:
         service.start(name, release=release)
     service.wait_until_normal()

@@ -146,7 +146,8 @@ def switch_release(cluster: LocalCluster, writer: Writer, name: str, release: Pa
     cluster.wait(writer.more(), "writes are acknowledged")
 
 
-def test_hold_is_refused_until_every_member_is_upgraded(old: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("previous", ["0.7.0"], indirect=True)
+def test_hold_is_refused_until_every_member_is_upgraded(previous: Path, tmp_path: Path) -> None:
     def hold(name: str) -> int:
         with cluster.nodes[name].client() as client:
             return client.locks.hold("leader", holder="a", ttl_s=120).revision
@@ -156,7 +157,7 @@ def test_hold_is_refused_until_every_member_is_upgraded(old: Path, tmp_path: Pat
             hold(name)
         return text in f"{caught.value}; {caught.value.hint}"
 
-    with run_cluster(tmp_path, old) as cluster:
+    with run_cluster(tmp_path, previous) as cluster:
         assert is_refused("node-1", "the node is too old")
         for name, node in cluster.nodes.items():
             if name != "node-1":
@@ -347,11 +348,12 @@ def test_data_and_client_of_a_release_keep_working(previous: Path, tmp_path: Pat
         assert [jobs(cluster, name) for name in cluster.nodes] == [["after", "before"]] * 3
 
 
-def test_online_restore_suits_an_older_member(old: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("previous", ["0.7.0"], indirect=True)
+def test_online_restore_suits_an_older_member(previous: Path, tmp_path: Path) -> None:
     """The older member would stop at a newer command, or store different rows."""
     with ForkedCluster(tmp_path / "cluster", size=2) as cluster:
         ours, theirs = cluster.nodes.values()
-        theirs.env["PYTHONPATH"] = str(old)
+        theirs.env["PYTHONPATH"] = str(previous)
         cluster.start()
         cluster.wait_ready()
         with ours.client() as client, theirs.client() as older:

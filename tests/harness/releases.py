@@ -5,6 +5,8 @@ They are archives, because a checkout may lack the history; see CONTRIBUTING.md.
 
 from __future__ import annotations
 
+import ast
+import re
 import sys
 import tarfile
 from pathlib import Path
@@ -14,10 +16,21 @@ from tests.harness.checkouts import ROOT, install_pure, run
 _ARCHIVES = ROOT / "tests" / "e2e"
 RELEASES = {
     version: _ARCHIVES / f"release-{version}.tar.xz"
-    for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0")
+    for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 }
 # The data and clients of every release are tested, but only this one runs in mixed clusters.
-LATEST = RELEASES["0.7.0"]
+LATEST = RELEASES["0.8.0"]
+
+
+def read_schema(archive: Path) -> int:
+    """Return the command schema of a release, without running it."""
+    with tarfile.open(archive) as sources:
+        module = sources.extractfile("heroctl_core/state/compatibility.py")
+        assert module is not None
+        table = re.search(r"^_VERSIONS: Final = (\{[^}]*\})", module.read().decode(), re.MULTILINE)
+    assert table is not None
+    versions: dict[int, tuple[int, int]] = ast.literal_eval(table[1])
+    return versions[max(versions)][0]
 
 
 def install_release(archive: Path, folder: Path) -> Path:
