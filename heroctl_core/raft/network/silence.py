@@ -8,6 +8,7 @@ replacement has completed a handshake.
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from .channel import PeerChannel
@@ -35,14 +36,13 @@ class SilenceDetector:
     def is_suspect(self, member_id: str, outgoing: PeerChannel, now_s: float) -> bool:
         """Check whether the connection to a member should be replaced.
 
-        It should if the member has fallen silent, or has replaced its own connection, which it does
-        when it hears nothing from this node. Each event causes only one replacement.
+        It should if the member has been silent for the timeout since the connection was opened,
+        or has replaced its own connection, which it does when it hears nothing from this node.
+        A replacement can die as silently as the original, so it is judged in the same way.
         """
-        if member_id not in self._last_input:
-            return False
-        received_s, incoming_opened_s = self._last_input[member_id]
-        has_fallen_silent = outgoing.opened_s <= received_s < now_s - self.timeout_s
-        return has_fallen_silent or incoming_opened_s > outgoing.opened_s + self.timeout_s
+        received_s, incoming_opened_s = self._last_input.get(member_id, (-math.inf, -math.inf))
+        is_silent = max(outgoing.opened_s, received_s) < now_s - self.timeout_s
+        return is_silent or incoming_opened_s > outgoing.opened_s + self.timeout_s
 
     def is_abandoned(self, member_id: str, incoming: PeerChannel) -> bool:
         """Check whether a member has been using a newer connection than `incoming` for a while."""

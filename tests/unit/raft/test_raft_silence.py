@@ -12,7 +12,7 @@ from transport_ends import TAG, End, Make, Raw, connect, framed, hello, make, pa
 
 from heroctl_core.base.portable import set_silence_timeout
 from heroctl_core.raft.network.channel import PeerChannel
-from heroctl_core.raft.network.silence import compute_silence_timeout_s
+from heroctl_core.raft.network.silence import SilenceDetector, compute_silence_timeout_s
 from tests.harness.clock import ManualClock
 
 __all__ = ["make", "pair"]
@@ -78,15 +78,26 @@ def test_connections_in_use_are_kept(make: Make) -> None:
 
 
 @pytest.mark.parametrize("is_one_way", [True, False])
-def test_silence_replaces_both_connections_once(make: Make, is_one_way: bool) -> None:
+def test_connections_are_replaced_until_the_silence_ends(make: Make, is_one_way: bool) -> None:
+    """A replacement may have died as silently as the original."""
     peers = Peers(make)
-    senders, original = [peers.a] if is_one_way else [], peers.get_outgoing()
-    peers.talk(8, *senders)
+    senders = [peers.a] if is_one_way else []
+    for _ in range(2):
+        original = peers.get_outgoing()
+        peers.talk(13, *senders)
+        assert peers.get_outgoing().isdisjoint(original)
+    peers.talk(3, peers.a, peers.b)
     replacements = peers.get_outgoing()
-    assert replacements.isdisjoint(original)
-    peers.talk(20, *senders)
+    peers.talk(20, peers.a, peers.b)
     assert peers.get_outgoing() == replacements
     assert not peers.a.gone and not peers.b.gone  # A replacement does not look like a crash.
+
+
+def test_connection_is_replaced_if_the_member_has_never_sent_anything() -> None:
+    detector = SilenceDetector(1.0)
+    outgoing = Mock(opened_s=100.0)
+    assert not detector.is_suspect("b", outgoing, 104.0)
+    assert detector.is_suspect("b", outgoing, 106.0)
 
 
 def test_connection_to_paused_peer_is_kept_while_its_address_is_needed(make: Make) -> None:
