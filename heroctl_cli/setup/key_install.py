@@ -55,8 +55,8 @@ def install_key(config: Config, kit: BackupKey) -> bool:
     is_loaded = before is not None and before[1]["key_ids"] == list_key_ids([kit])
     outdated = before[1]["outdated_members"] if before and _has_quorum(before[0]) else []
     if outdated and not is_loaded:  # Repairing the key file does not concern the other members.
-        message = f"not known to run this release: {', '.join(outdated)}; nothing was changed"
-        hint = "upgrade or start those members; if one is lost: heroctl cluster remove NAME"
+        message = f"members with an older release: {', '.join(outdated)}; nothing was changed"
+        hint = "upgrade those members; if one is lost: heroctl cluster remove NAME"
         raise NotApplied(message, hint=hint)
     check_members_can_read(format_key_file(kit))
     path = config.backup.encryption_key_file[0]

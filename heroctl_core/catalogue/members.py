@@ -17,7 +17,7 @@ from ..raft.interface import (
     AdminOperation,
     Member,
     Replicator,
-    list_members_without_schema,
+    list_members_with_older_schema,
 )
 from ..raft.members.membership import CERTIFICATE_PREFIX
 from ..state.cluster_commands import PutBackupRecord, RemoveMember, TransferLeader
@@ -166,14 +166,15 @@ class Members(Service):
 
         Raises:
             Denied: The actor may not write `operator`.
-            NotApplied: A member may run an older release, or the cluster has no quorum.
+            NotApplied: A member runs an older release, or the cluster has no quorum.
         """
         check_permission(actor, "write", "operator", "*")
         if revision := read_milestone(self._reader, UPGRADED):
             return revision
-        if outdated := list_members_without_schema(self._replicator.status(), ALLOCATIONS_SCHEMA):
+        outdated = list_members_with_older_schema(self._replicator.status(), ALLOCATIONS_SCHEMA)
+        if outdated:
             raise NotApplied(
-                f"node {min(outdated)} runs an older release or has not been contacted yet",
+                f"node {min(outdated)} runs an older release",
                 hint=f"upgrade node {min(outdated)}, or remove it from the cluster",
             )
         with suppress(Conflict):  # Another caller was faster.

@@ -255,7 +255,7 @@ class CommandWriter:
         except NotApplied as error:
             if type(error) is not NotApplied:
                 raise
-            # A new leader may not know a lost member's release, which must not block a revocation.
+            # The leader may know of an older member, which must not block a revocation.
             return None
 
     def wait_for_outcome(self, write: PreparedWrite, queued: Future[Outcome] | None) -> Outcome:

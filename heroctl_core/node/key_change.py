@@ -27,7 +27,6 @@ from ..raft.interface import (
     PeerKeys,
     Replicator,
     list_members_with_older_schema,
-    list_members_without_schema,
 )
 from ..raft.network.handshake import Hello
 from ..state.audit import KEY_CHANGE_PREFIX
@@ -99,7 +98,7 @@ class KeyChange:
         return {
             "stage": self._keys.state.get_stage(self._newest).value,
             "key_ids": self._keys.chain,
-            "outdated_members": sorted(list_members_without_schema(status, _KEY_CHANGE_SCHEMA)),
+            "outdated_members": sorted(list_members_with_older_schema(status, _KEY_CHANGE_SCHEMA)),
             "small_kit_members": sorted(list_members_with_older_schema(status, _LARGE_KIT_SCHEMA)),
         }
 
@@ -207,7 +206,7 @@ class KeyChange:
 
     def _list_unready_members(self, hellos: Sequence[Hello], stage: KeyStage) -> list[str]:
         unready = find_unready_members(self._catalogue.members.list(), hellos, self._newest, stage)
-        outdated = list_members_without_schema(self._replicator.status(), _KEY_CHANGE_SCHEMA)
+        outdated = list_members_with_older_schema(self._replicator.status(), _KEY_CHANGE_SCHEMA)
         return sorted({*unready, *outdated})
 
     def _list_unready_tokens(self, actor: Actor) -> list[str]:

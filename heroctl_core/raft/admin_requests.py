@@ -26,7 +26,7 @@ from ..errors import (
     Overloaded,
     RecoveryError,
 )
-from ..state.envelope import LOCKS_SCHEMA, OLDEST_SCHEMA
+from ..state.envelope import LOCKS_SCHEMA
 from ..state.locks import LEASE_BYTES
 from ..state.validation import validate_renewal
 from .interface import READ_TIMEOUT_S, AdminOperation, Member, NodeHeartbeats, Renewal, Waiter
@@ -207,8 +207,7 @@ class AdminRequests:
                 lambda response: self.handle_response(leader, number, response),
             )
         elif (
-            request.operation is AdminOperation.OUTPUT
-            and node.schemas.get(leader, OLDEST_SCHEMA) < _OUTPUT_SCHEMA
+            request.operation is AdminOperation.OUTPUT and node.get_schema(leader) < _OUTPUT_SCHEMA
         ):
             name = node.configuration.members[leader].name
             message = f"the leader, node {name}, runs release 0.6.0, which cannot relay logs"
@@ -223,7 +222,7 @@ class AdminRequests:
         if node.leading:
             node.locks.renew_leases(request.leases, request.waiters, request.handle_response)
         # An older leader would close the connection on an unknown frame.
-        elif node.schemas.get(leader, OLDEST_SCHEMA) < LOCKS_SCHEMA:
+        elif node.get_schema(leader) < LOCKS_SCHEMA:
             name = node.configuration.members[leader].name
             message = f"the leader, node {name}, runs a release that does not support locks"
             fail_if_pending(request.future, NotApplied(message, hint=f"upgrade node {name}"))

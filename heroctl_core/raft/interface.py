@@ -242,8 +242,8 @@ class RaftStatus:
         commits: The commit latency of writes submitted on this node.
         read_only_s: The total time that this process has spent in READ_ONLY mode.
         state_ahead_s: How far the replicated state's time is ahead of real time.
-        outdated_members: The names of the members that are not known to support all commands of
-            this release.
+        outdated_members: The names of the members that do not support all commands of this
+            release. A member that this node has never met is assumed to run the previous release.
     """
 
     member_id: str
@@ -278,14 +278,14 @@ class RaftStatus:
     # Why this node cannot complete writes although it has a leader.
     _write_obstacle: str | None = field(default=None, kw_only=True)
     _peer_keys: tuple[PeerKeys, ...] = field(default=(), kw_only=True)
-    # The command schema of each member by name, or 0 if it is not known.
+    # The command schema of each member by name. One never met has the previous release's.
     _schemas: tuple[tuple[str, int], ...] = field(default=(), kw_only=True)
     # The name of an extension and of a member, for each extension that a member has registered.
     _extensions: tuple[tuple[str, str], ...] = field(default=(), kw_only=True)
 
     @property
     def is_upgraded(self) -> bool:
-        """Whether every member is known to support all commands of this release."""
+        """Whether this node has a cluster, and `outdated_members` is empty."""
         return bool(self.members) and not self.outdated_members
 
     def silent_s(self, now_ms: int) -> Mapping[str, float]:
@@ -306,19 +306,14 @@ class RaftStatus:
         }
 
 
-def list_members_without_schema(status: RaftStatus, schema: int) -> list[str]:
-    """Return the names of the members that are not known to support a command schema."""
+def list_members_with_older_schema(status: RaftStatus, schema: int) -> list[str]:
+    """Return the names of the members that do not support a command schema."""
     return [name for name, known in status._schemas if known < schema]
 
 
-def list_members_with_older_schema(status: RaftStatus, schema: int) -> list[str]:
-    """Return the names of the members that are known not to support a command schema."""
-    return [name for name, known in status._schemas if 0 < known < schema]
-
-
 def has_schema(status: RaftStatus, schema: int) -> bool:
-    """Check whether every member is known to support a command schema."""
-    return bool(status.members) and not list_members_without_schema(status, schema)
+    """Check whether every member supports a command schema."""
+    return bool(status.members) and not list_members_with_older_schema(status, schema)
 
 
 class Replicator(Protocol):

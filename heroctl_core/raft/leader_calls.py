@@ -221,4 +221,4 @@ class LeaderCalls:
         return "malformed notice of a failed call"
 
     def _is_upgraded(self, member_id: str) -> bool:
-        return self._node.schemas.get(member_id, 0) >= StageChanges.since_schema
+        return self._node.get_schema(member_id) >= StageChanges.since_schema

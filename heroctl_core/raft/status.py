@@ -93,7 +93,7 @@ def describe_status_change(previous: RaftStatus, current: RaftStatus) -> str | N
 def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStatus:
     """Return the status fields that come from the Raft node itself."""
     schemas = tuple(
-        (spec.name, node.schemas.get(member_id, 0))
+        (spec.name, node.get_schema(member_id))
         for member_id, spec in node.configuration.members.items()
     )
     return replace(

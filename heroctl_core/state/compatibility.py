@@ -24,6 +24,9 @@ _VERSIONS: Final = {1: (3, 7), 2: (3, 7), 3: (8, 9), 4: (9, 9), 5: (10, 10), 6: 
 VERSION: Final[int] = max(_VERSIONS)
 SCHEMA: Final[int] = _VERSIONS[VERSION][0]
 OLDEST_SCHEMA: Final[int] = _VERSIONS[1][0]  # Older nodes cannot form a cluster with this release.
+# Only consecutive releases run together, so every member has at least this schema. It changes with
+# `LATEST` in tests/harness/releases.py.
+PREVIOUS_RELEASE_SCHEMA: Final = 11
 LOCKS_SCHEMA: Final[int] = TakeLock.since_schema  # These nodes also understand the lock messages.
 # Nodes with this schema protect allocations, and record the revisions of statuses and restores.
 ALLOCATIONS_SCHEMA: Final = 9

@@ -21,6 +21,7 @@ from heroctl_core.errors import HeroctlError, NodeFault, NotApplied, RecoveryErr
 from heroctl_core.raft.admin_operations import AdminExecutor
 from heroctl_core.raft.generations import opening
 from heroctl_core.raft.interface import AdminOperation, Member, Mode
+from heroctl_core.state.envelope import SCHEMA
 from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait
 
@@ -192,25 +193,28 @@ def restart_all(cluster: ThreeNodes, *, forgetting: bool = False) -> ControlPlan
     return plane
 
 
-def test_dead_voter_does_not_block_commands_it_supported(three: ThreeNodes) -> None:
-    """The other nodes remember its schema across their own restarts."""
-    three.stop(three.followers()[0])
-    assert restart_all(three).acl.put_token("alice").text
+def test_schema_of_a_dead_voter_is_remembered_across_restarts(three: ThreeNodes) -> None:
+    dead = three.followers()[0]
+    dead_id = three.nodes[dead].status().raft.member_id
+    three.stop(dead)
+    plane = restart_all(three)
+    node = plane._runtime.node
+    assert node is not None and node.schemas[dead_id] == SCHEMA
+    assert plane.acl.put_token("alice").text
 
 
-def test_dead_voter_with_unknown_schema_can_be_removed(three: ThreeNodes) -> None:
-    """Newer commands wait for it, but the removal's audit entry must not."""
+def test_dead_voter_with_unknown_schema_blocks_nothing(
+    three: ThreeNodes,
+) -> None:
     dead = three.followers()[0]
     three.stop(dead)
     plane = restart_all(three, forgetting=True)
-    with pytest.raises(NotApplied, match=f"node {dead} has not been contacted yet"):
-        plane.acl.put_token("alice")
+    assert plane.acl.put_token("alice").text
+    plane.settings.put("a", 1)
+    plane.lock("a").release()
+    assert plane.members.confirm_upgrade()
     plane.members.remove(dead)
     assert len(plane.members.list()) == 2
-    assert plane.acl.tokens.get("alice", default=None, consistency="stale") is None
-    # Only the put that creates a token returns its text, and its outcome may be unknown.
-    wait(lambda: plane.acl.put_token("alice"))
-    assert wait(lambda: plane.acl.tokens.get("alice")).name == "alice"
 
 
 def test_member_keeps_identity_after_address_change(three: ThreeNodes) -> None:

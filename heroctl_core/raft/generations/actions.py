@@ -155,8 +155,6 @@ class GenerationActions:
                     self.host.disconnect_member(
                         peer.member_id
                     )  # It connected before the revocation.
-        node.schemas.update(self.neighbours.get_peer_schemas())
-        node.extensions.update(self.neighbours.get_peer_extensions())
         others = node.configuration.members.keys() - {node.member_id}
         compatibility.save_member_capabilities(
             self.directory, others, node.schemas, node.extensions
@@ -185,7 +183,8 @@ class GenerationActions:
         same_generation = judgement.relation in (Relation.PEER, Relation.SUSPENDED_PEER)
         if same_generation and self.host.node is not None:
             self.host.node.last_contact_s[remote.member_id] = now_s
-            # A restarted member must not be sent a call of an extension that it no longer has.
+            # From its first frame on, a member must get no command or call that it cannot apply.
+            self.host.node.schemas[remote.member_id] = remote.schema
             self.host.node.extensions[remote.member_id] = dict(remote.extensions)
         if same_generation and remote.confirmed and not self.confirmed:
             markers.confirm_generation(self.directory, f"reported by node {remote.name}")

@@ -259,14 +259,6 @@ class PeerTracker:
             if m.relation is Relation.PEER and m.hello.member_id in node.connected
         }
 
-    def get_peer_schemas(self) -> dict[str, int]:
-        """Return the newest command schema that each peer supports."""
-        return {h.member_id: h.schema for h in self.get_hellos_by_relation(Relation.PEER)}
-
-    def get_peer_extensions(self) -> dict[str, dict[str, int]]:
-        """Return the names and versions of the extensions that each peer has registered."""
-        return {h.member_id: dict(h.extensions) for h in self.get_hellos_by_relation(Relation.PEER)}
-
     def get_peer_addresses(
         self, settings: RaftSettings, own_address: str, node: RaftNode | None, header: Header | None
     ) -> set[str]:
@@ -277,13 +269,13 @@ class PeerTracker:
             addresses |= {spec.address for spec in others.values()}
         if header is not None:
             addresses |= header.parent_addresses
-        # The leader dials nodes that want to join, and every node dials members that have moved.
         if node is not None:
             peers = self.get_hellos_by_relation(Relation.PEER)
-            members = node.configuration.members
-            addresses |= {h.address for h in peers if node.leading or h.member_id in members}
+            # A peer may want to join or have moved. It may also have joined while this node was
+            # down, and now be the leader, which needs this node's responses to update it.
+            addresses |= {h.address for h in peers}
             # Only the leader can add this node, and any member may be the leader.
-            if node.member_id not in members:
+            if node.member_id not in node.configuration.members:
                 addresses |= {address for h in peers for address in h.members}
         return {a for a in addresses if a and a != own_address}
 

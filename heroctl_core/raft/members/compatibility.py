@@ -3,19 +3,23 @@
 A node stops if it cannot apply a log entry. A release that adds or changes a command therefore
 raises `envelope.SCHEMA`, and each node announces its schema in its hello. A cluster can then run
 two releases side by side, and newer commands are rejected until every voter is upgraded.
-Extensions, which each node also lists in its hello, are handled the same way.
+Extensions, which each node also lists in its hello, are handled in a similar way.
+
+A member that is down must not block the majority. One that this node has never met is therefore
+assumed to run the previous release, and its extensions matter only if it has to run a call itself.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from ...base.codec import unpack
 from ...errors import FileFault, NotApplied
 from ...state import envelope
-from ...state.commands import CommitEffects
+from ...state.commands import CommitEffects, StageChanges
+from ...state.compatibility import PREVIOUS_RELEASE_SCHEMA
 from ...state.extensions import PREFIX
 from .. import guard
 from ..datadir.directory import DataDirectory
@@ -27,44 +31,77 @@ Schemas = dict[str, int]  # member id → newest supported command schema
 Registered = dict[str, dict[str, int]]  # member id → name → version
 
 
+def get_member_schema(schemas: Mapping[str, int], member_id: str) -> int:
+    """Return a member's schema, or that of the previous release if this node has never met it."""
+    return schemas.get(member_id, PREVIOUS_RELEASE_SCHEMA)
+
+
 def find_compatibility_error(
     command: bytes,
     configuration: Configuration,
     schemas: Mapping[str, int],
     extensions: Mapping[str, Extensions],
+    *,
+    is_down: Callable[[str], bool] = lambda _: False,
+    get_table_version: Callable[[str], int] = lambda _: 0,
 ) -> NotApplied | None:
-    """Return an error if some voter does not support `command`, or None.
+    """Return an error if a member that must support `command` does not, or None.
 
-    `schemas` and `extensions` hold the capabilities of each known member, including this node.
+    Args:
+        command: The encoded command.
+        configuration: The members.
+        schemas: The schema of each member that this node has met, and its own.
+        extensions: The extensions of the same members.
+        is_down: Checks whether this node has lost contact with a member.
+        get_table_version: Returns the version of the extension that wrote a table, or 0.
     """
     if envelope.is_known_to_all_releases(command):
         return None
-    refusal = _find_schema_error(command, configuration, schemas)
-    if refusal is None and (extension := envelope.read_called_extension(command)) is not None:
-        # Every member runs this call. Release 0.6.0 checks only voters, so its calls still do.
-        is_old = envelope.required_schema(command) < CommitEffects.since_schema
-        members = {m: s for m, s in configuration.members.items() if s.voter or not is_old}
+    if refusal := _find_schema_error(command, configuration, schemas):
+        return refusal
+    if (extension := envelope.read_called_extension(command)) is not None:
+        members = configuration.members
+        if envelope.required_schema(command) < CommitEffects.since_schema:
+            # Release 0.6.0 checks only voters, so its calls still do.
+            members = {m: spec for m, spec in members.items() if spec.voter}
+        elif all(get_member_schema(schemas, m) >= StageChanges.since_schema for m in members):
+            # Only the leader runs this call, and a member that is down does not lead.
+            members = _exclude_down_members(members, configuration, is_down)
         return _find_extension_error(*extension, members, extensions)
     for kind, version in envelope.read_written_extension_versions(command).items():
+        if get_table_version(kind) >= version:
+            continue  # An older member has already lost the use of this table.
         name = kind.removeprefix(PREFIX)
         # A node that has not registered the extension only stores its rows.
-        registered = {
-            m: s
-            for m, s in configuration.members.items()
-            if s.voter and name in extensions.get(m, {})
+        outdated = {
+            m: spec
+            for m, spec in configuration.members.items()
+            if spec.voter and extensions.get(m, {}).get(name, version) < version
         }
-        refusal = refusal or _find_extension_error(name, version, registered, extensions)
-    return refusal
+        outdated_and_up = _exclude_down_members(outdated, configuration, is_down)
+        if refusal := _find_extension_error(name, version, outdated_and_up, extensions):
+            return refusal
+    return None
+
+
+def _exclude_down_members(
+    members: Mapping[str, MemberSpec], configuration: Configuration, is_down: Callable[[str], bool]
+) -> Mapping[str, MemberSpec]:
+    """Return `members` without those that are down, provided that the other voters are a quorum."""
+    down = set(filter(is_down, members))
+    if not configuration.is_quorum(configuration.voters - down):
+        return members
+    return {m: spec for m, spec in members.items() if m not in down}
 
 
 def _find_schema_error(
     command: bytes, configuration: Configuration, schemas: Mapping[str, int]
 ) -> NotApplied | None:
-    needed, oldest = envelope.required_schema(command), envelope.OLDEST_SCHEMA
-    if needed <= oldest:
+    needed = envelope.required_schema(command)
+    if needed <= envelope.OLDEST_SCHEMA:
         return None
     for member_id, spec in sorted(configuration.members.items()):
-        known = schemas.get(member_id, oldest)  # Assume the oldest schema for an unknown member.
+        known = get_member_schema(schemas, member_id)
         if spec.voter and known < needed:
             if member_id in schemas:
                 status = "supports only"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ...version import __version__
 from ..interface import Member, PeerKeys
+from ..network.silence import compute_silence_timeout_s
 
 if TYPE_CHECKING:
     from ..node import RaftNode
@@ -25,6 +26,18 @@ def get_live_members(node: RaftNode) -> frozenset[str]:
     if node.leading:
         responsive &= node.replication.get_recently_active(now, within_s)
     return frozenset(responsive | {node.member_id})
+
+
+def is_member_down(node: RaftNode, member_id: str) -> bool:
+    """Check whether a member is disconnected or silent for the timeout. Thread-safe.
+
+    The connection to a paused process, or to a dead machine behind a proxy, stays open.
+    """
+    if member_id == node.member_id:
+        return False
+    silent_s = node.clock.monotonic_s() - node.last_contact_s.get(member_id, -math.inf)
+    timeout_s = compute_silence_timeout_s(node.timing.election_timeout_s)
+    return member_id not in node.connected or silent_s > timeout_s
 
 
 def has_quorum(node: RaftNode) -> bool:

@@ -402,14 +402,14 @@ def test_slow_stale_call_gets_a_long_turn_and_waits_for_calls_in_flight(
 
 
 def test_calls_keep_the_old_command_while_a_member_is_old(a: Node, raft: LoggingReplicator) -> None:
-    raft.schemas = (("old", 9), ("unknown", 0))
+    raft.schemas = (("old", 9), ("new", 11))
     a.call(b"claim seat")
     with pytest.raises(Invalid, match=r"KeyError\('unknown'\)"):
         a.call(b"unknown")
     with pytest.raises(NotApplied, match="node old runs a release without results"):
         a.call(b"add n")
     assert raft.list_commands() == [CallExtension] and raft.log[0][0][2] == 2
-    raft.schemas = (("old", 10), ("unknown", 0))
+    raft.schemas = (("old", 10), ("new", 11))
     assert a.call(b"add n").result == b"1"
 
 

@@ -60,7 +60,7 @@ def test_older_member_never_blocks_a_revocation(
     def refuse_newest_schema(command: bytes, *rest: Any) -> Any:
         if required_schema(command) == SCHEMA:
             assert not known_as_outdated
-            raise NotApplied("node node-2 has not been contacted yet")
+            raise NotApplied("node node-2 supports only schema 10")
         return write(command, *rest)
 
     status = replace(replicator.status(), outdated_members=known_as_outdated)

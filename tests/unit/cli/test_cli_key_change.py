@@ -99,7 +99,7 @@ def test_node_without_a_quorum_accepts_a_kit(
     path = write_key(tmp_path / "backup.key", OLD)
     backup = model.Backup(encryption_key_file=(path,))
     config = model.Config(node=model.Node(data_dir=tmp_path), backup=backup)
-    with pytest.raises(NotApplied, match="not known to run this release: b"):
+    with pytest.raises(NotApplied, match="members with an older release: b"):
         install_key(config, KIT)
     status["mode"] = "READ_ONLY"
     assert not install_key(config, KIT)

@@ -190,14 +190,14 @@ def test_restore_starts_and_stops_nothing(fleet: SimulatedFleet) -> None:
 
 
 @real_node_only
-def test_restore_is_recorded_by_its_commit_while_a_new_member_is_unknown(
+def test_restore_is_recorded_by_its_commit_while_a_new_member_is_older(
     fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between a commit and a separate record, agents would follow the backup's allocations."""
     deploy(fleet, "web")
     fleet.save()
-    unknown = replace(fleet.cp.status().raft, _schemas=(("learner", 0),))
-    monkeypatch.setattr(fleet.cp._runtime, "status", lambda: unknown)
+    mixed = replace(fleet.cp.status().raft, _schemas=(("learner", 8),))
+    monkeypatch.setattr(fleet.cp._runtime, "status", lambda: mixed)
     fleet.restore()
     record = fleet.cp.view().get(BACKUPS, RESTORED)
     assert record and unpack(record)["revision"] == fleet.cp.restored_revision()

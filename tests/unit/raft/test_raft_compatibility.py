@@ -9,10 +9,13 @@ import pytest
 from heroctl_core.base import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
 from heroctl_core.raft.admin_requests import FORWARDED_WRITE, encode_rejection
+from heroctl_core.raft.interface import has_schema
 from heroctl_core.raft.members.compatibility import find_compatibility_error
+from heroctl_core.raft.status import StatusSample, _collect_node_status
 from heroctl_core.recovery.applying.online_target import build_staging_commands
 from heroctl_core.state import command_kinds, compatibility, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
+from heroctl_core.state.audit import AuditNames
 from heroctl_core.state.cluster_commands import CommitRestore
 from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import (
@@ -24,6 +27,7 @@ from heroctl_core.state.commands import (
     Transaction,
 )
 from heroctl_core.state.envelope import Envelope, encode
+from heroctl_core.state.exact_calls import encode_skipped_call
 from heroctl_core.state.outcome import Applied
 from tests.harness.raft_bench import RaftBench, job, members
 
@@ -69,7 +73,7 @@ def test_newest_command_has_the_newest_schema() -> None:
             {"a": NEWER, "b": NEWER},
             (
                 f"{NEEDS}, but node node-c has not been contacted yet and may support only schema "
-                f"{OLDER}"
+                f"{compatibility.PREVIOUS_RELEASE_SCHEMA}"
             ),
         ),
     ],
@@ -104,6 +108,21 @@ def test_schema_depends_on_the_content_of_a_command(command: Command, is_new: bo
     refusal = find_compatibility_error(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
     words = "this write needs command schema 8, but node node-b supports only schema 7"
     assert (refusal and refusal.message) == (words if is_new else None)
+
+
+def test_member_that_was_never_met_blocks_no_command_of_the_previous_release() -> None:
+    setting = encode(Envelope(REQUEST_ID, 1, "a", "b", PutSetting("a", b"\x01")))
+    with_names = envelope.add_audit_names(setting, AuditNames("ann"))
+    assert envelope.required_schema(with_names) == compatibility.PREVIOUS_RELEASE_SCHEMA
+    assert find_compatibility_error(with_names, ABC, {"a": envelope.SCHEMA}, {}) is None
+
+
+def test_status_assumes_the_previous_release_for_a_member_that_was_never_met() -> None:
+    bench = RaftBench()
+    node = bench.start("a", ABC)
+    status = _collect_node_status(node, StatusSample.without_node(bench.clock))
+    assert has_schema(status, compatibility.PREVIOUS_RELEASE_SCHEMA)
+    assert not has_schema(status, compatibility.PREVIOUS_RELEASE_SCHEMA + 1)
 
 
 def test_only_empty_rows_make_a_restore_wait_for_schema_9() -> None:
@@ -152,6 +171,66 @@ def test_restore_waits_for_voters_with_an_older_extension(
     refusal = find_compatibility_error(restore, ABC, schemas, {**others, "b": registered})
     words = "this write needs extension flags version 2, but node node-b has version 1"
     assert (refusal and refusal.message) == (words if is_refused else None)
+
+
+EFFECTS = encode_skipped_call(CALL)
+LEADER_CALL = envelope.replace_command(CALL, CallExtension("flags", 2, b"x"))
+OLD_FLAGS: dict[str, Any] = {"flags": 1}
+UPGRADED = dict.fromkeys("abcd", envelope.SCHEMA)
+
+
+@pytest.mark.parametrize("command", [EFFECTS, LEADER_CALL], ids=["effects", "on the leader"])
+@pytest.mark.parametrize(
+    ("outdated", "down", "is_refused"),
+    [("c", "", True), ("c", "c", False), ("c", "b", True), ("bc", "c", True), ("bc", "bc", True)],
+)
+def test_older_extension_is_ignored_on_a_minority_that_is_down(
+    command: bytes, outdated: str, down: str, is_refused: bool
+) -> None:
+    extensions = {m: OLD_FLAGS if m in outdated else HAS for m in "abcd"}
+    refusal = find_compatibility_error(
+        command, ABC, UPGRADED, extensions, is_down=lambda member_id: member_id in down
+    )
+    assert (refusal is not None) == is_refused
+
+
+@pytest.mark.parametrize(("schema", "is_refused"), [(10, True), (11, False)])
+def test_member_that_is_down_blocks_only_calls_that_every_member_runs(
+    schema: int, is_refused: bool
+) -> None:
+    """A leader with schema 10 would log the payload, which the learner must then run."""
+    schemas = {"a": 11, "b": schema, "c": 11}
+    extensions = dict.fromkeys("abc", HAS)
+    refusal = find_compatibility_error(
+        LEADER_CALL, ABC, schemas, extensions, is_down=lambda member_id: member_id == "d"
+    )
+    assert (refusal is not None) == is_refused
+
+
+@pytest.mark.parametrize(("written", "is_refused"), [(0, True), (1, True), (2, False), (3, False)])
+def test_only_the_first_write_of_an_extension_version_is_checked(
+    written: int, is_refused: bool
+) -> None:
+    extensions = {"a": HAS, "b": HAS, "c": OLD_FLAGS}
+    refusal = find_compatibility_error(
+        EFFECTS, ABC, UPGRADED, extensions, get_table_version=lambda _: written
+    )
+    assert (refusal is not None) == is_refused
+
+
+@pytest.mark.parametrize("is_paused", [False, True], ids=["stopped", "paused"])
+def test_node_ignores_the_older_extension_of_a_lost_member(is_paused: bool) -> None:
+    bench = RaftBench()
+    leader = bench.start_cluster()
+    leader.extensions.update(a=HAS, b=HAS, c=OLD_FLAGS)
+    assert "node-c has version 1" in str(leader.get_rejection(EFFECTS))
+    if is_paused:
+        bench.run(4, cut="c")
+        assert leader.get_rejection(EFFECTS) is not None
+        bench.run(2, cut="c")
+    else:
+        bench.stop("c")
+    assert leader.get_rejection(EFFECTS) is None
 
 
 def test_malformed_versions_do_not_crash_the_leader() -> None:

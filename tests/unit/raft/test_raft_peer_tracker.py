@@ -155,6 +155,16 @@ def test_peer_addresses_exclude_this_node() -> None:
     assert PeerTracker().get_peer_addresses(SETTINGS, "a:7101", None, None) == {"b:7101"}
 
 
+def test_follower_dials_a_peer_that_joined_in_its_absence() -> None:
+    """That peer may be the leader, which otherwise never gets a response."""
+    bench = RaftBench()
+    bench.start_cluster(leader="b")
+    follower = bench.nodes["a"]
+    tracker = PeerTracker()
+    tracker.record_hello(None, hello("d"), PEER, 0.0)
+    assert "d:7101" in tracker.get_peer_addresses(SETTINGS, "a:7101", follower, None)
+
+
 def classify_hello(tracker: PeerTracker, nonce: str, now_s: float, **fields: object) -> Relation:
     """Record a hello with the given boot nonce and return the resulting relation."""
     theirs = replace(hello("b"), boot_nonce=nonce, **fields)  # type: ignore[arg-type]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import runpy
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,9 @@ import pytest
 from heroctl_core.state import compatibility, rules
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS
 from heroctl_core.state.commands import Transaction, command
+from heroctl_core.version import RELEASE
+from tests.harness.checkouts import ROOT
+from tests.harness.releases import LATEST, RELEASES, read_schema
 
 VECTORS = Path(__file__).parents[2] / "vectors"
 SCRIPT = runpy.run_path(str(VECTORS / "command_versions.py"))
@@ -38,6 +42,16 @@ def test_writes_that_no_release_knows_need_a_newer_schema() -> None:
         and write["schema"] <= RELEASED_SCHEMA
     ]
     assert not too_old, f"these must need schema {RELEASED_SCHEMA + 1}: see state/compatibility.py"
+
+
+def test_members_that_were_never_met_are_assumed_to_run_the_previous_release() -> None:
+    """This fails at a release until `LATEST` and `PREVIOUS_RELEASE_SCHEMA` name the one before."""
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    versions = re.findall(r"^## (\d+\.\d+\.\d+)", changelog, re.MULTILINE)
+    # `RELEASE` names the previous release too, until the commit that makes the next one.
+    candidates = versions[versions.index(RELEASE) :][:2]
+    assert LATEST in [RELEASES.get(version) for version in candidates]
+    assert read_schema(LATEST) == compatibility.PREVIOUS_RELEASE_SCHEMA
 
 
 def test_transaction_needs_the_schema_of_each_operation() -> None:
