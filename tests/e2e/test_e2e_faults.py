@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core import Answer
 from heroctl_core.client.blocking import coalescing
-from tests.harness.faults import FaultRun
+from tests.harness.faults import LIGHT_PACE_S, FaultRun
 from tests.harness.faulty_cluster import FaultyCluster
 
 FAULTS = ("kill leader", "pause leader", "isolate leader", "leader deaf", "slow network")
@@ -43,3 +43,16 @@ def test_no_acknowledged_write_is_lost_under_faults(
     assert len(batched) > len(FAULTS)
     assert any("/shared-" in path for path in batched)
     assert report.counts["reads answered"] > len(FAULTS)
+
+
+def test_transactions_are_strictly_serializable_while_a_member_is_replaced(tmp_path: Path) -> None:
+    """Every kind of caller commits and is rejected, while one of five members is down."""
+    shown: list[str] = []
+    with FaultyCluster(tmp_path / "cluster", size=5, tls=True, spares=1, embedded=True) as cluster:
+        run = FaultRun(cluster, seed=7, log=shown.append, pace_s=LIGHT_PACE_S)
+        report = run.run([("replace member while one is down",)])
+        members = {member["name"] for member in cluster.status("node-6")["members"]}
+    assert not report.violations, "\n".join([*shown, *report.format_lines()])
+    assert len(members) == 5
+    assert report.transactions is not None
+    assert report.transactions.operations > 0

@@ -27,7 +27,7 @@ KEYS: Final = 4  # The number of keys that are contended at a time.
 # The keys change this often, so that each history stays short enough to check.
 ROTATE_S: Final = 3.0
 ATTEMPTS: Final = 5
-PACE_S: Final = 0.01  # The pause between the calls of one client.
+PACE_S: Final = 0.01  # The default pause between the calls of one client.
 _SHORT_TIMEOUT_S: Final = 1.0
 _LONG_TIMEOUT_S: Final = 30.0
 _WRITE_ONCE_SHARE: Final = 0.2
@@ -39,11 +39,11 @@ _BURST_CALLS: Final = 8
 class LoadTargets:
     """The nodes that the clients call.
 
-    `client` creates a client from a node name and a timeout in seconds. `paused_s` returns how many
-    seconds of an interval the named node was paused.
+    `names` returns the current nodes. `client` creates a client from a node name and a timeout
+    in seconds. `paused_s` returns how many seconds of an interval the named node was paused.
     """
 
-    names: tuple[str, ...]
+    names: Callable[[], list[str]]
     client: Callable[[str, float], Client]
     paused_s: Callable[[str, float, float], float]
 
@@ -51,15 +51,19 @@ class LoadTargets:
 class CallLoad:
     """Client threads that run from start() until stop()."""
 
-    def __init__(self, nodes: LoadTargets, history: CallHistory, *, seed: int) -> None:
+    def __init__(
+        self, nodes: LoadTargets, history: CallHistory, *, seed: int, pace_s: float = PACE_S
+    ) -> None:
         """Create two clients per node, one with a long timeout and one with a short one."""
         self._stopped = threading.Event()
         self._clients = [
             _LoadClient(number, nodes, history, random.Random(f"{seed} {number}"), self._stopped)
-            for number in range(2 * len(nodes.names))
+            for number in range(2 * len(nodes.names()))
         ]
         self._threads = [
-            threading.Thread(target=client.run, name=f"client-{client.number}", daemon=True)
+            threading.Thread(
+                target=client.run, args=(pace_s,), name=f"client-{client.number}", daemon=True
+            )
             for client in self._clients
         ]
 
@@ -88,10 +92,10 @@ class _LoadClient:
     _calls: Iterator[int] = field(default_factory=lambda: count(1))
     _revision: int = 0
 
-    def run(self) -> None:
+    def run(self, pace_s: float) -> None:
         """Make calls until the load is stopped."""
         with ThreadPoolExecutor(_BURST_CALLS) as pool:
-            while not self.stopped.wait(PACE_S * self.rng.uniform(0.5, 1.5)):
+            while not self.stopped.wait(pace_s * self.rng.uniform(0.5, 1.5)):
                 try:
                     if self.rng.random() < _BURST_SHARE:
                         self._make_burst(pool)
@@ -204,9 +208,9 @@ class _LoadClient:
 
     def _choose_nodes(self) -> list[str]:
         """Return the nodes to try, starting with the client's preferred node."""
-        names = list(self.nodes.names)
+        names = self.nodes.names()
+        own = names[self.number % len(names)]
         self.rng.shuffle(names)
-        own = self.nodes.names[self.number // 2 % len(names)]
         return [own, *(name for name in names * 2 if name != own)][:ATTEMPTS]
 
     def _attempt_call(self, node: str, request: Callable[[Client], Answer]) -> Answer:

@@ -7,23 +7,31 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from .faulty_cluster import FaultyCluster
+from heroctl_core.errors import NotApplied, OutcomeUnknown, RecoveryError, Unreachable
+
+from . import member_changes
+from .faulty_cluster import CLIENTS, FaultyCluster
 
 PAUSE_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault that lasts `hold_s` seconds. `begin` injects it and `end` undoes it."""
+    """A fault that lasts `hold_s` seconds. `begin` injects it and `end` undoes it.
+
+    With `keeps_serving`, it also lasts until every running node and every kind of caller is served.
+    """
 
     kind: str
     description: str
     hold_s: float
     begin: Callable[[], None]
     end: Callable[[], None]
+    keeps_serving: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +48,13 @@ class _FaultContext:
 
     def sample_nodes(self, count: int) -> list[str]:
         return sorted(self.rng.sample([self.leader, *self.others], count))
+
+    def choose_removable(self) -> str:
+        """Return a node to remove, often the leader. The small disk must stay in the cluster."""
+        names = [*[self.leader] * (len(self.others) // 2), *self.others]
+        if self.cluster.disk is not None:
+            names = [name for name in names if name != self.cluster.small_disk_node.name]
+        return self.rng.choice(names)
 
     @property
     def majority(self) -> int:
@@ -168,6 +183,111 @@ def _build_full_disk(choice: _FaultContext) -> Fault:
     )
 
 
+def _build_client_cut(choice: _FaultContext, *, cuts_responses: bool) -> Fault:
+    """Build a fault that holds back the requests or responses of most or all nodes."""
+    network = choice.cluster.api_network
+    nodes = choice.sample_nodes(choice.rng.randint(choice.majority, len(choice.others) + 1))
+    drops_in_flight = choice.rng.random() < 0.5
+
+    def begin() -> None:
+        if cuts_responses:
+            network.cut(nodes, [CLIENTS])
+        else:
+            network.cut([CLIENTS], nodes)
+
+    def end() -> None:
+        if drops_in_flight:
+            network.reset()
+        network.heal()
+
+    traffic = "responses from" if cuts_responses else "requests to"
+    description = f"{traffic} {' '.join(nodes)} are {'lost' if drops_in_flight else 'late'}"
+    return Fault("client link", description, choice.choose_duration_s(1.0, 5.0), begin, end)
+
+
+def _build_leader_transfer(choice: _FaultContext) -> Fault:
+    target = choice.rng.choice(choice.others)
+
+    def begin() -> None:
+        # Another fault may prevent the transfer, or the last one may not be over yet.
+        errors = (NotApplied, OutcomeUnknown, RecoveryError, Unreachable)
+        with choice.cluster.connect() as client, suppress(*errors):
+            client.within(3.0).members.transfer_leader(target)
+
+    return Fault("transfer", f"leadership moves to {target}", 1.0, begin, lambda: None)
+
+
+def _build_member_addition(choice: _FaultContext, *, kills_leader: bool) -> Fault:
+    """Build a fault that adds a member, and ends by removing another."""
+    cluster = choice.cluster
+    removed = choice.choose_removable()
+
+    def begin() -> None:
+        name = cluster.start_spare()
+        if kills_leader:
+            member_changes.wait_until_member(cluster, name)
+            cluster.kill(choice.leader)
+        member_changes.wait_until_voter(cluster, name)
+
+    def end() -> None:
+        cluster.start(choice.leader)
+        member_changes.remove_member(cluster, removed)
+
+    crash = f" while {choice.leader} is killed" if kills_leader else ""
+    description = f"a member joins{crash}, then {removed} is removed"
+    return Fault("add member", description, 1.0, begin, end, keeps_serving=True)
+
+
+def _build_member_removal(choice: _FaultContext) -> Fault:
+    """Build a fault that removes a member, and ends by adding another."""
+    cluster = choice.cluster
+    removed = choice.choose_removable()
+
+    def begin() -> None:
+        member_changes.remove_member(cluster, removed)
+
+    def end() -> None:
+        member_changes.add_member(cluster)
+
+    description = f"{removed} is removed, then a member joins"
+    return Fault("remove member", description, 1.0, begin, end, keeps_serving=True)
+
+
+def _build_dead_member_replacement(choice: _FaultContext) -> Fault:
+    """Build a fault in which a new member leads while the one that it replaces still has a vote."""
+    cluster = choice.cluster
+    dead = choice.choose_removable()
+
+    def begin() -> None:
+        cluster.kill(dead)
+        member_changes.transfer_leadership(cluster, member_changes.add_member(cluster))
+
+    def end() -> None:
+        member_changes.remove_member(cluster, dead)
+
+    description = f"{dead} dies, its replacement leads, then {dead} is removed"
+    return Fault("replace member", description, 1.0, begin, end, keeps_serving=True)
+
+
+def _build_replacement_during_outage(choice: _FaultContext) -> Fault:
+    """Build a fault after which a node returns to a leader that it has never met."""
+    cluster = choice.cluster
+    replaced = choice.choose_removable()
+    absent = choice.rng.choice([name for name in cluster.nodes if name != replaced])
+
+    def begin() -> None:
+        cluster.kill(absent)
+        added = member_changes.add_member(cluster)
+        member_changes.remove_member(cluster, replaced)
+        member_changes.transfer_leadership(cluster, added)
+
+    def end() -> None:
+        cluster.start(absent)
+
+    description = f"{replaced} is replaced by a new leader while {absent} is down"
+    return Fault("replace member", description, 1.0, begin, end, keeps_serving=True)
+
+
 KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "kill leader": lambda c: _build_kill(c, [c.leader]),
     "kill one": lambda c: _build_kill(c, c.sample_nodes(1)),
@@ -185,6 +305,17 @@ KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "slow network": lambda c: _build_delay(c, [c.leader, *c.others]),
     "reset": _build_connection_reset,
     "lost disk": lambda c: _build_disk_loss(c, c.sample_nodes(1)[0]),
+    "requests cut": lambda c: _build_client_cut(c, cuts_responses=False),
+    "responses cut": lambda c: _build_client_cut(c, cuts_responses=True),
+    "transfer": _build_leader_transfer,
+}
+# These faults need a spare machine. Each ends with as many members as it began with.
+MEMBER_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
+    "add member": lambda c: _build_member_addition(c, kills_leader=False),
+    "add member, kill leader": lambda c: _build_member_addition(c, kills_leader=True),
+    "remove member": _build_member_removal,
+    "replace dead member": _build_dead_member_replacement,
+    "replace member while one is down": _build_replacement_during_outage,
 }
 CLOCK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "clock of leader": lambda c: _build_clock_jump(c, c.leader),
@@ -193,9 +324,9 @@ CLOCK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
 
 
 DISK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {"full disk": _build_full_disk}
-# These faults need all other nodes to be healthy: a disk fills with what its node receives, and a
-# lost disk is rebuilt from the other nodes.
-EXCLUSIVE_KINDS: Final = {"full disk", "lost disk"}
+# These faults need all other nodes to be healthy: a disk fills with what its node receives, a lost
+# disk is rebuilt from the other nodes, and a membership change needs a majority.
+EXCLUSIVE_KINDS: Final = {"full disk", "lost disk", *MEMBER_KINDS}
 
 
 def build_fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
@@ -203,4 +334,4 @@ def build_fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
     names = list(cluster.nodes)
     leader = cluster.leader() or rng.choice(names)
     choice = _FaultContext(cluster, rng, leader, [name for name in names if name != leader])
-    return (KINDS | CLOCK_KINDS | DISK_KINDS)[kind](choice)
+    return (KINDS | MEMBER_KINDS | CLOCK_KINDS | DISK_KINDS)[kind](choice)

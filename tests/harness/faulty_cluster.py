@@ -6,22 +6,30 @@ full disk needs root. The faults are defined in tests/harness/fault_kinds.py.
 
 from __future__ import annotations
 
+import os
+import shutil
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, Protocol
 
-from heroctl_core.crypto.pki import create_ca, issue_certificate
+from heroctl_cli.cluster.local_cluster import LocalNode, build_exit_with_parent_command
+from heroctl_core import Client
+from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import HeroctlError, NodeFault
 from heroctl_core.raft.log.entry_log import SEGMENT_BYTES
 from tests.harness.forked import ForkedCluster
 
+from .checkouts import ROOT
 from .link_proxy import LinkProxy, Pids
 from .skewed_clock import SkewedClocks
 from .small_disk import SmallDisk
 
+CLIENTS: Final = "clients"  # The name of this process in `api_network`.
 _DISK_MB: Final = 256
 _FILL_TIMEOUT_S: Final = 30.0
 _CATCH_UP_TIMEOUT_S: Final = 30.0
@@ -47,7 +55,14 @@ class Network(Protocol):
 
 
 class FaultyCluster(ForkedCluster):
-    """A cluster whose nodes reach each other only through `network`."""
+    """A cluster whose nodes reach each other only through `network`.
+
+    Attributes:
+        nodes: The machines that are meant to be members. A change replaces the whole dict, because
+            other threads iterate over it.
+        machines: Those and the spare machines.
+        api_network: The proxies between this process and the nodes' HTTP ports.
+    """
 
     def __init__(
         self,
@@ -58,22 +73,35 @@ class FaultyCluster(ForkedCluster):
         clocks: bool = False,
         small_disk: bool = False,
         tls: bool = False,
+        spares: int = 0,
+        embedded: bool = False,
         network: Callable[[Mapping[str, str], Pids], Network] = LinkProxy,
     ) -> None:
-        """Create the cluster. With `small_disk`, the first node gets a disk that can be filled."""
+        """Create the cluster, and `spares` machines that can join it later.
+
+        With `small_disk`, the first node gets a disk that can be filled. With `embedded`, every
+        second machine runs tests/harness/embedded_node.py instead of `heroctl server`.
+        """
         self._make_network = network
         self._paused: dict[str, list[tuple[float, float]]] = {}
         if tls:
             _issue_certificates(
-                directory / "tls", [f"node-{number}" for number in range(1, size + 1)]
+                directory / "tls", [f"node-{number}" for number in range(1, size + spares + 1)]
             )
         super().__init__(
             directory,
-            size=size,
+            size=size + spares,
             name="faults",
             election_timeout_ms=election_timeout_ms,
             map_peer_addresses=self._route_through_network,
             tls=tls,
+        )
+        self.machines = dict(self.nodes)
+        self.embedded_names = list(self.machines)[1::2] if embedded else []
+        self.api_network = LinkProxy(
+            {name: node.api for name, node in self.machines.items()},
+            lambda: {os.getpid(): CLIENTS},
+            [CLIENTS],
         )
         self.clocks = SkewedClocks(self.directory / "clocks", list(self.nodes)) if clocks else None
         for name, node in self.nodes.items():
@@ -83,14 +111,87 @@ class FaultyCluster(ForkedCluster):
         self.disk = SmallDisk(self.small_disk_node.data_dir, _DISK_MB) if small_disk else None
         if self.disk is not None:
             self.disk.mount()
+        self._spares: list[str] = list(self.machines)[size:]
+        self.set_nodes(list(self.machines)[:size])
+
+    @property
+    def journal_directory(self) -> Path:
+        """The directory in which callers record their transactions."""
+        return self.directory / "transactions"
+
+    @property
+    def ca_file(self) -> Path:
+        """The certificate that clients must trust."""
+        return self.tls_dir / CA_CERTIFICATE
+
+    def list_proxied_api_addresses(self) -> list[str]:
+        """Return the addresses of all machines in `api_network`. This needs TLS."""
+        return [f"https://{address}" for address in self.api_network.addresses.values()]
+
+    def connect(self) -> Client:
+        """Return an operator's client of the Unix sockets of all machines."""
+        return Client([f"unix:{node.socket}" for node in self.machines.values()])
+
+    def set_nodes(self, names: Sequence[str]) -> None:
+        """Make these machines the nodes, and list them in each other's `raft.peers`.
+
+        The file of a node that is down stays as it is, as it would on a real machine.
+        """
+        is_initial = not any(node.is_running for node in self.machines.values())
+        for name in names:
+            node = self.machines[name]
+            if is_initial or node.is_running or name not in self.nodes:
+                config = node.read_config()
+                config["cluster"]["bootstrap_expect"] = len(names)
+                config["raft"]["peers"] = {peer: self.network.addresses[peer] for peer in names}
+                node.write_config(config)
+        self.nodes = {name: self.machines[name] for name in names}
+
+    def start_spare(self) -> str:
+        """Start the spare machine that has been unused for longest, and return its name."""
+        name = self._spares.pop(0)
+        self.set_nodes([*self.nodes, name])
+        self.start(name)
+        return name
+
+    def retire(self, name: str) -> None:
+        """Kill and erase a machine that is no longer a node, and keep it as a spare."""
+        node = self.machines[name]
+        if node.process is not None:
+            node.process.kill()
+            node.process.wait()
+            node.process = None
+        shutil.rmtree(node.data_dir)
+        self._spares.append(name)
+
+    def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
+        if node.name not in self.embedded_names:
+            return super()._spawn_process(node, arguments)
+        self.journal_directory.mkdir(exist_ok=True)
+        command = [sys.executable, "-m", "tests.harness.embedded_node"]
+        with node.log_file.open("ab") as log:
+            return subprocess.Popen(
+                [
+                    *build_exit_with_parent_command(),
+                    *command,
+                    node.config_file,
+                    self.journal_directory,
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=ROOT,
+                env=os.environ | node.env,
+                start_new_session=True,
+            )
 
     def _route_through_network(self, raft: Mapping[str, str]) -> Mapping[str, str]:
         self.network = self._make_network(raft, self._get_names_by_pid)
         return self.network.addresses
 
     def _get_names_by_pid(self) -> dict[int, str]:
-        running = [n for n in self.nodes.values() if n.process is not None]
-        return {n.process.pid: n.name for n in running if n.process is not None}
+        processes = {name: node.process for name, node in self.machines.items()}
+        return {process.pid: name for name, process in processes.items() if process is not None}
 
     def pause(self, name: str) -> None:
         """Pause a node with SIGSTOP."""
@@ -132,12 +233,14 @@ class FaultyCluster(ForkedCluster):
 
     def close(self) -> None:
         """Stop all remaining nodes and the network."""
+        self.nodes = self.machines  # A failed membership change may have left a spare running.
         for name in self.nodes:
             self.resume(name)
         try:
             super().close()
         finally:
             self.network.close()
+            self.api_network.close()
             if self.disk is not None:
                 self.disk.unmount()
 

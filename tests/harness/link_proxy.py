@@ -46,16 +46,17 @@ class LinkProxy:
 
     can_reset = True
 
-    def __init__(self, targets: Mapping[str, str], pids: Pids) -> None:
+    def __init__(self, targets: Mapping[str, str], pids: Pids, clients: Iterable[str] = ()) -> None:
         """Start the proxies. Afterwards `addresses` holds the address to dial for each node.
 
         `targets` maps node names to Raft addresses. `pids` returns the current node names by
-        process id.
+        process id. It may also return the names in `clients`, which dial but are never dialed.
         """
         self.addresses: dict[str, str] = {}
         self._targets = dict(targets)
         self._pids = pids
-        self._links = {(a, b): _Link() for a in targets for b in targets if a != b}
+        ends = [*targets, *clients]
+        self._links = {(a, b): _Link() for a in ends for b in ends if a != b}
         self._writers: set[asyncio.StreamWriter] = set()
         self._servers: list[asyncio.Server] = []
         self._rng = random.Random()  # Only for jitter; real timing is not reproducible anyway.
