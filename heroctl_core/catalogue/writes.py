@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol, cast
 
@@ -33,7 +34,7 @@ from ..values.rows import Written as Written
 from .access_control.authorization import Actor, check_actor_type
 from .access_control.command_permissions import check_command_permissions
 from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
-from .access_control.grants import check_escalation
+from .access_control.grants import PutOrDelete, check_escalation
 from .access_control.routes import check_route_permissions, convert_to_claims
 from .audit_names import look_up_names
 from .payloads import validate_payloads
@@ -42,6 +43,7 @@ from .reads import F, append_to_docstring, check_type
 # The engine times out every write itself, with a more precise error than ours.
 _GRACE_S: Final = 1.0
 _IDS_PER_BATCH: Final = 256
+_UNREACHABLE_REVISION: Final = 2**63 - 1
 _ROW_LIMIT_EXEMPT: Final = frozenset({CommitRestore.kind, PutBackupRecord.kind, TakeLock.kind})
 
 
@@ -192,9 +194,7 @@ class CommandWriter:
             command, actor
         )  # The permission checks rely on the types.
         if not actor.operator:
-            check_command_permissions(actor, command, self._find_name_of_token_to_delete(command))
-            check_route_permissions(actor, command, self._replicator.machine)
-            bound = check_escalation(actor, command, self._read_acl_row)
+            bound = self._authorize(command, actor, request_id)
             claims = bound if self.is_dry_run else convert_to_claims(actor, bound)
             if claims is not bound and has_schema(
                 self._replicator.status(), ClaimIngress.since_schema
@@ -227,6 +227,26 @@ class CommandWriter:
             envelope = envelopes.raise_version(envelope, ROW_LIMIT_EXEMPT_VERSION)
         check_command_size(envelope)
         return PreparedWrite(envelope, scoped_id, request_id)
+
+    def _authorize(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Command:
+        """Check the actor's permissions, and return the command to propose.
+
+        The checks read rows that the first attempt of a repeated request has already changed. A
+        refusal would then claim that nothing was written, so the request gets its first outcome.
+        """
+        machine = self._replicator.machine
+        try:
+            check_command_permissions(actor, command, self._find_name_of_token_to_delete(command))
+            check_route_permissions(actor, command, machine)
+            return check_escalation(actor, command, self._read_acl_row)
+        except CommandRejected:
+            if request_id is None or not isinstance(command, PutOrDelete):
+                raise
+            if not machine.has_outcome(scope_request_id(parse_request_id(request_id), actor)):
+                raise
+        # The state machine returns a remembered outcome without looking at the command. If it has
+        # forgotten the outcome by then, this unchecked command must not be applied.
+        return replace(command, expect=_UNREACHABLE_REVISION)
 
     def write(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None

@@ -33,8 +33,8 @@ from .authorization import Actor
 
 _Put = PutPolicy | PutRole | PutToken
 _Delete = DeletePolicy | DeleteRole | DeleteToken
-_PutOrDelete = _Put | _Delete
-ACL_COMMANDS: Final = _PutOrDelete | Bootstrap
+PutOrDelete = _Put | _Delete
+ACL_COMMANDS: Final = PutOrDelete | Bootstrap
 FindAclRow = Callable[[str], dict[str, Any] | None]  # Looks up a decoded `acl` row by key.
 
 _HINT: Final = "ask a user who has these permissions, or the operator of a node"
@@ -96,7 +96,7 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
             actor, TOKEN_PREFIX + BOOTSTRAP, parse_stored_rules([ALLOW_ALL_RULE]), may_quote=True
         )
         return command
-    if not isinstance(command, _PutOrDelete):
+    if not isinstance(command, PutOrDelete):
         return command
     policies: list[str] = []
 
