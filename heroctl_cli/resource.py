@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import suppress
 from functools import reduce
+from itertools import groupby
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -380,17 +382,29 @@ def build_watch_command(kind: str) -> click.Command:
     @click.option("--since", metavar="CURSOR", help="Resume from this cursor (default: start now).")
     @connection.add_connection_options
     def run_watch(addr: str | None, prefix: str, since: str | None) -> None:
-        for event in _stream_watch_events(addr, f"{reading.get_watch_name(kind)}/{prefix}", since):
-            if event.name != "bookmark":
-                output.print_stream_item(event.body, text=_format_watch_event)
+        events = _stream_watch_events(addr, f"{reading.get_watch_name(kind)}/{prefix}", since)
+        changes = (event.body for event in events if event.name != "bookmark")
+        for change in _skip_repeated_changes(changes):
+            output.print_stream_item(change, text=_format_watch_event)
 
     return run_watch
+
+
+def _skip_repeated_changes(changes: Iterable[ChangeJson]) -> Iterator[ChangeJson]:
+    """Yield each change once, although a stream that resumes in a transaction repeats its start."""
+    for _, changes_of_revision in groupby(changes, itemgetter("revision")):
+        delivered = set()
+        for change in changes_of_revision:
+            identity = (change["action"], change["kind"], change["name"])
+            if identity not in delivered:
+                delivered.add(identity)
+                yield change
 
 
 def _stream_watch_events(
     addr: str | None, prefix: str, cursor: str | None
 ) -> Iterator[ServerSentEvent]:
-    """Yield each watch event exactly once, reconnecting to any available node.
+    """Yield the events of a watch, reconnecting to any available node.
 
     Raise an error if events were lost (Compacted, EpochChanged), or if no node responds within
     `RECONNECT_TIMEOUT_S`.

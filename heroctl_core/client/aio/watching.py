@@ -25,7 +25,8 @@ _RECONNECT_JITTER_S: Final = 0.1
 class Watch:
     """A stream of changes in log order: an iterator for one task, and a context manager.
 
-    If its node fails or is cut off, the watch resumes on another node without missing a change.
+    If its node fails or is cut off, the watch resumes on another node. It neither misses nor
+    repeats a change.
 
     Attributes:
         cursor: The position to resume from. Every change up to it has been read.
@@ -39,6 +40,8 @@ class Watch:
         self._prefix = prefix
         self._stream: EventStream | None = None
         self._events: deque[ServerSentEvent] = deque()
+        # The changes that have been delivered of a revision whose last change has not arrived.
+        self._partial_revision: set[tuple[int, str, str, str]] = set()
         self._lag = LagFailover(calls, timeout_s)
         self._on_connect: Callable[[], None] = lambda: None
         self.cursor = since
@@ -73,8 +76,24 @@ class Watch:
                 continue
             event = self._events.popleft()
             self.cursor = event.cursor
-            if event.name != "bookmark":
-                yield parse_change(event.body)
+            if event.name == "bookmark":
+                continue
+            change = parse_change(event.body)
+            if self._record_change(change):
+                yield change
+
+    def _record_change(self, change: Change) -> bool:
+        """Record that a change has arrived, and return whether it is new.
+
+        A cursor cannot point into a transaction, so a stream that resumes there repeats its start.
+        """
+        identity = (change.revision, change.action, change.kind, change.name)
+        is_new = identity not in self._partial_revision
+        if change.cursor.endswith(f".{change.revision}"):
+            self._partial_revision.clear()
+        else:
+            self._partial_revision.add(identity)
+        return is_new
 
     def close(self) -> None:
         """End the watch, and any iteration that is waiting on it. Idempotent and thread-safe."""

@@ -51,6 +51,24 @@ def test_watch_resumes_silently_after_a_permission_change(
     assert "policies" not in done.err and done.err.startswith("warning: this node is stopping")
 
 
+def test_watch_that_resumes_inside_a_transaction_prints_each_change_once(
+    served: ServedNode, cli: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served.node.transaction([served.node.jobs.put_command(name, {}) for name in "abc"])
+    open_watch = served.node.watches.open
+
+    def open_and_break(*args: Any, **given: Any) -> Watch:
+        monkeypatch.setattr(served.node.watches, "open", open_watch)
+        watch = Watches.open(served.node.watches, *args, **given)
+        watch._queue.pop()
+        watch.end(RightsChanged("policies or tokens were written"))
+        return watch
+
+    monkeypatch.setattr(served.node.watches, "open", open_and_break)
+    done = cli("job", "watch", "--since", "1.3")
+    assert done.out.splitlines() == [f"put job {name}: revision 4" for name in "abc"]
+
+
 def test_each_change_is_one_line_and_the_end_has_a_resume_hint(
     served: ServedNode, cli: Any
 ) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from pathlib import Path
 from time import monotonic
 from types import ModuleType
@@ -158,6 +160,32 @@ def test_watch_resumes_after_the_last_complete_event(node: Callable[..., Scripte
         changes = iter(watch)
         assert [next(changes).name, next(changes).name] == ["a", "a"]
     assert b"since=1.2" in server.requests[1]
+
+
+def encode_deletion(name: str, revision: int, cursor: str) -> bytes:
+    time = "2026-01-01T00:00:00Z"
+    meta = {"version": 1, "revision": 1, "created_at": time, "modified_at": time}
+    job = {"name": name, "spec": {}, "labels": {}, "meta": meta}
+    change = {"cursor": cursor, "revision": revision, "action": "delete", "kind": "job"}
+    data = json.dumps({**change, "name": name, "value": job})
+    return f"event: delete\nid: {cursor}\ndata: {data}\n\n".encode()
+
+
+def test_watch_that_breaks_inside_a_transaction_delivers_each_change_once(
+    node: Callable[..., ScriptedNode],
+) -> None:
+    start = STREAM + b"event: bookmark\nid: 1.1\ndata: {}\n\n"
+    events = [
+        encode_deletion("a", 2, "1.1"),
+        encode_deletion("b", 2, "1.1"),
+        encode_deletion("c", 2, "1.2"),
+        encode_deletion("a", 3, "1.3"),
+    ]
+    server = node(*(start + b"".join(events[:count]) for count in (1, 2, 1, 4)))
+    with Client(server.address).watch("jobs/") as watch:
+        changes = [(change.name, change.revision) for change in islice(watch, 4)]
+        assert changes == [("a", 2), ("b", 2), ("c", 2), ("a", 3)]
+        assert watch.cursor == "1.3"
 
 
 def test_blocked_watch_ends_when_another_thread_closes_it(served: ServedNode) -> None:
