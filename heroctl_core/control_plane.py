@@ -234,7 +234,8 @@ class ControlPlane(NodeCoordination):
 
         The node serves the HTTP API if the configuration sets `api.listen`. For a cluster member,
         this call blocks until there is a quorum or `wait_s` has elapsed. After that, individual
-        calls wait for the quorum.
+        calls wait for the quorum. Whatever `wait_s` is, a restarted node first applies the
+        committed entries on its own disk, so that stale reads work.
 
         Args:
             config: A configuration, or the path of its file. Omit it to use the next arguments.
@@ -276,6 +277,7 @@ class ControlPlane(NodeCoordination):
             MemberArguments,
             resolve_config,
             wait_for_quorum,
+            wait_for_replay,
             wait_until_serving,
         )
 
@@ -293,6 +295,7 @@ class ControlPlane(NodeCoordination):
             node._serving.listen(node_config, on_socket=has_socket, on_network=has_api_address)
             if not alone:
                 wait_for_quorum(node._runtime, wait_s)
+            wait_for_replay(node._runtime)
         except BaseException:
             node.close()
             raise

@@ -175,7 +175,7 @@ class NotApplied(HeroctlError):
 
 
 class NoLeader(NotApplied):
-    """A quorum is reachable, but no leader responded before the deadline."""
+    """No leader responded in time despite a quorum, or the node lacks the cluster's state."""
 
     reason = "no_leader"
     default_hint = "an election takes about a second; try again"

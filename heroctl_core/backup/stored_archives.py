@@ -403,8 +403,10 @@ class StoredBackups(Service):
 
         Raises:
             Denied: The caller lacks permission.
+            NoLeader: This node has yet to receive or load the cluster's state.
         """
         check_permission(actor, "list", "backup", "*")
+        self._backups._require_complete_state()
         members = self._replicator.status().members
         places = list_active_locations(self._destinations, (member.name for member in members))
         archives = filter_copies(read_judged_archives(self._backups), places)

@@ -28,7 +28,7 @@ from .backup_records import (
     to_json,
 )
 from .damage import Damage
-from .reads import StateReader
+from .reads import LOCAL, StateReader
 from .records import (
     ACKNOWLEDGEMENTS,
     ARCHIVES,
@@ -63,6 +63,10 @@ class Backups(Service):
         # The creation revision and parsed record of each stored row, by prefix.
         self._parsed_rows: dict[str, dict[bytes, tuple[int, Any]]] = {}
         self._unreadable: dict[str, tuple[str, ...]] = {}  # Record names, by prefix.
+
+    def _require_complete_state(self) -> None:
+        """Raise NoLeader if the history that a user asks for would look empty by mistake."""
+        self._reader.wait_for_barrier("stale")
 
     def runs(self) -> list[Run]:
         """Return all backup runs, newest first by order of creation, not by timestamp."""
@@ -121,7 +125,7 @@ class Backups(Service):
         Args:
             revision: The revision of the write that created the run's record.
         """
-        for _, row in self._reader.view("stale").by_name(BACKUPS, RUNS.prefix):
+        for _, row in self._reader.view(LOCAL).by_name(BACKUPS, RUNS.prefix):
             fields = unpack(row)
             if fields["created_revision"] == revision:
                 return parse_run(unpack(fields["record"]))
@@ -169,7 +173,7 @@ class Backups(Service):
 
     def record(self, name: str) -> dict[str, Any] | None:
         """Return the backup record called `name` as JSON data, or None. Never blocks."""
-        row = self._reader.find(BACKUPS, name, "stale")
+        row = self._reader.find(BACKUPS, name, LOCAL)
         return None if row is None else unpack(row["record"])
 
     def records(self, sort: str) -> dict[str, dict[str, Any]]:
@@ -181,7 +185,7 @@ class Backups(Service):
         return tuple(name for names in tuple(self._unreadable.values()) for name in names)
 
     def _read_encoded_backup_records(self, prefix: str) -> list[tuple[str, bytes]]:
-        encoded_rows = self._reader.view("stale").by_name(BACKUPS, prefix)
+        encoded_rows = self._reader.view(LOCAL).by_name(BACKUPS, prefix)
         rows = sorted(
             ((name, unpack(row)) for name, row in encoded_rows), key=_get_created_revision
         )
@@ -201,7 +205,7 @@ class Backups(Service):
         prefix = family.prefix
         known, parsed = self._parsed_rows.get(prefix, {}), {}
         rows, unreadable = {}, []
-        for name, row in self._reader.view("stale").by_name(BACKUPS, prefix):
+        for name, row in self._reader.view(LOCAL).by_name(BACKUPS, prefix):
             try:
                 parsed[row] = known.get(row) or _parse_row(family, row)
                 rows[name.removeprefix(prefix)] = row
@@ -233,7 +237,7 @@ class Backups(Service):
             CommandRejected: The write was refused, or it conflicted five times.
         """
         for attempt in range(1, _MAX_ATTEMPTS + 1):
-            row = self._reader.find(BACKUPS, name, "stale" if attempt == 1 else "linearizable")
+            row = self._reader.find(BACKUPS, name, LOCAL if attempt == 1 else "linearizable")
             record = change(None if row is None else unpack(row["record"]))
             expect = 0 if row is None else row["revision"]
             if record is None and row is None:

@@ -22,7 +22,7 @@ from ..responses.resources import OutputChunkJson, OutputEndingJson, OutputWindo
 from ..state.commands import DeleteSetting
 from ..values.output_request import OutputRequest
 from .access_control.authorization import Actor
-from .reads import StateReader
+from .reads import LOCAL, StateReader
 from .resources.settings import Settings
 from .values import check_name, invalid_input
 from .writes import CommandWriter
@@ -81,7 +81,7 @@ class OutputRelay:
         return cast("OutputWindowJson", window)
 
     def _is_stored(self, request: OutputRequest) -> bool:
-        return self._reader.find(KINDS["setting"].table, request.setting, "stale") is not None
+        return self._reader.find(KINDS["setting"].table, request.setting, LOCAL) is not None
 
     def _find_session(self, machine: str) -> str:
         """Return the session of the machine's agent, or raise an error if it cannot answer."""

@@ -28,7 +28,7 @@ from ..values.rows import Written
 from ..values.value import build_row_value
 from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
 from .lock_shares import WaiterShares
-from .reads import Consistency, Fields, StateReader
+from .reads import LOCAL, Consistency, Fields, ReadLevel, StateReader
 from .resources.base import ReadOnlyResource
 from .time_limits import limit_calls
 from .values import check_name, check_new_name, invalid_input, validate_expected_revision
@@ -128,7 +128,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
     def _renew_hold(self, name: str, holder: str, actor: Actor) -> HeldLock | None:
         """Renew and return the lock if `holder` has it and it is not broken."""
         self._authorize_hold(name, holder, actor)
-        row, renewed_lease = self._read_hold(name, holder, "stale"), None
+        row, renewed_lease = self._read_hold(name, holder, LOCAL), None
         for _ in range(2):  # The first row may be out of date.
             if row is not None and self._renew_at_leader([row["lease"]]).alive:
                 renewed_lease = row["lease"]
@@ -143,7 +143,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         check_permission(actor, "write", self.right, check_name("lock", name))
         check_hold(name, holder)
 
-    def _read_hold(self, name: str, holder: str, consistency: Consistency) -> Fields | None:
+    def _read_hold(self, name: str, holder: str, consistency: ReadLevel) -> Fields | None:
         row = self._reader.find(self.table, name, consistency)
         return row if row is not None and is_hold_of(row, holder) else None
 

@@ -27,7 +27,7 @@ from .access_control.authorization import LEADER
 from .access_control.token_expiry import compute_deletion_ms
 from .catalogue import Catalogue
 from .metrics import compute_window_start_ms
-from .reads import Fields
+from .reads import LOCAL, Fields
 from .resources.nodes import exchange_heartbeats
 
 _TOKEN_EXPIRY_INTERVAL_MS: Final = 3600 * 1000
@@ -95,7 +95,7 @@ class CatalogueMaintenance:
         """Return the rows of the machines that have ever sent a heartbeat."""
         if not self._replicator.machine.count("nodes"):
             return {}
-        view = self._catalogue.view(consistency="stale")
+        view = self._catalogue.reader.view(LOCAL)
         rows = ((name, unpack(data)) for name, data in view.items("nodes") if b"\xa5state" in data)
         return {name: row for name, row in rows if "state" in row}
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from ..base.cancellation import iter_cancellable
@@ -22,7 +23,7 @@ from .resources.selectors import can_match_under, matches_all_under
 from .values import check_type as check_type
 
 if TYPE_CHECKING:
-    from ..state.machine import View
+    from ..state.machine import StateMachine, View
 
 Consistency = Literal["linearizable", "stale"]
 Fields = dict[str, Any]
@@ -32,10 +33,22 @@ F = TypeVar("F", bound=Callable[..., object])
 _GRACE_S: Final = 1.0
 
 
+class _PrivateConsistency(Enum):
+    """The consistency levels that only the node's own code can name."""
+
+    LOCAL = "local"
+
+
+# Read whatever this node has, even nothing. This is for services that must work before the state
+# arrives, such as the status and alerts, and for guesses that the state machine checks.
+LOCAL: Final = _PrivateConsistency.LOCAL
+ReadLevel = Consistency | _PrivateConsistency
+
+
 READ_GUARANTEES: Final = f"""\
 By default the call waits at most {READ_TIMEOUT_S:g} s for a quorum to confirm that the result
 includes every write acknowledged before the call. With consistency="stale" it reads this node's
-local state immediately.
+local state immediately, or raises NoLeader if the node has yet to receive or load that state.
 
 It raises Denied if the actor lacks permission, and NotFound if a requested row does not exist; both
 are a CommandRejected. It raises NotApplied, or its subclass NoLeader or ReadOnly, if no quorum
@@ -85,15 +98,21 @@ class StateReader:
         For "stale" this returns immediately.
 
         Raises:
-            NotApplied: The cluster has no leader or no quorum.
+            NotApplied: The cluster has no leader or no quorum, or this node lacks its state.
         """
-        if consistency == "stale":
-            return
-        if consistency != "linearizable":
+        self._prepare_read(consistency)
+
+    def _prepare_read(self, consistency: ReadLevel) -> StateMachine:
+        """Return the state machine to read from, once it satisfies the consistency level."""
+        if consistency == "linearizable":
+            wait_until_current(self._replicator, self._deadline_s)
+        elif consistency is LOCAL:
+            return self._replicator.machine
+        elif consistency != "stale":
             raise UsageError(
                 f'consistency is {quote(consistency)}, allowed: "linearizable", "stale"'
             )
-        wait_until_current(self._replicator, self._deadline_s)
+        return require_complete_state(self._replicator.machine)
 
     def catch_up(self) -> Future[int]:
         """Start a read barrier; the future completes once all earlier commits are applied."""
@@ -107,11 +126,12 @@ class StateReader:
         """Return the cluster's wall-clock time in Unix milliseconds."""
         return self._replicator.clock_ms()
 
-    def find(self, kind: str, key: str, consistency: Consistency) -> Fields | None:
+    def find(self, kind: str, key: str, consistency: ReadLevel) -> Fields | None:
         """Return the decoded row with this key, or None if it does not exist."""
-        if consistency != "stale":  # Stale reads are a hot path, so skip the call.
-            self.wait_for_barrier(consistency)
-        row = self._replicator.machine.get(kind, key)
+        machine = self._replicator.machine
+        if consistency != "stale" or machine.is_incomplete:  # The hot path skips the call.
+            machine = self._prepare_read(consistency)
+        row = machine.get(kind, key)
         return None if row is None else unpack(row)
 
     def fingerprint(self, kind: str) -> int:
@@ -122,19 +142,17 @@ class StateReader:
         """Return the number of rows in the table `kind` on this node."""
         return self._replicator.machine.count(kind)
 
-    def view(self, consistency: Consistency) -> View:
+    def view(self, consistency: ReadLevel) -> View:
         """Return a point-in-time view of all tables, which later writes do not change."""
         pinned = _PINNED_VIEW.get() or PinnedView()
         if pinned.view is None:
-            self.wait_for_barrier(consistency)
-            take_view = self._replicator.machine.view
+            take_view = self._prepare_read(consistency).view
             pinned.view = call_between_entries(self._replicator, take_view, self._deadline_s)
         return pinned.view
 
     def read_audit_log(self, consistency: Consistency) -> Audit:
         """Return a copy of the audit log."""
-        self.wait_for_barrier(consistency)
-        copy = self._replicator.machine.audit.copy
+        copy = self._prepare_read(consistency).audit.copy
         return call_between_entries(self._replicator, copy, self._deadline_s)
 
     def read_page(
@@ -143,7 +161,7 @@ class StateReader:
         prefix: str,
         after: str | None,
         limit: int | None,
-        consistency: Consistency,
+        consistency: ReadLevel,
         convert: Callable[[str, bytes], T | None],
         before: str | None = None,
     ) -> list[T]:
@@ -162,6 +180,20 @@ class StateReader:
                 if len(values) == limit:
                     break
         return values if before is None else values[::-1]
+
+
+def require_complete_state(machine: StateMachine) -> StateMachine:
+    """Return `machine`, unless a caller would mistake it for an empty or much older cluster.
+
+    Raises:
+        NoLeader: The node is joining or replaying its log; see raft/completeness.py.
+    """
+    if machine.is_incomplete:
+        raise NoLeader(
+            "this node has not received the cluster's state, or is still loading it",
+            hint="use another node",
+        )
+    return machine
 
 
 def wait_until_current(replicator: Replicator, deadline_s: float = READ_TIMEOUT_S) -> None:

@@ -29,7 +29,7 @@ from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
 from ..values.value import build_row_value
 from .access_control.authorization import OPERATOR, Actor, check_actor_type
-from .reads import Consistency, Fields, StateReader
+from .reads import LOCAL, Consistency, Fields, StateReader
 from .resources.base import Resource
 from .values import check_new_name, invalid_input
 from .writes import (
@@ -66,7 +66,7 @@ class Tasks(Resource[Task], kind="task"):
         """
         fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self.table), self._cache
         if fingerprint != known_fingerprint:
-            rows = self._reader.view("stale").by_name(self.table)
+            rows = self._reader.view(LOCAL).by_name(self.table)
             tasks = {row: tasks.get(row) or self.decode_row(*row) for row in rows}
             self._cache = fingerprint, tasks
         return tuple(tasks.values())
@@ -244,7 +244,7 @@ class Tasks(Resource[Task], kind="task"):
         status, machine = self._replicator.status(), self._replicator.machine
         if status.fencing != "serving" or machine.is_paused:
             return None
-        row = self._reader.find(self.table, name, "stale")
+        row = self._reader.find(self.table, name, LOCAL)
         before = None if row is None else _decode_task_record(name, row)
         record = claim_next_run(before, plan, holder, self._reader.clock_ms(), machine.epoch)
         if record != before:
@@ -287,7 +287,7 @@ class Tasks(Resource[Task], kind="task"):
         from ..tasks.scheduling import claim_next_run, compute_idle_s  # Loads croniter.
 
         self._authorize_and_validate_write("write", name, None, actor)
-        row, now_ms = self._reader.find(self.table, name, "stale"), self._reader.clock_ms()
+        row, now_ms = self._reader.find(self.table, name, LOCAL), self._reader.clock_ms()
         if row is None or not actor.may_see(self.right, name):
             return None
         record, epoch = _decode_task_record(name, row), self._replicator.machine.epoch

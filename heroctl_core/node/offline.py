@@ -151,6 +151,7 @@ def save(
     _check_outside_data_dir(target, local.data_dir)
     with closing(DataDirectory.open_existing(local.data_dir)) as data_dir:
         stored = _read_stored_state(data_dir, include_uncommitted=include_uncommitted)
+        _check_has_received_state(data_dir, stored)
         view = stored.machine.view()
         saved, left_out = write_view(
             target,
@@ -171,6 +172,15 @@ def save(
         stored.uncommitted,
         stored.unapplied,
     )
+
+
+def _check_has_received_state(data_dir: DataDirectory, stored: StoredState) -> None:
+    """Raise UsageError if the node stopped so early in its join that the archive would be empty."""
+    if not stored.machine.revision and data_dir.member_id not in stored.configuration.members:
+        raise UsageError(
+            f"{data_dir.path} holds no state yet, because its node has not finished joining",
+            hint="save the data directory of another node",
+        )
 
 
 def _describe_unapplied_log_entries(stored: StoredState) -> str | None:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ..raft.runtime import RaftSettings, Runtime
 
 _POLL_S: Final = 0.02
+_REPLAY_POLL_S: Final = 0.005
 
 log = logging.getLogger("heroctl.config")
 
@@ -187,6 +188,15 @@ def _read_stored_node_name(data_dir: Path) -> str | None:
     if identity is None or identity.cluster_id is None:
         return None  # A start that failed may have derived its name from a wrong address.
     return None if identity.node_name == Node().name else identity.node_name
+
+
+def wait_for_replay(runtime: Runtime) -> None:
+    """Wait until the node has applied the committed entries on its disk, or has stopped.
+
+    This needs no other member. Afterwards a restarted node answers stale reads.
+    """
+    while runtime.is_replaying:
+        time.sleep(_REPLAY_POLL_S)
 
 
 def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:

@@ -78,10 +78,11 @@ class CoreCallbacks:
             if now_s > started_s + APPLY_SLICE_S:
                 break
         node.compaction.applying_s += now_s - started_s
-        node.reads.complete_applied_reads(core.applied_index)
         node.freshness.record_applied_index(
             core.applied_index, log.entries[core.applied_index - first][2]
         )
+        node.completeness.update()
+        node.reads.complete_applied_reads(core.applied_index)
         return False
 
     def batch_proposals(self) -> None:

@@ -126,6 +126,7 @@ def get_backup_history(node: ApiNode, actor: Actor) -> Json:
     for name in ("*", RUNS.prefix, RESTORE_TESTS.prefix):
         actor.check("list", "backup", name)
     backups = node.backups
+    backups._require_complete_state()
     return {
         "runs": [*map(to_json, backups.runs())],
         "archives": [*map(to_json, backups.archives())],

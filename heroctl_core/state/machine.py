@@ -214,6 +214,7 @@ class StateMachine:
         self._captured_restore_id: str | None = None
         self._replaced_view: View | None = None
         self.turns = Turns()
+        self.is_incomplete = False  # Stale reads are refused; see raft/completeness.py.
 
     @property
     def extensions(self) -> tuple[Extension, ...]:

@@ -306,8 +306,10 @@ class Planned(Service):
 
         Raises:
             Denied: The caller lacks permission.
+            NoLeader: This node has yet to receive or load the cluster's state.
         """
         check_permission(actor, "list", "backup", RUNS.prefix)
+        self._backups._require_complete_state()
         return self._list_runs()
 
     def _list_runs(self) -> list[RunProgress]:

@@ -19,7 +19,7 @@ from typing import BinaryIO, Final
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.codec import pack, unpack
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ...catalogue.reads import call_between_entries
+from ...catalogue.reads import call_between_entries, require_complete_state
 from ...catalogue.records import REPLACES
 from ...catalogue.writes import CommandWriter
 from ...config.retention_policy import RetentionPolicy
@@ -213,6 +213,8 @@ class SnapshotSaver:
 
     def _capture_state(self) -> tuple[View, Audit, RaftStatus]:
         machine = self._replicator.machine
+        if not machine.revision:  # Even a part of the state may be the last copy of it.
+            require_complete_state(machine)
         return machine.view(), machine.audit.copy(), self._replicator.status()
 
     def _has_applied_all_acknowledged_writes(self) -> bool:

@@ -15,10 +15,10 @@ from ... import limits
 from ...base.quoting import as_text
 from ...base.service import Service
 from ...base.token_text import TOKEN_PATTERN
-from ...errors import CommandRejected, TooLarge, UsageError
+from ...errors import CommandRejected, NoLeader, TooLarge, UsageError
 from ...state.permissions import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ...values.permissions import Decision, Policy, Token, TokenWritten
-from ..reads import Consistency, Fields, StateReader, check_type, document_read
+from ..reads import LOCAL, Consistency, Fields, StateReader, check_type, document_read
 from ..values import invalid_input
 from ..writes import CommandWriter
 from .authorization import (
@@ -141,7 +141,7 @@ class Acl(Service):
         """
         try:
             return self.recognise(text, source=source)
-        except CommandRejected:
+        except (CommandRejected, NoLeader):
             self._reader.wait_for_barrier("linearizable")
             return self.recognise(text, source=source)
 
@@ -166,6 +166,7 @@ class Acl(Service):
         Raises:
             Denied: The token is invalid or has expired. This is authoritative only after
                 `catch_up`. The message never says which part of the text was wrong.
+            NoLeader: This node has yet to receive or load the cluster's state.
         """
         if not isinstance(text, str):  # Keep the value out of the message.
             raise UsageError(f"the token is of type {type(text).__name__}, not str")
@@ -193,6 +194,9 @@ class Acl(Service):
 
         Returns:
             The actor, or None if there is no policy called `anonymous`.
+
+        Raises:
+            NoLeader: This node has yet to receive or load the cluster's state.
         """
         if self._find_acl_row(POLICY_PREFIX + ANONYMOUS) is None:
             return None
@@ -200,12 +204,10 @@ class Acl(Service):
 
     def warnings(self) -> tuple[str, ...]:
         """Return a warning for each risky permission of callers without a token. Never blocks."""
-        anonymous_actor = self.anonymous()
-        return (
-            ()
-            if anonymous_actor is None
-            else tuple(list_anonymous_risks(anonymous_actor.policies[0]))
-        )
+        fields = self._reader.find("acl", POLICY_PREFIX + ANONYMOUS, LOCAL)
+        if fields is None:
+            return ()
+        return tuple(list_anonymous_risks(self.policies.build_value(ANONYMOUS, fields)))
 
     @document_read
     def can(
@@ -281,11 +283,12 @@ class Acl(Service):
 
     def _list_distinct_actors(self) -> list[Actor]:
         """Return one actor for each combination of grants that a token has in the local state."""
-        tokens, actors = self.tokens.list(consistency="stale"), []
+        tokens, actors = self.tokens._list_local(), []
         for token in {(token.policies, token.roles): token for token in tokens}.values():
             grants = {"policies": token.policies, "roles": token.roles}
-            # A token with too many rules, or one that was just deleted, may do nothing.
-            with suppress(CommandRejected):
+            # A token with too many rules, or one that was just deleted, may do nothing. Neither may
+            # any token on a node that lacks its state.
+            with suppress(CommandRejected, NoLeader):
                 actors.append(Actor(token.name, tuple(self._collect_token_policies(grants))))
         return actors
 

@@ -30,6 +30,7 @@ from ...values.permissions import Token as Token
 from ...values.permissions import TokenWritten as TokenWritten
 from ...values.value import build_row_value
 from ..reads import (
+    LOCAL,
     Consistency,
     Fields,
     StateReader,
@@ -94,7 +95,7 @@ class Tokens(AclResource[Token], kind="token"):
         """
         check_name("token", name)
         validate_expected_revision(expect)
-        old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "stale")
+        old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), LOCAL)
         return self._build_put_command(name, policies, roles, expires_ms, expect, old)
 
     @document_write
@@ -247,7 +248,7 @@ class Tokens(AclResource[Token], kind="token"):
 
     def _is_long_lived(self, token: Token) -> bool:
         """Check whether a token deserves a warning before it expires, by the local state."""
-        fields = self._reader.find("acl", TOKEN_PREFIX + token.accessor, "stale")
+        fields = self._reader.find("acl", TOKEN_PREFIX + token.accessor, LOCAL)
         return fields is not None and fields["expires_ms"] is not None and is_long_lived(fields)
 
     def _delete_expired(self, is_due: Callable[[Fields], bool]) -> None:
@@ -261,7 +262,7 @@ class Tokens(AclResource[Token], kind="token"):
 
         deletions = iter(
             self._reader.read_page(
-                "acl", TOKEN_PREFIX, None, None, "stale", build_deletion_if_expired
+                "acl", TOKEN_PREFIX, None, None, LOCAL, build_deletion_if_expired
             )
         )
         while batch := list(islice(deletions, _DELETE_BATCH_SIZE)):
@@ -353,7 +354,7 @@ class Tokens(AclResource[Token], kind="token"):
 
     def _has_secret_hash(self, name: str, secret_hash: bytes) -> bool:
         """Return whether the stored token has this secret hash."""
-        fields = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "stale")
+        fields = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), LOCAL)
         return fields is not None and fields["secret_hash"] == secret_hash
 
 

@@ -25,6 +25,7 @@ from ...values.value import NO_DEFAULT, D, V, build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_actor_type
 from ..access_control.command_permissions import check_write_permission
 from ..reads import (
+    LOCAL,
     Consistency,
     Fields,
     StateReader,
@@ -187,6 +188,12 @@ class ReadOnlyResource(Service, Generic[V]):
                 of each later change. It runs on the cache's thread and delays further updates.
         """
         return self.followers.follow(self, lambda value: value, prefix, on_change)
+
+    def _list_local(self, prefix: str = "") -> builtins.list[V]:
+        """Return the resources that this node has, even if it lacks its state, for its services."""
+        return self._reader.read_page(
+            self.table, self.prefix + prefix, None, None, LOCAL, self.decode_row
+        )
 
     def _add_unstored_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
         """Add the fields that are not stored in rows. By default there are none."""

@@ -14,7 +14,7 @@ from ...values.rows import Written
 from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..milestones import find_milestone
-from ..reads import Fields
+from ..reads import LOCAL, Fields
 from ..records import RESTORED
 from ..values import (
     check_name,
@@ -188,7 +188,7 @@ class Jobs(Versioned[Job], kind="job"):
         fingerprint, now_ms = self._reader.fingerprint(self.table), self._reader.clock_ms()
         pause_ms = 0 if jobs else self._reader.count(self.table) // _ROWS_SCANNED_PER_MS
         if fingerprint != known_fingerprint and abs(now_ms - scanned_ms) >= pause_ms:
-            candidates = _find_candidate_rows(self._reader.view("stale"))
+            candidates = _find_candidate_rows(self._reader.view(LOCAL))
             jobs = {row: jobs.get(row) or self.decode_row(*row) for row in candidates}
             self._last_scan = fingerprint, now_ms, jobs
         return [job for job in jobs.values() if job.spec.get("run_by") == "heroctl"]
@@ -199,7 +199,7 @@ class Jobs(Versioned[Job], kind="job"):
             return {}
         from ...values.job_status import derive_status
 
-        restored_revision = find_milestone(self._reader.view("stale"), RESTORED)
+        restored_revision = find_milestone(self._reader.view(LOCAL), RESTORED)
         return {job.name: derive_status(job, restored_revision) for job in jobs}
 
     def build_value(self, name: str, fields: Fields) -> Job:

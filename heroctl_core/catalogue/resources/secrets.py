@@ -21,7 +21,7 @@ from ...values.job_secrets import describe_unsharing
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
-from ..reads import Consistency, Fields, StateReader
+from ..reads import LOCAL, Consistency, Fields, StateReader
 from ..values import (
     check_name,
     check_new_name,
@@ -122,7 +122,7 @@ class Secrets(Versioned[Secret], kind="secret"):
             The revision of the write.
         """
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
-        old = None if "jobs" in (metadata or {}) else self._reader.find(self.table, name, "stale")
+        old = None if "jobs" in (metadata or {}) else self._reader.find(self.table, name, LOCAL)
         written = self._write(command, actor, request_id)
         if old and (warning := describe_unsharing(name, old["metadata"])):
             log.warning("%s", warning)
@@ -164,7 +164,7 @@ class Secrets(Versioned[Secret], kind="secret"):
         A put that changes nothing then creates no new version. The ciphertext is not reused for an
         actor who may not read the secret, because that would confirm a guess.
         """
-        keyring, fields = self._get_keyring(), self._reader.find("secrets", name, "stale")
+        keyring, fields = self._get_keyring(), self._reader.find("secrets", name, LOCAL)
         if fields is not None and actor.may("read", "secret", name):
             stored: bytes = fields["sealed"]
             # The stored value cannot be decrypted; this put repairs it.

@@ -13,7 +13,7 @@ from ...state.versions import HISTORY
 from ...values.rows import Written
 from ...values.value import NO_DEFAULT, D, V
 from ..access_control.authorization import OPERATOR, Actor
-from ..reads import Consistency, Fields, document_read
+from ..reads import LOCAL, Consistency, Fields, document_read
 from ..values import check_name, invalid_input, validate_expected_revision
 from ..writes import document_write
 from .base import Resource
@@ -108,7 +108,7 @@ class Versioned(Resource[V]):
         validate_expected_revision(expect)
         if to is not None and (type(to) is not int or to < 1):
             raise invalid_input(f"version is {quote(to)}, not a positive integer")
-        if (row := self._reader.find(self.table, name, "stale")) is not None:
+        if (row := self._reader.find(self.table, name, LOCAL)) is not None:
             expect = row["revision"] if expect is None else expect
             earlier = [each for each in _list_versions(row)[1:] if to in (None, each["version"])]
             if earlier and expect == row["revision"]:

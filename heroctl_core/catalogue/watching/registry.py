@@ -39,7 +39,7 @@ from ...raft.interface import READ_TIMEOUT_S, Replicator
 from ...state.events import Event, WatchHistory
 from ...values.rows import Change
 from ..access_control.authorization import OPERATOR, Actor, list_acl_dependencies
-from ..reads import call_between_entries, wait_until_current
+from ..reads import call_between_entries, require_complete_state, wait_until_current
 from .subjects import KeyRange, WatchableCollections, WatchableResource
 from .watch import EMPTY_RANGE, Watch, parse_cursor, parse_marked_cursor
 
@@ -114,7 +114,8 @@ class Watches(Service):
             Denied: The actor may see nothing under the prefix.
             Compacted: The changes after the cursor are no longer available.
             EpochChanged: The state was restored after the cursor was issued.
-            NotApplied: The node could not catch up to the cursor, or it has too many watches.
+            NotApplied: The node lacks its state, could not catch up to the cursor, or has too many
+                watches.
         """
         return self._open_watch(
             self.collections.resolve_prefix(prefix, actor), since, actor, notify
@@ -175,7 +176,8 @@ class Watches(Service):
         """
         key_range = self.collections.resolve_prefix(prefix, actor)
         replicator = self._replicator
-        view = call_between_entries(replicator, replicator.machine.view, READ_TIMEOUT_S)
+        take_view = require_complete_state(replicator.machine).view
+        view = call_between_entries(replicator, take_view, READ_TIMEOUT_S)
         with self._lock:
             self._dispatch_pending_events_or_raise()
 
@@ -225,6 +227,8 @@ class Watches(Service):
             raise UsageError(f"notify is {quote(notify)}, not a function")
         watch = Watch(self, key_range, actor, notify)
         cursor = None if since is None else self._wait_for_cursor(*parse_cursor(since))
+        # The watch would otherwise report old changes as new ones.
+        require_complete_state(self._replicator.machine)
         with self._lock:
             self._dispatch_pending_events_or_raise()
             history, position = self._history, self.position

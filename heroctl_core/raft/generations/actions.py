@@ -253,6 +253,21 @@ class GenerationActions:
         return self._bootstrap_expect == 1 and not self.settings.peers
 
     @property
+    def may_found_cluster(self) -> bool:
+        """Whether this empty node may still be a founding member, so that no state is missing.
+
+        It answers stale reads as an empty cluster, because a program may open several members from
+        one thread. That ends when it meets a cluster that was founded without it, or a node that
+        has left one.
+        """
+        hosts = self.neighbours.get_hellos_by_relation(Relation.HOST)
+        founders = (parse_header(host.header).members for host in hosts)
+        is_founder = all(self.directory.member_id in each.members for each in founders)
+        empty_peers = self.neighbours.get_hellos_by_relation(Relation.BOTH_EMPTY)
+        has_peer_left = any(peer.left for peer in empty_peers)
+        return self._bootstrap_expect > 0 and is_founder and not has_peer_left
+
+    @property
     def _bootstrap_expect(self) -> int:
         is_to_join = self.directory.read_marker("join") or markers.read_departure_record(
             self.directory

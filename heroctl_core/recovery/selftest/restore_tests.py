@@ -106,8 +106,10 @@ class RestoreTests(Service):
 
         Raises:
             Denied: The caller lacks permission.
+            NoLeader: This node has yet to receive or load the cluster's state.
         """
         check_permission(actor, "list", "backup", RESTORE_TESTS.prefix)
+        self._backups._require_complete_state()
         return self._backups.restore_tests()
 
     def close(self) -> None:

@@ -20,7 +20,7 @@ from ...catalogue.access_control.authorization import Actor
 from ...client import local_socket
 from ...config.model import Limits
 from ...crypto.pem import TRUSTED_KEYS_HEADER
-from ...errors import CommandRejected, Overloaded
+from ...errors import CommandRejected, NoLeader, Overloaded
 from ..node_interface import ApiNode
 from ..route import Route
 from .request import IncomingRequest
@@ -56,6 +56,7 @@ def authenticate_bearer_token(acl: Acl, header: str | None, *, source: str) -> A
 
     Raises:
         Denied: The token is missing or invalid (status 401).
+        NoLeader: This node lacks its state, so it cannot tell.
     """
     scheme, _, token = (header or "").partition(" ")
     if header is None and (anonymous := acl.anonymous(source=source)) is not None:
@@ -138,7 +139,7 @@ class RequestAuthenticator:
             return NO_ACTOR if route.is_public else self.authenticate(request)
         try:
             actor = self.authenticate(request)
-        except CommandRejected:
+        except (CommandRejected, NoLeader):
             self._enforce_unauthenticated_rate_limit(request)
             raise
         if not route.is_urgent:

@@ -17,7 +17,7 @@ from ...catalogue.access_control.authorization import Actor
 from ...catalogue.access_control.conflict_redaction import redact_outcome
 from ...catalogue.writes import unwrap_outcome
 from ...config.model import Limits
-from ...errors import HeroctlError, Interrupted, NotApplied, Overloaded, UsageError
+from ...errors import HeroctlError, Interrupted, NoLeader, NotApplied, Overloaded, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire
@@ -210,6 +210,8 @@ class RequestDispatcher:
             try:
                 caught_up.result()
             except NotApplied as error:
+                if isinstance(denial, NoLeader):
+                    raise denial from error
                 raise explain_uncertain_denial(denial, error) from error
             return self._route_request(exchange, is_retry=True)
 
@@ -254,7 +256,14 @@ class RequestDispatcher:
             if is_retry
             else partial(self._authenticator.admit_request, route=route)
         )
-        exchange.actor = authenticate(request)
+        try:
+            exchange.actor = authenticate(request)
+        except NoLeader as error:
+            # This node lacks its state. Only a stale read is not prepared to wait for a quorum.
+            if is_retry or exchange.query.get("consistency") == "stale":
+                raise
+            self._retry_after_catch_up(exchange, error)
+            return None
         if not route.is_public:
             self._unauthenticated.mark_authenticated(request.connection.socket)
             request.connection.set_caller(exchange.actor.name)

@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.reads import Consistency, Fields
+from heroctl_core.catalogue.reads import LOCAL, Consistency, Fields
 from heroctl_core.catalogue.writes import unwrap_outcome
 from heroctl_core.errors import CommandRejected, OutcomeUnknown, RecoveryError
 from heroctl_core.state.backups import PAUSED
@@ -113,7 +113,7 @@ def test_lagging_node_does_not_restart_a_finished_run(
     catalogue.tasks.record_end("invoices", claimed, TaskRunState.DONE, None)
 
     def find_lagging(kind: str, key: str, consistency: Consistency) -> Fields | None:
-        return behind if consistency == "stale" else find(kind, key, consistency)
+        return behind if consistency is LOCAL else find(kind, key, consistency)
 
     monkeypatch.setattr(catalogue.reader, "find", find_lagging)
     assert catalogue.tasks.claim("invoices", HOURLY, owner) is None

@@ -13,6 +13,7 @@ from heroctl_core import limits
 from heroctl_core.catalogue.access_control.authorization import Rule
 from heroctl_core.catalogue.access_control.tokens import derive_accessor, format_token
 from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.reads import LOCAL
 from heroctl_core.errors import CommandRejected, ReadOnly
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
@@ -77,18 +78,18 @@ def test_retried_creation_reports_that_the_token_text_is_lost(
     catalogue.acl.put_token("bot", [], request_id=request_id)
     with pytest.raises(CommandRejected, match="created by an earlier attempt"):
         catalogue.acl.put_token("bot", [], request_id=request_id)
-    seen: list[str] = []
+    seen: list[object] = []
 
     def find_late(kind: str, key: str, consistency: Any) -> Any:
         """Simulate a read while the first attempt is still in flight."""
         seen.append(consistency)
-        return find(kind, key, consistency) if consistency == "stale" else None
+        return find(kind, key, consistency) if consistency is LOCAL else None
 
     monkeypatch.setattr(catalogue.reader, "find", find_late)
     with pytest.raises(CommandRejected, match="created by an earlier attempt") as caught:
         catalogue.acl.put_token("bot", [], request_id=request_id)
     assert caught.value.reason == "conflict"
-    assert seen == ["linearizable", "stale"]
+    assert seen == ["linearizable", LOCAL]
     monkeypatch.undo()
     change = catalogue.writer.new_request_id()
     changed = catalogue.acl.put_token("bot", [], expires_ms=2**50, request_id=change)

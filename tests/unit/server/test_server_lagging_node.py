@@ -38,6 +38,21 @@ def test_valid_token_is_accepted_by_a_node_that_just_started(served: ServedNode)
     assert served.node.jobs.get("web").spec == WEB["spec"]
 
 
+def test_node_without_its_state_checks_a_token_only_after_catching_up(served: ServedNode) -> None:
+    """The rows that it has so far may accept a token that was revoked since."""
+    headers = {"Authorization": f"Bearer {served.token()}"}
+    replicator, unfinished = served.node.replicator, copy_state(served)
+    unfinished.is_incomplete = True
+    replicator.fall_behind(unfinished)
+    assert raw(served, "GET", "/v1/jobs?consistency=stale", **headers)[0] == 503
+    replicator.go_read_only()
+    status, _, body = raw(served, "GET", "/v1/status", **headers)
+    assert (status, json.loads(body)["reason"]) == (503, "no_leader")
+    assert raw(served, "GET", "/metrics")[0] == 200
+    replicator.go_normal()
+    assert raw(served, "GET", "/v1/jobs", **headers)[0] == 200
+
+
 def test_newly_granted_permissions_apply_on_a_lagging_node(served: ServedNode) -> None:
     token = served.token(READ)
     before = copy_state(served)
