@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypedDict, Unpack, cast, overload
 
 from .base.codec import pack_canonical, unpack
+from .base.model_loading import UnknownName
 from .base.plain_values import Converter, build_converter
+from .base.unknown_fields import CONVERSION_ERRORS, UnknownFields, has_named_fields
 from .errors import Invalid, UnsupportedVersion, UsageError
-from .state.extensions import Apply, CallStamp, Extension, Refusal, Reply
+from .state.extensions import Apply, CallRules, CallStamp, Extension, Refusal, Reply
 from .state.table_view import TableView
 from .typed_table import AsyncTypedTable as AsyncTypedTable
 from .typed_table import C, R, T
@@ -45,11 +48,27 @@ class _Converters(NamedTuple):
     result: Converter
 
 
+def _build_converters(command: Any, row: Any, result: Any, rules: CallRules) -> _Converters:
+    if rules is CallRules.CURRENT:
+        return _Converters(
+            # Applying only the known part of a command would not do what its caller asked for.
+            build_converter(command, on_unknown="refuse"),
+            build_converter(row, on_unknown="skip"),
+            build_converter(result, on_unknown="skip"),
+        )
+    build = partial(build_converter, is_init_only=rules is CallRules.RELEASE_0_6)
+    return _Converters(build(command), build(row), build(result))
+
+
 class TypedExtension(Extension, Generic[C, R, T]):
     """An extension whose commands and rows are Python values. See docs/how-to/extensions.md.
 
     Register it with `ControlPlane.open(extensions=[...])`, and use it through `bind`. `apply` runs
     on the node that receives a call, possibly several times, so it must have no side effects.
+
+    A field with a default can be added to a dataclass or pydantic model of the rows or results
+    without a new version. Code that lacks the field ignores it, and keeps it when it changes the
+    row. A command with an unknown field is refused.
 
     Args:
         name: The name of the extension. Its table is called ext-NAME.
@@ -117,19 +136,23 @@ class TypedExtension(Extension, Generic[C, R, T]):
             raise ValueError(f"extension {name}: pass both serialize and deserialize, or neither")
         try:
             types = (command_type, row_type, result_type)
-            converters = _Converters(*map(build_converter, types))
-            old = _Converters(*(build_converter(each, is_init_only=True) for each in types))
+            converters = {rules: _build_converters(*types, rules) for rules in CallRules}
         except (TypeError, NameError, RecursionError) as error:
             raise ValueError(f"extension {name}: unsupported type: {error}") from None
         versions = {**(previous._versions if previous else {}), version: self}
         # Extension is frozen, so attributes cannot be assigned.
         vars(self).update(
-            _functions=functions, _converters=converters, _old_converters=old, _versions=versions
+            _functions=functions,
+            _converters=converters[CallRules.CURRENT],
+            _converters_by_rules=converters,
+            _has_row_fields=has_named_fields(row_type),
+            _versions=versions,
         )
 
     _functions: dict[str, Any]
     _converters: _Converters
-    _old_converters: _Converters  # They store values exactly as release 0.6.0 does.
+    _converters_by_rules: dict[CallRules, _Converters]
+    _has_row_fields: bool  # Whether the rows have classes to which a field could be added.
     _versions: dict[int, TypedExtension[Any, Any, Any]]  # This definition and all earlier ones.
 
     if not TYPE_CHECKING:
@@ -169,7 +192,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
             Invalid: The command has the wrong type or cannot be serialized.
         """
         try:
-            return self._encode_with_version_prefix(self._converters.command, command)
+            return self._serialize(self._converters.command.dump(command))
         except (TypeError, ValueError, AttributeError) as error:
             raise Invalid(f"extension {self.name} cannot store this command: {error}") from error
 
@@ -182,11 +205,8 @@ class TypedExtension(Extension, Generic[C, R, T]):
         Raises:
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
-        return self._decode_row(row, is_old=False)
-
-    def _decode_row(self, row: bytes, *, is_old: bool) -> R:
         writer, plain = self._deserialize(row, "row")
-        value: R = writer._get_converters(is_old=is_old).row.load(plain)
+        value: R = writer._converters.row.load(plain)
         return value if writer is self else self._functions["upgrade"](value, writer.version)
 
     def _decode_result(self, result: bytes) -> Any:
@@ -203,66 +223,65 @@ class TypedExtension(Extension, Generic[C, R, T]):
             )
         return writer, writer._functions["deserialize"](data)
 
-    def _get_converters(self, *, is_old: bool) -> _Converters:
-        return self._old_converters if is_old else self._converters
-
-    def _encode_with_version_prefix(self, converter: Converter, value: object) -> bytes:
-        data = self._functions["serialize"](converter.dump(value))
+    def _serialize(self, plain: object) -> bytes:
+        """Return the bytes of a plain value, with the prefix of this version."""
+        data = self._functions["serialize"](plain)
         if type(data) is not bytes:
             raise TypeError(f"serialize returned {type(data).__name__}, not bytes")
         if self.version == 1 and not data.startswith(_VERSION_MARK):
             return data
         return _VERSION_MARK + self.version.to_bytes(2) + data
 
-    def _encode_readably(self, converter: Converter, value: object, noun: str) -> bytes | None:
-        """Encode a row or a result and read it back, so that a faulty codec stores nothing."""
-        if value is None:
-            return None
-        data = self._encode_with_version_prefix(converter, value)
-        try:
-            converter.load(self._deserialize(data, noun)[1])
-        except (TypeError, ValueError, LookupError, AttributeError) as error:
-            raise ValueError(f"{noun} cannot be read back: {error}") from error
-        return data
+    def _read_call_version(self, payload: bytes) -> int:
+        """Return the version of a command, so that an older one needs no upgraded members."""
+        version, _ = _split_version_prefix(payload)
+        return min(max(version, 1), self.version)  # The call refuses any other version.
 
-    @property
-    def _apply_old_call(self) -> Apply:
-        return partial(self._apply_encoded_command, is_old=True)
+    def _get_apply(self, rules: CallRules) -> Apply:
+        return partial(self._apply_encoded_command, rules=rules)
 
     def _apply_encoded_command(
-        self, rows: TableView, payload: bytes, stamp: CallStamp, *, is_old: bool = False
+        self,
+        rows: TableView,
+        payload: bytes,
+        stamp: CallStamp,
+        *,
+        rules: CallRules = CallRules.CURRENT,
     ) -> dict[str, bytes | None] | Reply[bytes, bytes | None] | Refusal:
-        """Apply a command with the extension version that encoded it. See `run_extension`."""
+        """Apply a command with the extension version that encoded it."""
         version, data = _split_version_prefix(payload)
         if not 1 <= version <= stamp.version:  # Only `stamp.version` is known to be on every voter.
             return Refusal(
                 "invalid", f"the node does not have version {version} of extension {self.name}"
             )
         writer = self._versions[version]
-        converters = writer._get_converters(is_old=is_old)
-        command = converters.command.load(writer._functions["deserialize"](data))
-        decoded = _DecodedRows(writer, rows, is_old=is_old)
+        plain = writer._functions["deserialize"](data)
+        try:
+            command = writer._converters_by_rules[rules].command.load(plain)
+        except UnknownName as error:
+            if rules is not CallRules.CURRENT:
+                raise  # Members with other classes may apply it, so a refusal would diverge.
+            return Refusal(
+                "invalid",
+                f"extension {self.name} cannot apply this command: {error}; "
+                "the node and the caller must have the same command classes",
+            )
+        decoded = _DecodedRows(writer, rows, rules)
         try:
             returned = writer._functions["apply"](decoded, command, stamp)
         except UnsupportedVersion as error:
             return Refusal("conflict", error.message)
         if isinstance(returned, Refusal):
             return returned
-        changes = {
-            key: writer._encode_readably(converters.row, value, f"row {key}")
-            for key, value in (
-                returned.changes if isinstance(returned, Reply) else returned
-            ).items()
-        }
+        values = returned.changes if isinstance(returned, Reply) else returned
+        changes = {key: decoded.encode_row(key, value) for key, value in values.items()}
         if (lost := decoded.find_lost_change(changes)) is not None:
             return Refusal(
                 "invalid", f"extension {self.name} changed row {lost} but did not return it"
             )
         if not isinstance(returned, Reply):
             return changes
-        return Reply(
-            changes, writer._encode_readably(converters.result, returned.result, "the result")
-        )
+        return Reply(changes, decoded.encode_result(returned.result))
 
 
 def _split_version_prefix(data: bytes) -> tuple[int, bytes]:
@@ -274,14 +293,21 @@ def _split_version_prefix(data: bytes) -> tuple[int, bytes]:
 class _DecodedRows(Mapping[str, R]):
     """The rows that `apply` receives. Each is decoded once, so it can be changed in place.
 
-    With `is_old`, each access decodes a new value, as in release 0.6.0.
+    By the rules of release 0.6.0, each access decodes a new value.
     """
 
     def __init__(
-        self, extension: TypedExtension[Any, R, Any], rows: TableView, *, is_old: bool
+        self, extension: TypedExtension[Any, R, Any], rows: TableView, rules: CallRules
     ) -> None:
-        self._extension, self._rows, self._is_old = extension, rows, is_old
+        self._extension = extension
+        self._rows = rows
+        self._rules = rules
         self._values: dict[str, tuple[R, str]] = {}  # Each value and its original description.
+        self._unknown = UnknownFields()
+        self._keeps_unknown = rules is CallRules.CURRENT and extension._has_row_fields
+        # Skipping unknown fields in what was just encoded would hide a faulty codec.
+        exact_rules = CallRules.RELEASE_0_7 if rules is CallRules.CURRENT else rules
+        self._exact_converters = extension._converters_by_rules[exact_rules]
 
     def __getitem__(self, key: str) -> R:
         if key in self._values:
@@ -289,12 +315,37 @@ class _DecodedRows(Mapping[str, R]):
         if (row := self._rows.get(key)) is None:
             raise KeyError(key)
         try:
-            value = self._extension._decode_row(row, is_old=self._is_old)
+            writer, value = self._load(row)
+            dumped = self._record_unknown_fields(key, row, writer, value)
+            if writer is not self._extension:
+                value = self._extension._functions["upgrade"](value, writer.version)
+                dumped = None
         except KeyError as error:  # Otherwise `get` would report that the row does not exist.
             raise ValueError(f"row {key} cannot be decoded: {error!r}") from error
-        if not self._is_old:
-            self._values[key] = value, self._describe(value)
-        return value
+        if self._rules is not CallRules.RELEASE_0_6:
+            self._values[key] = value, self._describe(value) if dumped is None else repr(dumped)
+        return cast("R", value)
+
+    def _load(self, row: bytes) -> tuple[TypedExtension[Any, Any, Any], Any]:
+        """Return the definition that wrote a row, and the row as that definition's type."""
+        writer, plain = self._extension._deserialize(row, "row")
+        return writer, writer._converters_by_rules[self._rules].row.load(plain)
+
+    def _record_unknown_fields(
+        self, key: str, row: bytes, writer: TypedExtension[Any, Any, Any], value: Any
+    ) -> Any:
+        """Remember the fields of `row` that `value` lacks. Return its plain data, or None."""
+        # The plain data of one format need not fit into another.
+        is_same_format = writer._functions["serialize"] == self._extension._functions["serialize"]
+        if not (self._keeps_unknown and writer._has_row_fields and is_same_format):
+            return None
+        try:
+            dumped = writer._converters.row.dump(value)
+        except (TypeError, ValueError, AttributeError):  # A row that cannot be stored can be read.
+            return None
+        _, stored = writer._deserialize(row, "row")  # Loading may have changed the first copy.
+        self._unknown.record(key, value, stored, dumped)
+        return dumped
 
     def _describe(self, value: R) -> str:
         """Return a text that covers every stored field, even one that the class's `repr` omits."""
@@ -302,6 +353,49 @@ class _DecodedRows(Mapping[str, R]):
             return repr(self._extension._converters.row.dump(value))
         except (TypeError, ValueError, AttributeError):  # A row that cannot be stored can be read.
             return repr(value)
+
+    def encode_row(self, key: str, value: R | None) -> bytes | None:
+        """Encode the new value of a row, with the stored fields that its classes lack."""
+        if value is None:
+            return None
+        if self._keeps_unknown and key not in self._values:
+            self._record_overwritten_row(key)
+        converters = (self._exact_converters.row, self._extension._converters.row)
+        return self._encode(key, value, *converters, noun=f"row {key}")
+
+    def encode_result(self, value: object) -> bytes | None:
+        """Encode the result of the call, with the unknown fields of the rows that it holds."""
+        if value is None:
+            return None
+        converters = (self._exact_converters.result, self._extension._converters.result)
+        return self._encode(None, value, *converters, noun="the result")
+
+    def _record_overwritten_row(self, key: str) -> None:
+        """Read a row that `apply` overwrites unread, perhaps with a copy that the caller made."""
+        # An invalid key is refused later, and a row that cannot be read may be replaced.
+        with suppress(*CONVERSION_ERRORS, UnsupportedVersion):
+            if (row := self._rows.get(key)) is not None:
+                self._record_unknown_fields(key, row, *self._load(row))
+
+    def _encode(
+        self, key: str | None, value: object, exact: Converter, lenient: Converter, *, noun: str
+    ) -> bytes:
+        """Encode a row or a result and read it back, so that a faulty codec stores nothing."""
+        extension = self._extension
+        dumped = exact.dump(value)
+        data = extension._serialize(dumped)
+        try:
+            exact.load(extension._deserialize(data, noun)[1])
+        except CONVERSION_ERRORS as error:
+            raise ValueError(f"{noun} cannot be read back: {error}") from error
+        if not self._unknown.names:
+            return data
+
+        def read_back(plain: object) -> str:
+            _, stored = extension._deserialize(extension._serialize(plain), noun)
+            return repr(lenient.dump(lenient.load(stored)))
+
+        return extension._serialize(self._unknown.restore(key, value, dumped, read_back))
 
     def find_lost_change(self, changes: Mapping[str, object]) -> str | None:
         """Return the key of a row that was changed in place but is not among `changes`."""

@@ -16,6 +16,19 @@ from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin,
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from .model_loading import (
+    UnknownName,
+    build_unknown_field_error,
+    dump_model,
+    load_refusing_unknown,
+    load_skipping_unknown,
+)
+from .quoting import quote
+
+# What loading does with a field that its class lacks. With "by_class", a dataclass refuses it, and
+# a pydantic model follows its `extra` setting.
+OnUnknown = Literal["skip", "refuse", "by_class"]
+
 
 class Converter(NamedTuple):
     """The functions that convert values of one type to plain data and back.
@@ -47,12 +60,14 @@ _TEXT_TYPES: Final[dict[type, Converter]] = {
 }
 
 
-def build_converter(annotation: Any, *, is_init_only: bool = False) -> Converter:
+def build_converter(
+    annotation: Any, *, is_init_only: bool = False, on_unknown: OnUnknown = "by_class"
+) -> Converter:
     """Build the converter for `annotation`, or raise TypeError if it is not supported.
 
     With `is_init_only`, the fields of a dataclass that have `init=False` are dropped.
     """
-    build = partial(build_converter, is_init_only=is_init_only)
+    build = partial(build_converter, is_init_only=is_init_only, on_unknown=on_unknown)
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if kind is Any:
         return Converter(lambda value: value, lambda value: value)
@@ -94,34 +109,47 @@ def build_converter(annotation: Any, *, is_init_only: bool = False) -> Converter
     if isinstance(kind, EnumType):
         return Converter(lambda value: _require_instance(value, kind, kind).value, kind)
     if hasattr(kind, "model_validate"):
-        _check_model_serializes_losslessly(kind, kind.__name__, set())
-        return Converter(
-            lambda value: _require_exact_class(value, kind).model_dump(mode="json", by_alias=True),
-            kind.model_validate,
-        )
+        return _build_model_converter(kind, on_unknown)
     if isinstance(kind, type) and is_dataclass(kind):
-        return _build_dataclass_converter(kind, is_init_only=is_init_only)
+        return _build_dataclass_converter(kind, on_unknown, is_init_only=is_init_only)
     raise TypeError(f"{annotation!r} cannot be stored")
 
 
-def _build_dataclass_converter(kind: type, *, is_init_only: bool) -> Converter:
+def _build_model_converter(kind: Any, on_unknown: OnUnknown) -> Converter:
+    _check_model_serializes_losslessly(kind, kind.__name__, set())
+    loaders = {
+        "skip": partial(load_skipping_unknown, kind),
+        "refuse": partial(load_refusing_unknown, kind),
+        "by_class": kind.model_validate,
+    }
+    return Converter(
+        lambda value: dump_model(_require_exact_class(value, kind)), loaders[on_unknown]
+    )
+
+
+def _build_dataclass_converter(
+    kind: type, on_unknown: OnUnknown, *, is_init_only: bool
+) -> Converter:
     """Build the converter for a dataclass.
 
     A field with `init=False` is stored only if loading would not give it its value anyway. Release
     0.6.0 can therefore still load a value whose other fields determine it.
     """
     hints = get_type_hints(kind)
-    parts = {
-        item.name: build_converter(hints[item.name], is_init_only=is_init_only)
-        for item in fields(kind)
-        if item.init
-    }
+    build = partial(build_converter, is_init_only=is_init_only, on_unknown=on_unknown)
+    parts = {item.name: build(hints[item.name]) for item in fields(kind) if item.init}
     assigned = {item.name: item for item in fields(kind) if not (item.init or is_init_only)}
 
     def load(plain: Any) -> Any:
-        value = kind(**{n: parts[n].load(each) for n, each in plain.items() if n not in assigned})
+        arguments = {}
+        for name, each in plain.items():
+            if name in parts:
+                arguments[name] = parts[name].load(each)
+            elif name not in assigned and on_unknown != "skip":
+                raise build_unknown_field_error(kind, name)
+        value = kind(**arguments)
         for name in assigned.keys() & plain.keys():
-            object.__setattr__(value, name, build_converter(hints[name]).load(plain[name]))
+            object.__setattr__(value, name, build(hints[name]).load(plain[name]))
         return value
 
     def dump(value: Any) -> Any:
@@ -133,7 +161,7 @@ def _build_dataclass_converter(kind: type, *, is_init_only: bool) -> Converter:
             is_generated = item.default_factory is not MISSING and bool(each)  # It may not repeat.
             if each is not MISSING and (is_generated or each != getattr(loaded, name, MISSING)):
                 try:
-                    plain[name] = build_converter(hints[name]).dump(each)
+                    plain[name] = build(hints[name]).dump(each)
                 except TypeError:
                     if item.compare:  # Otherwise it is not part of the value, such as a lock.
                         raise
@@ -179,7 +207,12 @@ def _build_union_converter(members: list[Any], build: Callable[[Any], Converter]
             raise TypeError(f"expected {' or '.join(named)}, not {name}")
         return [name, named[name].dump(value)]
 
-    return Converter(dump, lambda plain: named[plain[0]].load(plain[1]))
+    def load(plain: Any) -> Any:
+        if plain[0] not in named:
+            raise UnknownName(f"unknown class {quote(plain[0])}, expected {' or '.join(named)}")
+        return named[plain[0]].load(plain[1])
+
+    return Converter(dump, load)
 
 
 def _require_instance(value: Any, accepted: Any, kind: type) -> Any:

@@ -17,7 +17,7 @@ from ..errors import CommandRejected, NotApplied
 from ..state.call_effects import CallRun, encode_if_fits, refuse_reply, run_call, write_changes
 from ..state.commands import CallExtension
 from ..state.envelope import replace_command
-from ..state.extensions import CallStamp, Extension
+from ..state.extensions import CallRules, CallStamp, Extension
 from ..state.machine import View
 from ..state.outcome import Outcome
 from ..state.tables import Table
@@ -102,9 +102,9 @@ class Round:
             return submitted, False
         table = self._get_table(self._extensions[call.name])
         stamp = CallStamp(self._view.revision + len(self.writes) + 1, self._time_ms, call.version)
-        is_old = bool(self._old_members)
-        run = queued.run = run_call(self._extensions[call.name], call, table, stamp, is_old=is_old)
-        if is_old:
+        rules = self._choose_rules()
+        run = queued.run = run_call(self._extensions[call.name], call, table, stamp, rules)
+        if self._old_members:
             self._check_old_members_can_run(run)
             write_changes(table, run.effects)
             return submitted, False
@@ -126,6 +126,15 @@ class Round:
             self.fallbacks.add(call.name)
         write_changes(table, effects)
         return replace_command(submitted, call), False
+
+    def _choose_rules(self) -> CallRules:
+        """Return the rules by which every member may have to run a call.
+
+        A call that succeeded here by newer rules could raise on all members, and stop them.
+        """
+        if self._old_members:
+            return CallRules.RELEASE_0_6
+        return CallRules.CURRENT if self._is_upgraded else CallRules.RELEASE_0_7
 
     def _get_table(self, extension: Extension) -> Table:
         """Return the extension's rows with the changes of this round."""

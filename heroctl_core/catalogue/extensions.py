@@ -66,7 +66,8 @@ class ExtensionTable:
         Raises:
             Invalid: `apply` raised an exception or refused the payload as `invalid`.
             Conflict, NotFound: `apply` returned a Refusal with that reason.
-            NotApplied: A voter has an older version of the extension.
+            NotApplied: The call is the first of its version, and a connected voter has an older
+                one.
         """
         check_permission(actor, "write", self.right, self._extension.name)
         self._calls.check_may_wait()
@@ -97,7 +98,8 @@ class ExtensionTable:
     def _build_call(self, payload: bytes) -> CallExtension:
         if type(payload) is not bytes:
             raise invalid_input(f"a payload of extension {self._extension.name} must be bytes")
-        return CallExtension(self._extension.name, self._extension.version, payload)
+        version = self._extension._read_call_version(payload)
+        return CallExtension(self._extension.name, version, payload)
 
     @document_read
     def get(

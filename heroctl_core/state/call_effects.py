@@ -16,7 +16,7 @@ from .commands import CallExtension, CommitEffects
 from .effects import digest_row
 from .envelope import replace_command
 from .extension_rules import check_changes, convert_refusal
-from .extensions import CallStamp, Extension, Refusal, run_extension
+from .extensions import CallRules, CallStamp, Extension, Refusal, run_extension
 from .outcome import CallFailure
 from .rows import RuleViolation
 from .table_view import TableView
@@ -82,11 +82,11 @@ def run_call(
     call: CallExtension,
     table: Table,
     stamp: CallStamp,
+    rules: CallRules,
     *,
-    is_old: bool,
     is_exact: bool = False,
 ) -> CallRun:
-    """Run a call against `table`, which is not changed. For `is_old`, see `run_extension`.
+    """Run a call against `table`, which is not changed.
 
     With `is_exact`, the stamp is not a guess, so `apply` receives it as it is.
 
@@ -102,7 +102,7 @@ def run_call(
     try:
         returned, reply = _call_with_deeper_stack(
             _RESERVED_FRAMES,
-            lambda: run_extension(extension, rows, call.payload, given, is_old=is_old),
+            lambda: run_extension(extension, rows, call.payload, given, rules),
         )
         has_reply = reply is not None
         if isinstance(returned, Refusal):
@@ -121,7 +121,9 @@ def run_call(
     reads = {} if rows._is_scanned else rows._reads
     effects = CommitEffects(
         name=call.name,
-        version=extension.version,
+        # The node's own version may be one that other members do not have yet. Effects of a version
+        # below the table's would never meet their conditions.
+        version=max(call.version, table.version if table.count else 0),
         changes=changes,
         refusal=refusal,
         result=result,

@@ -28,7 +28,7 @@ from .envelope import (
     read_request_id,
     replace_command,
 )
-from .extensions import CallStamp, Extension
+from .extensions import CallRules, CallStamp, Extension
 from .machine import StateMachine
 from .outcome import CallFailure
 from .table_view import TableView
@@ -104,17 +104,16 @@ def run_batch(batch: CallBatch) -> Iterator[Replacement]:
     table, revision = Table.from_view(batch.rows), batch.revision
     decided = set(batch.remembered)
     predecessor = None
+    rules = CallRules.CURRENT if batch.can_stage else CallRules.RELEASE_0_7
     for command in batch.calls:
         call, request_id = _decode_call(command), read_request_id(command)
         if request_id in decided:
             yield Replacement([encode_skipped_call(command)])
             continue
         stamp = CallStamp(revision + 1, batch.time_ms, call.version)
-        run = run_call(batch.extension, call, table, stamp, is_old=False, is_exact=True)
+        run = run_call(batch.extension, call, table, stamp, rules, is_exact=True)
         effects = replace(
             run.effects,
-            # The leader's own version may be one that other members do not have yet.
-            version=max(call.version, table.version if table.count else 0),
             reads=[],
             fingerprint=run.fingerprint,
             time_ms=batch.time_ms,

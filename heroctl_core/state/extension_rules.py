@@ -10,7 +10,15 @@ from .. import limits
 from ..errors import REJECT_REASONS, StateDefect
 from .commands import CommitEffects, StageChanges
 from .compatibility import EFFECTS_VERSION
-from .extensions import PREFIX, CallStamp, Extension, Refusal, is_extension_name, run_extension
+from .extensions import (
+    PREFIX,
+    CallRules,
+    CallStamp,
+    Extension,
+    Refusal,
+    is_extension_name,
+    run_extension,
+)
 from .rows import RuleViolation, StateRows, check_row_size_within_limit, quote_field, require_text
 from .tables import Table
 
@@ -113,8 +121,9 @@ def _run_extension_or_halt(
 ) -> dict[str, bytes | None] | Refusal:
     stamp = CallStamp(rows.revision + 1, rows.time_ms, version)
     table, is_old = rows.tables[extension.section], rows.command_version < EFFECTS_VERSION
+    rules = CallRules.RELEASE_0_6 if is_old else CallRules.RELEASE_0_7
     try:
-        return run_extension(extension, table.current_rows(), payload, stamp, is_old=is_old)[0]
+        return run_extension(extension, table.current_rows(), payload, stamp, rules)[0]
     except Exception as error:
         raise StateDefect(
             f"extension {extension.name} failed at revision {stamp.revision}: {error!r}",

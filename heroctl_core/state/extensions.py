@@ -17,6 +17,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any, Final, Generic, TypeVar
 
 from ..kinds import EXTRA_SECTIONS, KINDS
@@ -59,7 +60,8 @@ class CallStamp:
         revision: The state revision right after the call. A call that reads it, or formats the
             stamp, runs again on the leader while other writes wait.
         time_ms: The cluster's time in Unix milliseconds. It never decreases from call to call.
-        version: The version of the extension on the node that made the call.
+        version: The version of the extension that the call is for. For a typed extension, that is
+            the version that encoded the command.
     """
 
     revision: int
@@ -100,6 +102,18 @@ Changes = Mapping[str, bytes | None]  # The new row for each key; None deletes t
 Apply = Callable[[TableView, bytes, CallStamp], Changes | Reply[bytes, bytes | None] | Refusal]
 
 
+class CallRules(Enum):
+    """The release whose changes a call must reproduce exactly.
+
+    A call that every member runs, now or when it replays its log, must change the same bytes on all
+    of them. It therefore keeps the rules of the release that the log entry was written for.
+    """
+
+    RELEASE_0_6 = auto()  # Changes in place, and fields with `init=False`, are lost.
+    RELEASE_0_7 = auto()  # Unknown fields are not kept.
+    CURRENT = auto()  # Only one node runs the call.
+
+
 def _do_nothing(*_: object) -> None:
     """Do nothing. This is the default for every extension hook."""
 
@@ -136,8 +150,8 @@ class Extension:
     A call that reads `stamp.revision` or changes more than 256 KiB runs again on the leader, while
     other writes wait. It needs the extension on every member.
 
-    Increase `version` when the format of the rows changes. A call waits until all voters that
-    register the extension have its version, so it can migrate the rows.
+    Increase `version` when the format of the rows changes. The first call of a version is refused
+    while a connected voter registers an older one, so it can migrate the rows.
 
     The hooks run on this node's threads and concern only this node. See docs/how-to/extensions.md.
 
@@ -183,21 +197,23 @@ class Extension:
         """The name of the extension's table in archives, watches and views."""
         return PREFIX + self.name
 
-    @property
-    def _apply_old_call(self) -> Apply:
+    def _read_call_version(self, _payload: bytes) -> int:
+        """Return the version that a call needs, and in whose format it writes rows."""
+        return self.version
+
+    def _get_apply(self, _rules: CallRules) -> Apply:
         return self.apply
 
 
 def run_extension(
-    extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp, *, is_old: bool
+    extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp, rules: CallRules
 ) -> tuple[dict[str, bytes | None] | Refusal, Reply[Any, Any] | None]:
     """Call an extension's `apply` function, and return its changes or Refusal, and any Reply.
 
-    With `is_old`, the changes must be exactly those that release 0.6.0 computes. Exceptions from
-    `apply` propagate. Any other return value, such as the None from a forgotten `return`, raises
-    TypeError or ValueError.
+    Exceptions from `apply` propagate. Any other return value, such as the None from a forgotten
+    `return`, raises TypeError or ValueError.
     """
-    returned = (extension._apply_old_call if is_old else extension.apply)(rows, payload, stamp)
+    returned = extension._get_apply(rules)(rows, payload, stamp)
     if isinstance(returned, Reply):
         return dict(returned.changes), returned
     return returned if isinstance(returned, Refusal) else dict(returned), None

@@ -1,0 +1,305 @@
+"""Find the fields of a stored value that its classes lack, and carry them over to a changed value.
+
+During a rolling deploy, or after a rollback, old code changes rows to which newer code has added
+fields. Those fields would be erased if only the loaded object were stored.
+
+Three forms of one value are compared: the `value` with its Python objects, the `stored` plain data
+that it was loaded from, and its `dumped` plain data, which has only what the classes know.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Set
+from contextlib import suppress
+from dataclasses import dataclass, field, fields, is_dataclass
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
+
+# What a converter, a validator or a codec raises for a value that it cannot handle.
+CONVERSION_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError)
+_CACHED_CLASSES: Final = 1024
+_SEQUENCES: Final = (list, tuple, deque)
+
+
+class FieldName(NamedTuple):
+    """A stored field, and the class of the objects that it belongs to."""
+
+    owner: type
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Layout:
+    """The fields that a class declares.
+
+    Attributes:
+        attributes: The attribute for each name under which a field may be stored or read.
+        typed_dict_attributes: The attributes whose annotation has a TypedDict.
+    """
+
+    attributes: dict[str, str]
+    typed_dict_attributes: frozenset[str]
+
+
+@dataclass(slots=True)
+class LoadedObject:
+    """An object or dict as it was loaded, before any code could change it.
+
+    Attributes:
+        value: The object. This reference keeps its `id` from being reused.
+        stored: The dict that it was loaded from.
+        unknown: The items of `stored` that its class does not declare.
+        children: The objects and dicts that it held, by field name or key.
+    """
+
+    value: Any
+    stored: dict[str, Any] = field(default_factory=dict)
+    unknown: dict[str, Any] = field(default_factory=dict)
+    children: dict[str, LoadedObject] = field(default_factory=dict)
+
+
+class UnknownFields:
+    """The unknown fields of the values that one piece of code has loaded.
+
+    An object gets back the fields that it was loaded with, wherever it has moved. Any other object,
+    such as a copy, gets those of the object that had its class and its field name or key. Positions
+    in a list are never matched, because an insertion would give the fields to another item.
+    """
+
+    def __init__(self) -> None:
+        self.names: dict[FieldName, list[LoadedObject]] = {}  # The objects that have each field.
+        self._by_key: dict[str, LoadedObject | None] = {}
+        self._by_id: dict[int, LoadedObject] = {}
+        self._copies: dict[int, LoadedObject] = {}  # What each restored copy has replaced.
+        self._complete_values: list[Any] = []  # They are searched only once a field is unknown.
+
+    def record(self, key: str, value: Any, stored: Any, dumped: Any) -> None:
+        """Remember the unknown fields of a value that was just loaded from `stored`."""
+        if _is_equal(stored, dumped):
+            self._complete_values.append(value)
+        else:
+            self._by_key[key] = self._record_part(value, stored, dumped, has_typed_dict=False)
+        # An object that moves here from a complete value must not pass for a copy of another one.
+        while self.names and self._complete_values:
+            for part in iterate_parts(self._complete_values.pop()):
+                self._by_id.setdefault(id(part), LoadedObject(part))
+
+    def restore(
+        self, key: str | None, value: Any, dumped: Any, read_back: Callable[[Any], object]
+    ) -> Any:
+        """Return `dumped` with the unknown fields of `value`, which replaces the value of `key`.
+
+        Without a key, the value replaces nothing, and may hold the copies of earlier values.
+
+        A field is left out if it changes what `read_back` returns for the plain data. Otherwise a
+        validator that migrates a former field would undo every change of its successor.
+        """
+        replaced = None
+        if key is None:
+            self._by_id |= self._copies
+        else:
+            replaced = self._by_key.get(key)
+        expected = read_back(dumped)
+
+        def is_harmless(plain: Any) -> bool:
+            try:
+                # If loading is not repeatable, a difference says nothing about the fields.
+                return read_back(plain) == expected or read_back(dumped) != expected
+            except CONVERSION_ERRORS:
+                return False
+
+        restored = self._merge(value, dumped, replaced, self.names.keys())
+        if is_harmless(restored):
+            return restored
+        kept: set[FieldName] = set()
+        for name in self.names:
+            if is_harmless(self._merge(value, dumped, replaced, kept | {name})):
+                kept.add(name)
+        return self._merge(value, dumped, replaced, kept)
+
+    def _record_part(
+        self, value: Any, stored: Any, dumped: Any, *, has_typed_dict: bool
+    ) -> LoadedObject | None:
+        stored = _strip_class_name(value, stored)
+        dumped = _strip_class_name(value, dumped)
+        value = _unwrap_root_model(value)
+        if isinstance(stored, list) and _is_dump_of_sequence(value, dumped):
+            stored_items = _align_items(stored, dumped)
+            for parts in zip(value, stored_items, dumped, strict=True):
+                self._record_part(*parts, has_typed_dict=has_typed_dict)
+        if not (isinstance(stored, dict) and isinstance(dumped, dict)):
+            return None
+        loaded = self._by_id[id(value)] = LoadedObject(value, stored)
+        layout = _get_layout(value)
+        # A key that an ordinary dict lacks was removed on purpose, for example by a validator.
+        if layout is not None or has_typed_dict:
+            declared = layout.attributes if layout else {}
+            for name, each in stored.items():
+                if name not in dumped and name not in declared:
+                    loaded.unknown[name] = each
+                    self.names.setdefault(FieldName(type(value), name), []).append(loaded)
+        for name, part in _name_parts(value, dumped).items():
+            if layout is not None:
+                has_typed_dict = layout.attributes.get(name) in layout.typed_dict_attributes
+            child = self._record_part(
+                part, stored.get(name), dumped[name], has_typed_dict=has_typed_dict
+            )
+            if child is not None:
+                loaded.children[name] = child
+        return loaded
+
+    def _merge(
+        self, value: Any, dumped: Any, replaced: LoadedObject | None, names: Set[FieldName]
+    ) -> Any:
+        """Return a copy of `dumped` with those unknown fields of `value` that are in `names`."""
+        content = _strip_class_name(value, dumped)
+        value = _unwrap_root_model(value)
+        merged: Any
+        if _is_dump_of_sequence(value, content):
+            merged = [self._merge(*pair, None, names) for pair in zip(value, content, strict=True)]
+        elif isinstance(content, dict):
+            loaded = self._find_origin(value, replaced)
+            merged = dict(content)
+            for name, part in _name_parts(value, content).items():
+                merged[name] = self._merge(part, content[name], loaded.children.get(name), names)
+            for name, each in loaded.unknown.items():
+                if FieldName(type(value), name) in names:
+                    merged.setdefault(name, each)
+        else:
+            return dumped
+        return merged if content is dumped else [dumped[0], merged]
+
+    def _find_origin(self, value: Any, replaced: LoadedObject | None) -> LoadedObject:
+        """Return the loaded object that `value` is or replaces, or else one without fields."""
+        if id(value) in self._by_id:
+            return self._by_id[id(value)]
+        if replaced is not None and type(replaced.value) is type(value):
+            self._copies[id(value)] = replaced
+            return replaced
+        return LoadedObject(value)
+
+
+def has_named_fields(annotation: Any) -> bool:
+    """Check whether values of a type can hold a dataclass or a pydantic model."""
+    kind = getattr(annotation, "__origin__", annotation)
+    if isinstance(kind, type) and _is_record_class(kind):
+        return True
+    return any(map(has_named_fields, get_args(annotation)))
+
+
+def iterate_parts(value: Any) -> Iterator[Any]:
+    """Yield every dataclass, pydantic model and dict in a value, including the value itself."""
+    pending = [value]
+    seen = set()  # A field that is not stored may refer back to its owner.
+    while pending:
+        part = pending.pop()
+        if id(part) in seen:
+            continue
+        seen.add(id(part))
+        if (layout := _get_layout(part)) is not None:
+            yield part
+            pending += [getattr(part, name, None) for name in layout.attributes.values()]
+        elif isinstance(part, dict):
+            yield part
+            pending += part.values()
+        elif isinstance(part, _SEQUENCES):
+            pending += part
+
+
+def _is_record_class(kind: type) -> bool:
+    return is_dataclass(kind) or hasattr(kind, "model_validate")
+
+
+def _get_layout(value: object) -> _Layout | None:
+    """Return the fields of a dataclass or pydantic model, or None for any other value."""
+    kind: Any = type(value)
+    return _build_layout(kind)
+
+
+@lru_cache(maxsize=_CACHED_CLASSES)
+def _build_layout(kind: Any) -> _Layout | None:
+    if not _is_record_class(kind):
+        return None
+    model_fields = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", {})
+    hints = {name: each.annotation for name, each in model_fields.items()}
+    if is_dataclass(kind) and not hints:
+        hints = {each.name: each.type for each in fields(kind)}
+        with suppress(NameError):  # Pydantic can resolve names that are local to a function.
+            hints = {name: hint for name, hint in get_type_hints(kind).items() if name in hints}
+    attributes = {name: name for name in hints}
+    for name, each in model_fields.items():
+        for alias in getattr(each.validation_alias, "choices", [each.validation_alias]):
+            if isinstance(alias, str):
+                attributes.setdefault(alias, name)
+        attributes[each.serialization_alias or name] = name
+    return _Layout(attributes, frozenset(name for name in hints if _has_typed_dict(hints[name])))
+
+
+def _has_typed_dict(annotation: Any) -> bool:
+    is_typed_dict = hasattr(annotation, "__required_keys__")
+    return is_typed_dict or any(map(_has_typed_dict, get_args(annotation)))
+
+
+def _name_parts(value: Any, dumped: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of an object, or the values of a dict, by their keys in `dumped`."""
+    if (layout := _get_layout(value)) is not None:
+        names = [name for name in dumped if name in layout.attributes]
+        return {name: getattr(value, layout.attributes[name], None) for name in names}
+    if not isinstance(value, dict) or len(value) != len(dumped):
+        return {}
+    if value.keys() == dumped.keys():
+        return value
+    return dict(zip(dumped, value.values(), strict=True))  # Pydantic turns other keys into text.
+
+
+def _unwrap_root_model(value: Any) -> Any:
+    while getattr(type(value), "__pydantic_root_model__", False):
+        value = value.root
+    return value
+
+
+def _strip_class_name(value: Any, plain: Any) -> Any:
+    """Return `plain` without the class name that a union stores before the value."""
+    name = type(value).__name__
+    if type(plain) is not list or len(plain) != 2 or not _is_equal(plain[0], name):
+        return plain
+    is_first_item = isinstance(value, _SEQUENCES) and value and _is_equal(value[0], name)
+    return plain if is_first_item else plain[1]
+
+
+def _is_dump_of_sequence(value: Any, dumped: Any) -> bool:
+    return isinstance(value, _SEQUENCES) and type(dumped) is list and len(value) == len(dumped)
+
+
+def _align_items(stored: list[Any], dumped: list[Any]) -> list[Any]:
+    """Return the stored item that each dumped item was loaded from, or None if that is not clear.
+
+    A validator or `__post_init__` may have sorted or filtered the list.
+    """
+    unused = dict(enumerate(stored))
+    sources: dict[int, Any] = {}
+    for index, item in enumerate(dumped):
+        source = next((at for at, each in unused.items() if _has_same_values(each, item)), None)
+        if source is not None:
+            sources[index] = unused.pop(source)
+    if len(stored) == len(dumped):
+        sources = unused | sources  # Loading has changed these items, but not moved them.
+    return [sources.get(index) for index in range(len(dumped))]
+
+
+def _has_same_values(stored: Any, dumped: Any) -> bool:
+    """Check whether two plain values agree in all the fields that both have."""
+    if isinstance(stored, dict) and isinstance(dumped, dict):
+        names = stored.keys() & dumped.keys()
+        return all(_has_same_values(stored[name], dumped[name]) for name in names)
+    if isinstance(stored, list) and isinstance(dumped, list):
+        return len(stored) == len(dumped) and all(map(_has_same_values, stored, dumped))
+    return _is_equal(stored, dumped)
+
+
+def _is_equal(first: Any, second: Any) -> bool:
+    try:
+        return bool(first == second)
+    except (TypeError, ValueError):  # A custom codec may return arrays, which have no truth value.
+        return False
