@@ -104,6 +104,14 @@ def test_access_needs_one_allow_and_no_deny(rules: list[Rule], allowed: bool) ->
     assert split.may("read", "job", "web-1") is allowed
 
 
+def test_actor_with_a_deny_rule_does_not_see_all_rows() -> None:
+    """Otherwise counts and alerts would reveal the denied rows."""
+    allow = Rule("job", "*", ("read",))
+    deny = Rule("job", "payroll", ("read",), "deny")
+    assert actor(allow).sees_all("job")
+    assert not actor(allow, deny).sees_all("job")
+
+
 def test_local_operator_needs_no_policy() -> None:
     assert OPERATOR.may("restore", "snapshot", "*")
     OPERATOR.check("delete", "acl", "operator")

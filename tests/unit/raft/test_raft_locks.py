@@ -108,6 +108,18 @@ def test_renewal_from_an_earlier_term_is_never_confirmed() -> None:
     assert bench.nodes["a"].leading and responses == []
 
 
+def test_reelected_leader_does_not_confirm_a_renewal_of_its_earlier_term() -> None:
+    """The confirming read is still pending in the new term, which has no record of the renewal."""
+    bench = Cluster()
+    responses: list[Renewal] = []
+    bench.nodes["a"].locks.renew_leases([ONE], [], responses.append)
+    bench.nodes["a"].lose_leadership("it was cut off")
+    bench.elect("a")
+    bench.run(0.5)
+    assert bench.nodes["a"].leading
+    assert responses == []
+
+
 def test_lock_that_is_being_dropped_is_not_renewed() -> None:
     bench = Cluster()
     bench.run(4.9)

@@ -207,6 +207,16 @@ def test_vote_is_sent_only_when_it_is_durable() -> None:
     assert bench.receive("b", "c", ["rv", 3, 9, 9]) == []
 
 
+def test_vote_is_sent_only_at_the_end_of_the_iteration() -> None:
+    """A node that is suspended or stops in the same iteration must be able to withhold it."""
+    bench = RaftBench()
+    node = bench.start("b", members("abc"))
+    node.receive("a", ["rv", 3, 0, 1])
+    assert bench.sent == []
+    bench.run_iteration("b")
+    assert [sent.frame for sent in bench.sent] == [["vote", 3]]
+
+
 @pytest.mark.parametrize(("letters", "calm_s"), [("a", 0.5), ("abc", 0.2)])
 def test_idle_leader_wakes_rarely(letters: str, calm_s: float) -> None:
     bench = RaftBench()

@@ -147,6 +147,20 @@ def test_duplicate_rows_and_incomplete_commits_are_rejected() -> None:
     assert machine.get("jobs", "x") is not None
 
 
+def test_commit_is_rejected_if_one_row_of_a_table_is_missing() -> None:
+    """Every table is staged, so only the fingerprints show that a row was lost."""
+    machine = running_machine()
+    view = archive_view()
+    apply(machine, StageRows("r", "", []))
+    for kind, key, row in view.rows():
+        if (kind, key) != ("jobs", "b"):
+            assert isinstance(apply(machine, StageRows("r", kind, [[key, row]])), Applied)
+    outcome = apply(machine, commit(view))
+    assert isinstance(outcome, Rejected)
+    assert "some rows of the archive were not received" in outcome.message
+    assert machine.get("jobs", "x") is not None
+
+
 @pytest.mark.parametrize(("later_ms", "taken"), [(ABANDONED_MS - 1, False), (ABANDONED_MS, True)])
 def test_second_restore_starts_only_if_the_first_is_abandoned(later_ms: int, taken: bool) -> None:
     machine = running_machine()
