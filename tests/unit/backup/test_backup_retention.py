@@ -90,6 +90,19 @@ def test_failed_restore_test_holds_backups_since_the_last_pass() -> None:
     assert plan(names, tests=[make_restore_test(Verdict.PASSED, names[0]), *tests]) == plan(names)
 
 
+def test_failed_restore_test_holds_a_later_state_despite_an_earlier_date() -> None:
+    """The clock was behind when that backup was taken, after the last test that passed."""
+    names = daily(60)
+    backdated = archive(45.5, revision=9_605)
+    tests = [
+        make_restore_test(Verdict.FAILED, names[0]),
+        make_restore_test(Verdict.PASSED, names[40], 40),
+    ]
+    found = plan([*names, backdated], tests=tests)
+    assert found.deletes == tuple(reversed(names[41:]))
+    assert "until a restore test passes" in reason(found, backdated)
+
+
 @pytest.mark.parametrize("verdict", [Verdict.ERROR, Verdict.CANNOT_TEST])
 def test_inconclusive_restore_test_is_ignored(verdict: Verdict) -> None:
     names, unknown = daily(40), make_restore_test(verdict)
@@ -238,4 +251,16 @@ def test_last_backup_of_each_period_is_kept() -> None:
         "20261031": "monthly: the last backup of 2026-10",
         "20251231": "yearly: the last backup of 2025",
         "20241231": "yearly: the last backup of 2024",
+    }
+
+
+def test_week_that_spans_the_new_year_counts_once() -> None:
+    """Counting it in both years would delete the backup of the oldest week too early."""
+    names = daily(40, newest=-20)  # The newest is from 2027-01-05.
+    found = plan(names, RetentionPolicy(1, 1, Keep(weekly=3)), now_ms=NOW_MS + 20 * DAY_MS)
+    kept = {v.name[13:21]: v.reason for v in found.verdicts if not v.delete}
+    assert kept == {
+        "20270105": "the newest verified backup",
+        "20270103": "weekly: the last backup of 2026-W53",
+        "20261227": "weekly: the last backup of 2026-W52",
     }

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
-from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
+from heroctl_core.backup.naming.names import SkipMarker, build_archive_name, build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record
 from heroctl_core.backup.pruning.segment_retention import (
     delete_within_time_limit,
@@ -16,8 +16,10 @@ from heroctl_core.backup.pruning.segment_retention import (
 )
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
+from heroctl_core.catalogue.backup_records import RetentionHold
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.change_segment import SegmentHeader
+from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.memory_storage import MemoryStorage
 
 
@@ -26,6 +28,12 @@ def segment_name(days_ago: float, cluster_id: str = OURS, generation: int = 1) -
     revision = 10_000 - int(days_ago * 10)
     head = SegmentHeader(cluster_id, ((generation, "ab" * 8),), 1, revision - 1, revision)
     return build_segment_name(head, f"{revision:064x}")
+
+
+def skip_marker_name(revision: int, cluster_id: str = OURS, generation: int = 1) -> str:
+    """Return the name of a marker for changes up to `revision` that were never uploaded."""
+    timeline = format_timeline_id(cluster_id, generation, "ab" * 8)
+    return SkipMarker(timeline, revision - 10, revision).name
 
 
 @pytest.fixture
@@ -92,6 +100,32 @@ def test_only_old_segments_of_this_cluster_are_deleted(shop: Shop, changes: Memo
         (),
         "the backup from 2026-12-13T03:00:00Z covers no stored change segments",
     )
+
+
+def test_only_old_skip_markers_of_this_cluster_are_deleted() -> None:
+    since_ms = NOW_MS - 3 * DAY_MS
+    base = build_archive_name("shop", OURS, 1, 9_970, since_ms, "ab" * 32)
+    expired = skip_marker_name(9_969)
+    markers = [
+        ListedObject(expired, 0, since_ms),
+        ListedObject(skip_marker_name(9_950), 0, since_ms + 1),
+        ListedObject(skip_marker_name(9_970), 0, since_ms),
+        ListedObject(skip_marker_name(9_950, THEIRS), 0, since_ms),
+        ListedObject(skip_marker_name(9_950, generation=2), 0, since_ms),
+    ]
+    plan = plan_segment_deletion([], base, since_ms, OURS, skip_markers=markers)
+    assert plan.deletes == (expired,)
+
+
+def test_hold_keeps_the_skip_markers_from_before_a_restore() -> None:
+    """Without its marker, a pause between the held segments would look like lost segments."""
+    base = build_archive_name("shop", OURS, 2, 9_970, NOW_MS, "ab" * 32)
+    hold = RetentionHold(generation=2, revision=9_900, restored_ms=NOW_MS - DAY_MS, policy=None)
+    before_restore = skip_marker_name(9_800)
+    after_restore = skip_marker_name(9_950, generation=2)
+    markers = [ListedObject(name, 0, NOW_MS) for name in (before_restore, after_restore)]
+    plan = plan_segment_deletion([], base, NOW_MS, OURS, hold, skip_markers=markers)
+    assert plan.deletes == (after_restore,)
 
 
 def test_listing_stops_at_the_first_retained_segment(shop: Shop) -> None:

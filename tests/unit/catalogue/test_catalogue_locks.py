@@ -91,6 +91,21 @@ def test_lock_operations_are_authorized_by_lock_name(catalogue: Catalogue) -> No
     catalogue.locks.drop("shop/a", actor=actor("write"))
 
 
+def test_write_under_a_lock_needs_write_permission_on_the_lock(
+    catalogue: Catalogue, locks: LockSession
+) -> None:
+    """A caller that may only read a lock cannot be its holder, although it sees the token."""
+    held = locks.acquire("shop/a")
+    put = catalogue.jobs.put_command("web", {})
+    jobs = Policy("jobs", (Rule("job", "*", ("write",)),))
+    reader = Actor("ci", (jobs, *actor("read").policies))
+    with pytest.raises(CommandRejected, match="ci may not write lock shop/a"):
+        catalogue.transaction([put], under=held, actor=reader)
+    holder = Actor("ci", (jobs, *actor("write").policies))
+    catalogue.transaction([put], under=held, actor=holder)
+    assert catalogue.jobs.get("web").spec == {}
+
+
 @pytest.mark.parametrize("ttl_s", [4.9, 120.1, float("inf")])
 def test_ttl_must_be_a_number_within_the_limits(locks: LockSession, ttl_s: float) -> None:
     with pytest.raises(CommandRejected, match=r"lock a: ttl_s is .*; allowed: 5 to 120"):

@@ -15,6 +15,7 @@ from heroctl_core.catalogue.access_control.tokens import derive_accessor, format
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.reads import LOCAL
 from heroctl_core.errors import CommandRejected, ReadOnly
+from heroctl_core.state.machine import StateMachine
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
@@ -33,6 +34,23 @@ def test_token_authenticates_with_its_current_policies(catalogue: Catalogue) -> 
     catalogue.acl.put_policy("ci", [])
     bot = catalogue.acl.authenticate(created.text)
     assert not bot.may("read", "job", "web-1")
+
+
+def test_token_that_is_extended_during_the_cleanup_is_kept(
+    catalogue: Catalogue, replicator: InMemoryReplicator, clock: ManualClock
+) -> None:
+    """The cleanup reads the local state, which does not have the extension yet."""
+    tokens = catalogue.acl.tokens
+    expires_ms = clock.time_ms() + 1000
+    tokens.put("extended", expires_ms=expires_ms)
+    tokens.put("forgotten", expires_ms=expires_ms)
+    view = replicator.machine.view()
+    earlier = StateMachine()
+    earlier.load(view.rows(), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
+    tokens.put("extended", expires_ms=expires_ms + 60_000)
+    replicator.fall_behind(earlier)
+    tokens.expire(expires_ms)
+    assert [token.name for token in tokens.page()] == ["extended"]
 
 
 def test_token_secret_is_not_stored(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import pytest
 
 from heroctl_core.backup.inventory.catalog import Location
-from heroctl_core.backup.storage.base import ObjectHead
+from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_progress
 from heroctl_core.errors import (
     HeroctlError,
     RecoveryError,
@@ -81,6 +81,18 @@ def fail_object(storage: VersionedStorage, failing: str, error: StorageError) ->
         return get_object(operation, name)
 
     storage._get_object = get_or_fail  # type: ignore[method-assign]
+
+
+def fail_download(storage: VersionedStorage, failing: str, error: StorageError) -> None:
+    """Fail the download of one snapshot, although its manifest can be read."""
+    get = storage.get
+
+    def get_or_fail(name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
+        if name == failing:
+            raise error
+        get(name, sink, progress)
+
+    storage.get = get_or_fail  # type: ignore[method-assign]
 
 
 @pytest.fixture
@@ -195,6 +207,38 @@ def test_unreadable_snapshot_of_a_replaced_timeline_does_not_block(site: Site) -
     site.put("a")
     site.far.store_snapshot(site.cluster)
     assert site.recover() == "a"
+
+
+def test_unreadable_segment_blocks_if_its_timeline_continued_after_it_was_replaced(
+    site: Site,
+) -> None:
+    """Two clusters were restored from one backup, and the replaced one kept taking writes."""
+    rival = restore(site.cluster, 8, 20_000)
+    rival.lineage = (*site.cluster.lineage, (3, "08" * 8))
+    site.cluster = restore(site.cluster, 7, 10_000)
+    rival.apply_random_changes(3)
+    fail_object(site.far.segments, site.far.store_segment(rival), ERRORS[1])
+    site.cluster.replaces = {get_timeline_id(rival): rival.machine.revision}
+    site.put("a")
+    site.far.store_snapshot(site.cluster)
+    assert site.recover() == "a"
+    rival.apply_random_changes(3)
+    name = site.far.store_segment(rival)
+    fail_object(site.far.segments, name, ERRORS[1])
+    assert name in site.refuse().message
+
+
+@pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
+def test_failed_download_does_not_decide_between_conflicting_timelines(
+    site: Site, error: StorageError
+) -> None:
+    """Accepting an older state does not mean accepting the state of another history."""
+    names = []
+    for seed in (7, 8):
+        recovered = restore(site.cluster, seed, 10_000)
+        names.append(site.far.store_snapshot(recovered))
+    fail_download(site.far.snapshots, names[0], error)
+    assert "conflicting timelines" in site.refuse(allow_older=True).message
 
 
 def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: Site) -> None:

@@ -162,6 +162,18 @@ def test_raft_snapshot_has_the_lock_table_only_if_locks_exist() -> None:
     assert LOCKS not in state.machine.view().kinds
 
 
+def test_lock_stays_broken_after_a_raft_snapshot_is_loaded() -> None:
+    """Otherwise a restarted node would renew the lease as the leader, and the lock never ends."""
+    state = LockedState()
+    state.send(BreakLock("invoices"))
+    dump = state.machine.dump()
+    loaded = StateMachine()
+    loaded.load_dump(
+        dump.view.rows(), dump.serialize_requests(), b"", revision=2, epoch=1, time_ms=state.time_ms
+    )
+    assert loaded.leases == {ONE: ("invoices", 15_000, True)}
+
+
 def test_online_restore_leaves_locks_unchanged() -> None:
     """Archives contain no locks, and acquiring one does not conflict with a restore."""
     state = LockedState()

@@ -178,6 +178,18 @@ def test_reseal_covers_all_versions_without_a_revision_or_event() -> None:
     assert isinstance(short, Rejected) and short.message == "secret db has 3 versions"
 
 
+def test_reseal_cannot_leave_an_earlier_version_under_a_retired_data_key() -> None:
+    """That version could not be read or reverted to after the key is removed."""
+    sender = Sender()
+    for text in (b"1", b"2"):
+        sender.send(PutSecret("db", sealed(OLD, text), {}))
+    sender.send(CloseKeyring(b"both keys", NEW))
+    outcome = sender.send(ResealSecret("db", [sealed(NEW, b"2"), sealed(OLD, b"1")]))
+    assert outcome == Rejected(
+        "conflict", "secret db was sealed by a data key that has been replaced", 3
+    )
+
+
 def test_retired_data_key_cannot_encrypt_new_values() -> None:
     """Such a value would be lost when the key is removed."""
     sender = Sender()
