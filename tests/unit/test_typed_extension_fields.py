@@ -240,14 +240,16 @@ def test_list_item_that_is_normalized_on_loading_keeps_its_field(replicas: Repli
 
 def test_member_of_a_union_keeps_its_fields_and_passes_none_to_another(replicas: Replicas) -> None:
     replicas.store(a=["User", PAID], b=["User", PAID], c=["list", [["UserModel", PAID]]])
+    replicas.store(d=["FrozenUser", PAID])
     replicas.change(
         User | FrozenUser | list[UserModel | str],
-        lambda rows: {"a": User(2), "b": FrozenUser(2), "c": ["list", *rows["c"]][::-1]},
+        lambda rows: {**rows, "a": User(2), "b": FrozenUser(2), "c": [*rows["c"], "list"]},
     )
     assert replicas.read() == {
         "a": ["User", PAID_AGAIN],
         "b": ["FrozenUser", {"visits": 2}],
         "c": ["list", [["UserModel", PAID], ["str", "list"]]],
+        "d": ["FrozenUser", PAID],
     }
 
 
