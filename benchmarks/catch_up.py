@@ -18,7 +18,7 @@ from benchmarks.client_workloads import Measurements
 from benchmarks.cluster import read_process_cpu_s, serving
 from benchmarks.load import Put, blocking
 from heroctl_core import Client
-from heroctl_core.errors import CommandRejected, HeroctlError
+from heroctl_core.errors import CommandRejected, HeroctlError, NoLeader
 
 MISSED: Final = (16, 1000)  # Clients, and writes per client, while the node is down.
 _LAST: Final = "last"
@@ -42,7 +42,7 @@ def _measure_heroctl() -> dict[str, float]:
             def has_last() -> bool:
                 try:
                     client.get(f"/v1/jobs/{_LAST}", {"consistency": "stale"})
-                except CommandRejected:
+                except (CommandRejected, NoLeader):
                     return False
                 return True
 
