@@ -97,11 +97,15 @@ def test_joining_node_is_incomplete_until_it_has_every_earlier_write(
 
 def test_state_is_complete_before_a_read_barrier_ends(bench: RaftBench) -> None:
     """The HTTP server follows a barrier with a stale read, and so does a program after `open`."""
-    node = bench.restart("b")
+    node = restart_alone(bench, "b")
     was_incomplete = []
     node.reads.submit().add_done_callback(
         lambda _: was_incomplete.append(node.machine.is_incomplete)
     )
+    node.reads.drain_inbox()
+    number = node.reads.start_read_index_request()
+    assert number is not None
+    node.reads.handle_read_index_response(number, node.core.commit_index)
     bench.run(1.0)
     assert was_incomplete == [False]
 
