@@ -148,7 +148,7 @@ class Extension:
     read-only and valid only during the call.
 
     A call that reads `stamp.revision` or changes more than 256 KiB runs again on the leader, while
-    other writes wait. It needs the extension on every member.
+    other writes wait. It needs the extension on every running member.
 
     Increase `version` when the format of the rows changes. The first call of a version is refused
     while a connected voter registers an older one, so it can migrate the rows.
