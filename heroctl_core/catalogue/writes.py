@@ -17,14 +17,19 @@ from ..base.codec import unpack
 from ..base.deadlines import limit_wait
 from ..base.request_ids import normalize_request_id
 from ..errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
-from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema
+from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema, list_members_with_older_schema
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.audit import SECURITY_KINDS, AuditNames
 from ..state.cluster_commands import CommitRestore, PutBackupRecord
 from ..state.command_kinds import can_grow_state, to_operation
 from ..state.commands import ClaimIngress, Command, Expectation, PutJobStatus
-from ..state.compatibility import ALLOCATIONS_SCHEMA, ROW_LIMIT_EXEMPT_VERSION, SCHEMA_BY_VERSION
+from ..state.compatibility import (
+    ALLOCATIONS_SCHEMA,
+    AUDIT_NAMES_VERSION,
+    ROW_LIMIT_EXEMPT_VERSION,
+    SCHEMA_BY_VERSION,
+)
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome, Rejected
@@ -267,7 +272,10 @@ class CommandWriter:
 
     def _write_with_names(self, write: PreparedWrite, names: AuditNames) -> Outcome | None:
         """Write with names for the audit log, or return None if the write must do without them."""
-        if names == AuditNames() or self._replicator.status().outdated_members:
+        if names == AuditNames():
+            return None
+        schema = SCHEMA_BY_VERSION[AUDIT_NAMES_VERSION]
+        if list_members_with_older_schema(self._replicator.status(), schema):
             return None
         write = write._replace(envelope=envelopes.add_audit_names(write.envelope, names))
         try:

@@ -63,7 +63,7 @@ def test_older_member_never_blocks_a_revocation(
             raise NotApplied("node node-2 supports only schema 10")
         return write(command, *rest)
 
-    status = replace(replicator.status(), outdated_members=known_as_outdated)
+    status = replace(replicator.status(), _schemas=tuple((name, 10) for name in known_as_outdated))
     monkeypatch.setattr(replicator, "status", lambda: status)
     monkeypatch.setattr(replicator, "write", refuse_newest_schema)
     accessor = catalogue.acl.put_token("bob").accessor
