@@ -15,6 +15,8 @@ check restores (tests/harness/simulated_backups.py). `--keys` simulates key chan
 extension calls (tests/harness/simulated_calls.py). `--rollouts` and `--without job-...` run the
 scheduler, agents and ingress writers (tests/harness/simulated_jobs.py). `--agreement` and
 `--operations` run the stages of `--backups` that use real nodes (tests/harness/simulated_site.py).
+`--majority` and `--without majority-...` keep a minority down while the members change
+(tests/harness/simulated_majority.py).
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final
+from unittest.mock import patch
 
 from heroctl_core.errors import HeroctlError
 
@@ -45,11 +48,13 @@ from .simulated_jobs import JobWorld
 from .simulated_keys import KeyWorld
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
+from .simulated_majority import MajorityWorld
 from .simulator import DEFECTS, World
 from .weakened import WITHOUT, NodeComponents
 from .weakened_backups import BACKUPS_WITHOUT, OPERATIONS_WITHOUT, remove_rule
 from .weakened_jobs import JOBS_WITHOUT, remove_job_rule
 from .weakened_locks import LOCKS_WITHOUT, LockRules
+from .weakened_majority import MAJORITY_WITHOUT, remove_majority_rule
 
 SECONDS: Final = 20.0  # Simulated seconds with faults, after which the cluster must recover.
 LOCKS_SECONDS: Final = 30.0
@@ -125,6 +130,13 @@ def run_keys(seed: int, without: str | None = None) -> Run:
     """Run the deterministic simulation of two key changes."""
     assert without is None
     return _run_machines(seed, KeyWorld, "keys")
+
+
+def run_majority(seed: int, without: str | None = None) -> Run:
+    """Run a cluster whose minority stays down. Even seeds have three founders, odd ones five."""
+    # Only a power cut of this machine could notice a missing sync of the data directories.
+    with remove_majority_rule(without), patch("os.fsync", lambda _: None):
+        return _run_machines(seed, MajorityWorld, "majority")
 
 
 def _run_machines(seed: int, create: Callable[[int, Path], GenerationWorld], name: str) -> Run:
@@ -217,6 +229,7 @@ _WORLDS: Final[dict[str, Callable[..., Run]]] = {
     "": run_seed,
     "generations": run_generations,
     "keys": run_keys,
+    "majority": run_majority,
     "locks": run_locks,
     "backups": run_backups_and_site,
     "agreement": partial(run_site, "agreement"),
@@ -249,7 +262,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--without",
         choices=sorted(
             {*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, *JOBS_WITHOUT, FENCING}
-            | {*OPERATIONS_WITHOUT}
+            | {*OPERATIONS_WITHOUT, *MAJORITY_WITHOUT}
         ),
         help="remove a safeguard",
     )
@@ -288,6 +301,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--keys", dest="world", action="store_const", const="keys", help="simulate key changes"
     )
     parser.add_argument(
+        "--majority", dest="world", action="store_const", const="majority",
+        help="check that every operation works while a minority stays down",
+    )  # fmt: skip
+    parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
     parser.add_argument(
@@ -305,6 +322,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     safeguard_world = "calls" if options.without in CALLS_WITHOUT else safeguard_world
     safeguard_world = "rollouts" if options.without in JOBS_WITHOUT else safeguard_world
     safeguard_world = "operations" if options.without in OPERATIONS_WITHOUT else safeguard_world
+    safeguard_world = "majority" if options.without in MAJORITY_WITHOUT else safeguard_world
     if safeguard_world == "backups" and options.world in _SITE_WORLDS.values():
         safeguard_world = options.world
     world = options.world or ("" if options.without in {None, *WITHOUT} else safeguard_world)

@@ -20,7 +20,7 @@ from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.members.membership import Configuration
-from heroctl_core.raft.node import RaftNode
+from heroctl_core.raft.node import ENTRIES_KEPT_AFTER_COMPACTION, RaftNode
 from heroctl_core.state.machine import DumpState, StateMachine
 
 from .crash_disk import PowerCut
@@ -80,6 +80,9 @@ class Member:
 
     `node` and `generations` exist only while its process runs.
     """
+
+    timing = Timing(1.0)
+    kept_entries = ENTRIES_KEPT_AFTER_COMPACTION
 
     def __init__(self, world: GenerationWorld, name: str, directory: Path) -> None:
         self.world = world
@@ -151,14 +154,15 @@ class Member:
         world = self.world
         directory = self.directory = self.lock_directory()
         directory.step = world.maybe_kill_process
-        others = {m.name: m.address for m in world.members.values() if m is not self}
-        settings = RaftSettings(
-            self.name, CLUSTER, "key", listen=self.address, peers=others, expect=3
-        )
         self.generations = GenerationActions(
-            self, directory, settings, self.address, decide=world.fencing.decide
+            self, directory, self.build_settings(), self.address, decide=world.fencing.decide
         )
         self.reopen()
+
+    def build_settings(self) -> RaftSettings:
+        """Return the configuration with which the process starts."""
+        others = {m.name: m.address for m in self.world.members.values() if m is not self}
+        return RaftSettings(self.name, CLUSTER, "key", listen=self.address, peers=others, expect=3)
 
     def stop(self) -> None:
         """Kill the process and keep its disk."""
@@ -219,6 +223,7 @@ class Member:
         if disk.log.dump is not None:
             stored = disk.dumps.stored[disk.log.dump.name]
             machine, configuration = load_dump(machine, stored.state), stored.configuration
+        machine.register(self.running.settings.extensions)
         return RaftNode(
             directory.member_id,
             log=disk.log,  # type: ignore[arg-type]
@@ -231,10 +236,11 @@ class Member:
             configuration=configuration,
             clock=world,
             rng=random.Random(world.rng.getrandbits(64)),
-            timing=Timing(1.0),
+            timing=self.timing,
             send=lambda target, frame: world.links.send(self, target, frame),
             flush=lambda: None,
             wake=lambda: None,
+            kept_entries=self.kept_entries,
         )
 
     def run_action(self, action: Callable[[], object]) -> None:

@@ -6,11 +6,13 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
 import pytest
 
+from heroctl_core.raft.network.handshake import PeerClassification, Relation
 from tests.harness.simulate import FENCING, main, run_generations, run_seeds
 from tests.harness.simulated_generations import GenerationWorld
 from tests.harness.simulated_member import Member
@@ -61,6 +63,20 @@ def test_scratch_restore_does_not_change_healthy_clusters_term(tmp_path: Path) -
     assert world.run_until(
         lambda: world.checks.has_converged(three), 1.0
     )  # an entry may be under way
+    world.close()
+
+
+def test_older_schema_is_known_before_the_members_first_frame(tmp_path: Path) -> None:
+    """Until then, a node assumes the previous release, and could propose too new a command."""
+    world = GenerationWorld(1, tmp_path)
+    world.faults_stopped = True
+    for member in world.members.values():
+        world.boot(member)
+    assert world.run_until(lambda: world.checks.has_converged(world.running_members), 20.0)
+    member, other, _ = world.running_members
+    hello = replace(other.running.build_hello(), schema=10)
+    member.running.handle_hello(None, hello, PeerClassification(Relation.PEER), world.now_s)
+    assert member.node is not None and member.node.get_schema(hello.member_id) == 10
     world.close()
 
 

@@ -33,7 +33,7 @@ from heroctl_core import (
 from heroctl_core.orchestration import Scheduler
 
 TOTAL = "total"
-STAMPED = "call/stamped"  # This writer's calls read the revision, so 0.7.0 runs them on every node.
+STAMPED = "call/stamped"  # This writer's calls read the revision, so the leader runs them.
 STOPPED_WRITING = "the program has stopped writing"
 _SIGNALS = {signal.SIGTERM, signal.SIGUSR1}
 _PAUSE_S = 0.1  # between the writes of one thread
