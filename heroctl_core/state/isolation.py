@@ -11,6 +11,7 @@ is no lock, so readers never wait and never delay the apply thread.
 
 from __future__ import annotations
 
+import zlib
 from typing import Final
 
 from .table_view import PART_COUNT, Part, part_index_for_key
@@ -79,7 +80,8 @@ class CommittedState:
         """Return one encoded row, or None."""
         while True:
             checkpoint = self.checkpoint
-            row = checkpoint.tables[kind].get(key)
+            # `Table.get` is inlined, because every stale read takes this path.
+            row = checkpoint.tables[kind].parts[zlib.crc32(key.encode()) % PART_COUNT].get(key)
             if checkpoint.old_rows:
                 row = checkpoint.old_rows.get((kind, key), row)
             if self.checkpoint is checkpoint:
