@@ -372,8 +372,9 @@ class _DecodedRows(Mapping[str, R]):
 
     def _record_overwritten_row(self, key: str) -> None:
         """Read a row that `apply` overwrites unread, perhaps with a copy that the caller made."""
-        # An invalid key is refused later, and a row that cannot be read may be replaced.
-        with suppress(*CONVERSION_ERRORS, UnsupportedVersion):
+        # An invalid key is refused later. The user's classes and codec may reject a row with any
+        # exception, and a call must be able to repair that row by replacing it.
+        with suppress(Exception):
             if (row := self._rows.get(key)) is not None:
                 self._record_unknown_fields(key, row, *self._load(row))
 

@@ -9,7 +9,7 @@ that it was loaded from, and its `dumped` plain data, which has only what the cl
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, is_dataclass
@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, get_args, get_type_hints
 CONVERSION_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError)
 _CACHED_CLASSES: Final = 1024
 _SEQUENCES: Final = (list, tuple, deque)
+_SCALARS: Final = (str, bytes, int, float, type(None))
 
 
 class FieldName(NamedTuple):
@@ -277,15 +278,39 @@ def _align_items(stored: list[Any], dumped: list[Any]) -> list[Any]:
 
     A validator or `__post_init__` may have sorted or filtered the list.
     """
+    # Comparing every pair of items would take seconds for a long list.
+    names = _list_shared_scalar_fields([*stored, *dumped])
+    candidates: dict[object, deque[int]] = defaultdict(deque)
+    for index, item in enumerate(stored):
+        candidates[_summarize(item, names)].append(index)
     unused = dict(enumerate(stored))
     sources: dict[int, Any] = {}
     for index, item in enumerate(dumped):
-        source = next((at for at, each in unused.items() if _has_same_values(each, item)), None)
+        similar = candidates[_summarize(item, names)]
+        source = next((at for at in similar if _has_same_values(stored[at], item)), None)
         if source is not None:
+            similar.remove(source)
             sources[index] = unused.pop(source)
     if len(stored) == len(dumped):
         sources = unused | sources  # Loading has changed these items, but not moved them.
     return [sources.get(index) for index in range(len(dumped))]
+
+
+def _list_shared_scalar_fields(items: list[Any]) -> list[str]:
+    """Return the names under which every dict among `items` has a scalar."""
+    names = [
+        {name for name, value in item.items() if isinstance(value, _SCALARS)}
+        for item in items
+        if isinstance(item, dict)
+    ]
+    return list(set.intersection(*names)) if names else []
+
+
+def _summarize(item: Any, names: list[str]) -> object:
+    """Return a hashable value that is equal for all items that have the same values."""
+    if isinstance(item, dict):
+        return tuple(item[name] for name in names)
+    return item if isinstance(item, _SCALARS) else None
 
 
 def _has_same_values(stored: Any, dumped: Any) -> bool:

@@ -24,7 +24,9 @@ from .tables import Table
 
 T = TypeVar("T")
 
-_READ_KEYS: Final = 256  # A call that reads more depends on the whole table instead.
+# A call that reads more depends on the whole table instead. A typed extension also reads each row
+# that it writes, which must not make a large write conflict with calls for other rows.
+_READ_KEYS: Final = 256 + limits.TRANSACTION_OPERATIONS
 _FAILURE_CHARACTERS: Final = 200
 _RESERVED_FRAMES: Final = 50  # More than the engine has on its stack when it applies a command.
 

@@ -22,10 +22,11 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
-from heroctl_core import CallStamp, Invalid, Reply, TypedExtension, TypedTable
+from heroctl_core import CallStamp, Invalid, Reply, TypedExtension, TypedTable, limits
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.state.call_effects import run_call
 from heroctl_core.state.commands import CallExtension, CommitEffects
 from heroctl_core.state.compatibility import EFFECTS_VERSION
 from heroctl_core.state.envelope import Envelope, encode, replace_command
@@ -138,6 +139,59 @@ def test_row_that_is_overwritten_unread_keeps_it(replicas: Replicas, kind: type)
     replicas.store(ann=PAID, damaged="text")
     replicas.change(kind, lambda _: dict.fromkeys(("ann", "bob", "damaged"), kind(visits=2)))
     assert replicas.read() == {"ann": PAID_AGAIN, "bob": {"visits": 2}, "damaged": {"visits": 2}}
+
+
+@dataclass
+class CheckedUser:
+    visits: int
+
+    def __post_init__(self) -> None:
+        assert self.visits >= 0
+
+
+def test_row_that_its_class_rejects_can_be_overwritten(replicas: Replicas) -> None:
+    replicas.store(ann={"visits": -1})
+    replicas.change(CheckedUser, lambda _: {"ann": CheckedUser(2)})
+    assert replicas.read() == {"ann": {"visits": 2}}
+
+
+def test_largest_overwrite_depends_only_on_its_own_rows() -> None:
+    changes = {str(number): User() for number in range(limits.TRANSACTION_OPERATIONS)}
+    extension = TypedExtension("t", lambda *_: changes, row_type=User)
+    call = CallExtension("t", 1, pack_canonical(None))
+    run = run_call(extension, call, Table("ext-t"), CallStamp(1, 1, 1), CallRules.CURRENT)
+    assert len(run.effects.changes) == len(changes)
+    assert run.effects.fingerprint is None
+
+
+@dataclass
+class Tag:
+    text: str
+
+    def __post_init__(self) -> None:
+        self.text = self.text.lower()
+
+
+@dataclass
+class Tags:
+    objects: list[Tag]
+    texts: list[str]
+
+    def __post_init__(self) -> None:
+        self.texts = [text.lower() for text in self.texts]
+
+
+def test_reading_a_list_that_loading_changes_takes_linear_work() -> None:
+    extension = TypedExtension("t", lambda rows, *_: {"row": rows["row"]}, row_type=Tags)
+
+    def count_work(length: int) -> int:
+        texts = [f"TAG{number}" for number in range(length)]
+        table = Table("ext-t")
+        table.put("row", pack_canonical({"objects": [{"text": t} for t in texts], "texts": texts}))
+        arguments = (table.view(), pack_canonical(None), CallStamp(1, 1, 1), CallRules.CURRENT)
+        return count_calls(lambda: run_extension(extension, *arguments))
+
+    assert count_work(200) < 2.2 * count_work(100)
 
 
 @pytest.mark.parametrize("kind", USERS)

@@ -58,7 +58,7 @@ def apply(rows: TableView, payload: bytes, stamp: CallStamp) -> Any:
         "need": lambda: {} if rows.get(key) else Refusal("not_found", "absent"),
         "count": lambda: Reply({}, b"%d" % rows.count),
         "list": lambda: Reply({}, b"%d" % len(list(rows.by_name()))),
-        "probe": lambda: Reply({}, b"%d" % sum(bool(rows.get(str(n))) for n in range(300))),
+        "probe": lambda: Reply({}, b"%d" % sum(bool(rows.get(str(n))) for n in range(800))),
         "time": lambda: Reply({}, b"%d" % stamp.time_ms),
         "revision": lambda: {key: b"%d" % stamp.revision},
         "revision-reply": lambda: Reply({}, b"%d" % stamp.revision),
