@@ -43,6 +43,26 @@ def test_generations_keep_all_invariants(seed: int) -> None:
     assert run.violation is None, run.command()
 
 
+def test_dialing_a_silent_member_again_does_not_count_as_contact(tmp_path: Path) -> None:
+    """A voter that accepts connections but cannot dial must still be reported as silent."""
+    world = GenerationWorld(1, tmp_path)
+    world.faults_stopped = True
+    for member in world.members.values():
+        world.boot(member)
+    assert world.run_until(lambda: world.checks.has_converged(world.running_members), 20.0)
+    member, silent, _ = world.running_members
+    hello = silent.running.build_hello()
+    node = member.node
+    assert node is not None and hello.member_id in node.connected
+    last_frame_s = node.last_contact_s[hello.member_id]
+    later_s = world.now_s + 10
+    member.running.handle_hello(silent.address, hello, PeerClassification(Relation.PEER), later_s)
+    assert node.last_contact_s[hello.member_id] == last_frame_s
+    member.running.handle_hello(None, hello, PeerClassification(Relation.PEER), later_s)
+    assert node.last_contact_s[hello.member_id] == later_s
+    world.close()
+
+
 def test_scratch_restore_does_not_change_healthy_clusters_term(tmp_path: Path) -> None:
     world = GenerationWorld(1, tmp_path)
     world.faults_stopped = True

@@ -181,11 +181,16 @@ class GenerationActions:
         if remote.left:
             self.directory.record_departures(remote.left)
         same_generation = judgement.relation in (Relation.PEER, Relation.SUSPENDED_PEER)
-        if same_generation and self.host.node is not None:
-            self.host.node.last_contact_s[remote.member_id] = now_s
+        node = self.host.node
+        if same_generation and node is not None:
+            # A silent member is dialed again and again. If it only accepts connections, it sends
+            # no frame, and those handshakes must not hide its silence from the status and alerts.
+            is_redial = address is not None and remote.member_id in node.connected
+            if not is_redial:
+                node.last_contact_s[remote.member_id] = now_s
             # From its first frame on, a member must get no command or call that it cannot apply.
-            self.host.node.schemas[remote.member_id] = remote.schema
-            self.host.node.extensions[remote.member_id] = dict(remote.extensions)
+            node.schemas[remote.member_id] = remote.schema
+            node.extensions[remote.member_id] = dict(remote.extensions)
         if same_generation and remote.confirmed and not self.confirmed:
             markers.confirm_generation(self.directory, f"reported by node {remote.name}")
         if same_generation and remote.lock_pause_ms is not None:
