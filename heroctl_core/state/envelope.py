@@ -163,11 +163,16 @@ def read_written_extension_versions(data: bytes) -> dict[str, int]:
     if KINDS.get(data[1]) is CommitEffects:
         name, version = decode_parts(data)[6][:2]
         return {PREFIX + name: version}
-    if KINDS.get(data[1]) is not CommitRestore:
+    if not is_restore_commit(data):
         return {}
     # An older body ends with `paused` or with `seen`, whose values are bytes.
     versions = decode_parts(data)[6][:7][-1]
     return versions if is_version_map(versions) else {}
+
+
+def is_restore_commit(data: bytes) -> bool:
+    """Check whether an encoded command commits an online restore."""
+    return KINDS.get(data[1]) is CommitRestore
 
 
 def is_version_map(value: object) -> TypeGuard[dict[str, int]]:

@@ -69,8 +69,10 @@ def find_compatibility_error(
             members = _exclude_down_members(members, configuration, is_down)
         return _find_extension_error(*extension, members, extensions)
     for kind, version in envelope.read_written_extension_versions(command).items():
-        if get_table_version(kind) >= version:
-            continue  # An older member has already lost the use of this table.
+        # An older member has already lost the use of such a table, and only stores its rows. A
+        # restore would stop that member, so it is always checked.
+        if get_table_version(kind) >= version and not envelope.is_restore_commit(command):
+            continue
         name = kind.removeprefix(PREFIX)
         # A node that has not registered the extension only stores its rows.
         outdated = {

@@ -173,6 +173,17 @@ def test_restore_waits_for_voters_with_an_older_extension(
     assert (refusal and refusal.message) == (words if is_refused else None)
 
 
+def test_restore_is_checked_even_if_the_table_already_has_its_version() -> None:
+    """The commit would stop a running voter with an older version."""
+    command = CommitRestore("r", 1, 1, {}, versions={"ext-flags": 2})
+    restore = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", command))
+    extensions = {"a": HAS, "b": OLD_FLAGS, "c": HAS}
+    refusal = find_compatibility_error(
+        restore, ABC, UPGRADED, extensions, get_table_version=lambda _: 2
+    )
+    assert refusal is not None and "node node-b has version 1" in refusal.message
+
+
 EFFECTS = encode_skipped_call(CALL)
 LEADER_CALL = envelope.replace_command(CALL, CallExtension("flags", 2, b"x"))
 OLD_FLAGS: dict[str, Any] = {"flags": 1}
