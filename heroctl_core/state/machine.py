@@ -286,7 +286,10 @@ class StateMachine:
 
     @property
     def active_restore(self) -> tuple[str, int] | None:
-        """The id of the online restore in progress and the time of its latest rows, or None."""
+        """The id of the online restore in progress and the time of its latest rows, or None.
+
+        For other threads, this is only a hint: it changes shortly before its command has finished.
+        """
         return staging.get_active_restore(self._rows)
 
     def capture_view_on_restore(self, restore: str) -> None:

@@ -255,8 +255,8 @@ class RaftLog(LogState):
     def set_commit(self, index: int) -> None:
         """Set the commit index, to be stored with the next frame.
 
-        The stored value never exceeds the last index. It is only a hint that saves work after a
-        restart, so losing it is harmless.
+        The stored value never exceeds the last index. Losing it loses no write: after a restart,
+        stale reads then show an earlier revision until the node hears from a leader.
         """
         self.commit_index = index
 
