@@ -27,6 +27,7 @@ from heroctl_core.errors import (
     EpochChanged,
     HeroctlError,
     NodeFault,
+    NotApplied,
     RightsChanged,
     Unreachable,
     UsageError,
@@ -421,7 +422,8 @@ def _stream_watch_events(
                     yield event
         except RightsChanged:
             continue  # Reconnect, so that the watch uses the new permissions.
-        except (Unreachable, WatchEnded, NodeFault) as error:
+        # A node that has restarted raises NotApplied until it has its state again.
+        except (Unreachable, WatchEnded, NodeFault, NotApplied) as error:
             if not has_started or cursor is None or isinstance(error, Compacted | EpochChanged):
                 raise
             if disconnected_at_s is None:

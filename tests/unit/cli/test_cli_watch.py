@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
+from itertools import count
 from typing import Any
 
 import pytest
 
 from heroctl_cli import resource
-from heroctl_core import limits
+from heroctl_core import Client, limits
 from heroctl_core.catalogue.watching.registry import Watches
 from heroctl_core.catalogue.watching.watch import Watch
-from heroctl_core.errors import HeroctlError, NodeFault, RightsChanged
+from heroctl_core.errors import EpochChanged, HeroctlError, NodeFault, NoLeader, RightsChanged
 from heroctl_core.state import events
 from tests.harness.memory_node import ServedNode
+from tests.harness.polling import DEADLINE_S
 
 
 @pytest.fixture(autouse=True)
@@ -67,6 +69,26 @@ def test_watch_that_resumes_inside_a_transaction_prints_each_change_once(
     monkeypatch.setattr(served.node.watches, "open", open_and_break)
     done = cli("job", "watch", "--since", "1.3")
     assert done.out.splitlines() == [f"put job {name}: revision 4" for name in "abc"]
+
+
+def test_watch_waits_for_a_restarted_node_that_lacks_its_state(
+    served: ServedNode, cli: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resource, "RECONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(resource, "_RECONNECT_DELAY_S", 0.0)
+    end_watches_with(served, monkeypatch, NodeFault("restarting"), EpochChanged("the test ends"))
+    stream_events = Client.stream_events
+    attempts = count(1)
+
+    def refuse_second_attempt(client: Client, *args: Any) -> Any:
+        if next(attempts) == 2:
+            served.node.jobs.put("later", {})
+            raise NoLeader("this node has not received the cluster's state")
+        return stream_events(client, *args)
+
+    monkeypatch.setattr(Client, "stream_events", refuse_second_attempt)
+    done = cli("job", "watch", "--since", "1.2")
+    assert done.out.splitlines() == ["delete job web: revision 3", "put job later: revision 4"]
 
 
 def test_each_change_is_one_line_and_the_end_has_a_resume_hint(
