@@ -18,7 +18,7 @@ from click.core import ParameterSource
 
 from heroctl_core import Answer, Client
 from heroctl_core.client.typed_api import SendRead, TypedApi
-from heroctl_core.errors import ConfigError, NotApplied, Unreachable, UsageError
+from heroctl_core.errors import ConfigError, NotApplied, NotFound, Unreachable, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
 from heroctl_core.toolkit import discovery
 from heroctl_core.toolkit.text import shell_quote
@@ -280,7 +280,11 @@ def allow_stale_reads(client: Client) -> TypedApi:
         try:
             return send(query)
         except NotApplied as error:
-            response = send(stale_query)
+            try:
+                response = send(stale_query)
+            except NotFound:  # The node may be far behind, or have lost its data.
+                warn(f"searched only the possibly stale data of one node: {error.message}")
+                raise
             is_stale = response.age_s is not None
             age = f", {response.age_s:.1f} s old" if is_stale else ""
             # The reason comes last, because it may end in a command that the user will copy.

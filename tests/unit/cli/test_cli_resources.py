@@ -146,6 +146,15 @@ def test_empty_name_and_empty_token_file_are_reported(
     assert done.code == 2 and f"HEROCTL_TOKEN_FILE {file} is empty" in done.err, done.err
 
 
+def test_row_that_is_missing_without_a_quorum_has_a_staleness_warning(
+    served: ServedNode, cli: Any
+) -> None:
+    served.node.replicator.go_read_only()
+    done = cli("job", "get", "missing")
+    assert done.code == 6
+    assert done.err.startswith("warning: searched only the possibly stale data of one node")
+
+
 def test_reads_without_quorum_succeed_with_a_staleness_warning(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
