@@ -45,27 +45,30 @@ class _Layout:
 
 @dataclass(slots=True)
 class LoadedObject:
-    """An object or dict as it was loaded, before any code could change it.
+    """An object, dict or list as it was loaded, before any code could change it.
 
     Attributes:
         value: The object. This reference keeps its `id` from being reused.
         stored: The dict that it was loaded from.
         unknown: The items of `stored` that its class does not declare.
-        children: The objects and dicts that it held, by field name or key.
+        children: The objects, dicts and lists that it held, by field name or key.
+        items: For a list, its objects, dicts and lists, by the `repr` of their known fields.
     """
 
     value: Any
     stored: dict[str, Any] = field(default_factory=dict)
     unknown: dict[str, Any] = field(default_factory=dict)
     children: dict[str, LoadedObject] = field(default_factory=dict)
+    items: dict[str, list[LoadedObject]] = field(default_factory=dict)
 
 
 class UnknownFields:
     """The unknown fields of the values that one piece of code has loaded.
 
     An object gets back the fields that it was loaded with, wherever it has moved. Any other object,
-    such as a copy, gets those of the object that had its class and its field name or key. Positions
-    in a list are never matched, because an insertion would give the fields to another item.
+    such as a copy, gets those of the object that had its class and its field name or key. In a
+    list, it gets those of an equal item, so that a deep copy keeps them. Positions are never
+    matched, because an insertion would give the fields to another item.
     """
 
     def __init__(self) -> None:
@@ -126,9 +129,7 @@ class UnknownFields:
         dumped = _strip_class_name(value, dumped)
         value = _unwrap_root_model(value)
         if isinstance(stored, list) and _is_dump_of_sequence(value, dumped):
-            stored_items = _align_items(stored, dumped)
-            for parts in zip(value, stored_items, dumped, strict=True):
-                self._record_part(*parts, has_typed_dict=has_typed_dict)
+            return self._record_list(value, stored, dumped, has_typed_dict=has_typed_dict)
         if not (isinstance(stored, dict) and isinstance(dumped, dict)):
             return None
         loaded = self._by_id[id(value)] = LoadedObject(value, stored)
@@ -150,6 +151,16 @@ class UnknownFields:
                 loaded.children[name] = child
         return loaded
 
+    def _record_list(
+        self, value: Any, stored: list[Any], dumped: list[Any], *, has_typed_dict: bool
+    ) -> LoadedObject:
+        loaded = LoadedObject(value)
+        for item, source, known in zip(value, _align_items(stored, dumped), dumped, strict=True):
+            child = self._record_part(item, source, known, has_typed_dict=has_typed_dict)
+            if child is not None:
+                loaded.items.setdefault(repr(known), []).append(child)
+        return loaded
+
     def _merge(
         self, value: Any, dumped: Any, replaced: LoadedObject | None, names: Set[FieldName]
     ) -> Any:
@@ -158,7 +169,11 @@ class UnknownFields:
         value = _unwrap_root_model(value)
         merged: Any
         if _is_dump_of_sequence(value, content):
-            merged = [self._merge(*pair, None, names) for pair in zip(value, content, strict=True)]
+            originals = self._match_copied_items(value, content, replaced)
+            merged = [
+                self._merge(item, content[index], originals.get(index), names)
+                for index, item in enumerate(value)
+            ]
         elif isinstance(content, dict):
             loaded = self._find_origin(value, replaced)
             merged = dict(content)
@@ -170,6 +185,24 @@ class UnknownFields:
         else:
             return dumped
         return merged if content is dumped else [dumped[0], merged]
+
+    def _match_copied_items(
+        self, value: Any, dumped: list[Any], replaced: LoadedObject | None
+    ) -> dict[int, LoadedObject]:
+        """Return the loaded item that each copy in a list equals, by the index of the copy."""
+        if replaced is None or not replaced.items:
+            return {}
+        present = set(map(id, value))
+        copies: dict[str, list[int]] = defaultdict(list)
+        for index, item in enumerate(value):
+            if id(item) not in self._by_id:
+                copies[repr(dumped[index])].append(index)
+        originals: dict[int, LoadedObject] = {}
+        for text, indexes in copies.items():
+            equal = [each for each in replaced.items.get(text, ()) if id(each.value) not in present]
+            if len(equal) == len(indexes):  # Otherwise it is not clear which item was copied.
+                originals.update(zip(indexes, equal, strict=True))
+        return originals
 
     def _find_origin(self, value: Any, replaced: LoadedObject | None) -> LoadedObject:
         """Return the loaded object that `value` is or replaces, or else one without fields."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping
+from copy import deepcopy
 from dataclasses import dataclass, field, make_dataclass, replace
 from itertools import count
 from typing import Annotated, Any, Literal
@@ -256,12 +257,13 @@ def test_nested_copies_are_matched_by_field_name_and_key(
 
 
 @pytest.mark.parametrize(("holder", "kind"), NESTINGS)
-def test_list_items_are_matched_only_by_identity(
+def test_list_items_are_never_matched_by_position(
     replicas: Replicas, holder: str, kind: Any
 ) -> None:
     def reorder(rows: Mapping[str, Any]) -> Any:
         first, second, third = rows["a"].part
-        items = [kind(visits=9), third, set_in_place(first, visits=7), copy_with(second)]
+        items = [kind(visits=9), third, set_in_place(first, visits=7)]
+        items += [copy_with(second), copy_with(second, visits=8)]
         return {"a": copy_with(rows["a"], part=items)}
 
     replicas.store(a={"part": [{"visits": number, "plan": str(number)} for number in range(3)]})
@@ -270,8 +272,36 @@ def test_list_items_are_matched_only_by_identity(
         {"visits": 9},
         {"visits": 2, "plan": "2"},
         {"visits": 7, "plan": "0"},
-        {"visits": 1},
+        {"visits": 1, "plan": "1"},
+        {"visits": 8},
     ]
+
+
+@pytest.mark.parametrize(("holder", "kind"), NESTINGS)
+def test_deep_copy_keeps_the_fields_of_unchanged_list_items(
+    replicas: Replicas, holder: str, kind: Any
+) -> None:
+    def append_to_copy(rows: Mapping[str, Any]) -> Any:
+        row = deepcopy(rows["a"])
+        row.part.append(kind(visits=9))
+        return {"a": row}
+
+    items = [{"visits": 1, "plan": "a"}, {"visits": 1, "plan": "b"}, {"visits": 2, "plan": "c"}]
+    replicas.store(a={"part": items})
+    replicas.change(define_holder(holder, list[kind]), append_to_copy)
+    assert replicas.read()["a"]["part"] == [*items, {"visits": 9}]
+
+
+def test_copy_of_one_of_several_equal_items_gets_no_fields(replicas: Replicas) -> None:
+    replicas.store(a=[{"visits": 1, "plan": "a"}, {"visits": 1, "plan": "b"}])
+    replicas.change(list[User], lambda rows: {"a": deepcopy(rows["a"])[1:]})
+    assert replicas.read() == {"a": [{"visits": 1}]}
+
+
+def test_new_item_gets_no_fields_from_an_equal_one_that_stays(replicas: Replicas) -> None:
+    replicas.store(a=[PAID])
+    replicas.change(list[User], lambda rows: {"a": [User(1), *rows["a"]]})
+    assert replicas.read() == {"a": [{"visits": 1}, PAID]}
 
 
 def test_list_that_is_sorted_and_filtered_on_loading_keeps_each_field_with_its_item(
