@@ -122,6 +122,7 @@ def observe_each_line(command: Command) -> tuple[Outcome, list[dict[object, obje
             assert not machine.history.read_after(revision, 10)
 
     outcome = interleave(partial(apply, machine, command), observe, "line")
+    observe()  # A compiled state machine has no lines to observe.
     assert states[-1] == read_as_another_thread(finished, addresses)
     return outcome, [state for state, _ in groupby(states)]
 
