@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final
+from typing import Any, Final
 from unittest.mock import patch
 
 from heroctl_core.catalogue import reads
+from heroctl_core.raft import node as node_module
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations.neighbours import PeerTracker, RaftSettings
 from heroctl_core.raft.members import compatibility, roster
@@ -48,10 +49,16 @@ def _replace_once_per_silence(
     return has_fallen_silent or incoming_opened_s > outgoing.opened_s + detector.timeout_s
 
 
+def _check_every_write(*arguments: Any, **options: Any) -> object:
+    """Check the members' extension versions even if the table already has the version."""
+    options["get_table_version"] = lambda _: 0
+    return compatibility.find_compatibility_error(*arguments, **options)
+
+
 MAJORITY_WITHOUT: Final[dict[str, tuple[object, str, object]]] = {
     "majority-schema": (compatibility, "PREVIOUS_RELEASE_SCHEMA", OLDEST_SCHEMA),
     "majority-extensions": (roster, "is_member_down", lambda *_: False),
-    "majority-first-write": (RaftNode, "_get_table_version", lambda *_: 0),
+    "majority-first-write": (node_module, "find_compatibility_error", _check_every_write),
     "majority-dialing": (
         PeerTracker,
         "get_peer_addresses",

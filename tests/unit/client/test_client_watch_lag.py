@@ -6,7 +6,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from heroctl_core import Client, Compacted, Unreachable
+from heroctl_core import Change, Client, Compacted, Unreachable
 from heroctl_core.client.blocking import watching
 from heroctl_core.client.wire import ServerSentEvent
 
@@ -20,12 +20,15 @@ def make_stream(*ages_s: float | None, then: str) -> Mock:
 
 def read_first_change(*streams: Mock | Exception) -> tuple[object, Mock]:
     calls = Mock(open_event_stream=Mock(side_effect=streams))
-    return next(iter(watching.Watch(calls, "jobs/", None, 1).begin())), calls
+    return next(iter(watching.Watch(calls, "jobs/", None, 1).begin())).name, calls
 
 
 @pytest.fixture(autouse=True)
 def skip_parsing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "parse_change", str)
+    def build_change(name: str) -> Change:
+        return Change("1.8", 8, "put", "job", name, None)
+
+    monkeypatch.setattr(watching, "parse_change", build_change)
 
 
 @pytest.mark.parametrize("age_s", [11, None])
