@@ -143,6 +143,12 @@ class Connections(Links):
         outgoing = self._get_endpoint(source).outgoing
         if replaced := outgoing.get(target_hello.member_id):
             self._world.stats["connections replaced"] += 1
+            # An orderly close, unlike a reset, delivers the frames that were already sent.
+            receiver = self._get_endpoint(target)
+            receiver.inbox = [
+                (connection if carrier is replaced else carrier, data)
+                for carrier, data in receiver.inbox
+            ]
             self._close(replaced, source)
         outgoing[target_hello.member_id] = connection
         assert source.node is not None

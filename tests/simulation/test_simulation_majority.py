@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 run_once = cache(run_majority)
 
 SEEDS = range(8)
+REPLACED_DURING_A_READ = 1781
 # For each rule, the seed at which the search for a failure starts, and the expected violation.
 FAILURES = {
     "majority-schema": (1, "has not been contacted yet"),
@@ -27,7 +28,7 @@ FAILURES = {
 }
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS, REPLACED_DURING_A_READ])
 def test_majority_serves_every_operation(seed: int) -> None:
     run = run_once(seed)
     assert run.violation is None, run.command()
