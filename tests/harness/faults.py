@@ -36,7 +36,9 @@ from .linearizability import State
 from .list_load import ListLoad
 from .transaction_load import TransactionLoad, TransactionReport
 
-RECOVERY_S: Final = 30.0  # A healed cluster must serve again within this time.
+# A healed cluster must serve again within this time. A node that has lost its disk needs 20 s of it
+# to replace its former self, and each new leader starts that wait again.
+RECOVERY_S: Final = 50.0
 LIGHT_PACE_S: Final = 0.08  # The default pace would saturate two cores with five nodes.
 _SPARES: Final = 2
 _COMBINED_SHARE: Final = 0.25  # The share of faults that are combined with a second one.
