@@ -159,7 +159,9 @@ class _LoadClient:
             began_s = time.monotonic()
             try:
                 response = self._attempt_call(
-                    node, lambda at: _send_write(at, kind, key, value, request_id)
+                    node,
+                    lambda at: _send_write(at, kind, key, value, request_id),
+                    is_repeated_write=maybe_applied,
                 )
             except (NotApplied, Unreachable):
                 continue
@@ -213,11 +215,14 @@ class _LoadClient:
         self.rng.shuffle(names)
         return [own, *(name for name in names * 2 if name != own)][:ATTEMPTS]
 
-    def _attempt_call(self, node: str, request: Callable[[Client], Answer]) -> Answer:
+    def _attempt_call(
+        self, node: str, request: Callable[[Client], Answer], *, is_repeated_write: bool = False
+    ) -> Answer:
         """Make one attempt and check its deadline and revision.
 
         The attempt must finish in time, not counting time during which the node was paused. Its
-        revision must not be older than the last one that this client saw.
+        revision must not be older than the last one that this client saw. A repeated write is
+        exempt, because a node that is behind answers it on applying the first attempt.
         """
         timeout_s = _SHORT_TIMEOUT_S if self.number % 2 else _LONG_TIMEOUT_S
         if node not in self._connections:
@@ -234,7 +239,7 @@ class _LoadClient:
         seen = response.revision or 0
         self._revision = max(self._revision, seen)
         self._check_guarantee(
-            seen >= revision,
+            seen >= revision or is_repeated_write,
             f"client {self.number} saw revision {revision}, then {seen} on {node}",
         )
         return response
