@@ -10,7 +10,8 @@ The class of an error tells the caller what to do next:
     ├─ OutcomeUnknown       retry only with the same request id
     ├─ NodeFault            this node stopped itself: StateDefect, LogFault, LogFull, FileLost
     ├─ ArchiveError         NotAnArchive, UnsupportedVersion, Truncated, Damaged, WrongKey, NoKey
-    ├─ StorageError         ObjectMissing, StorageDenied, StorageUnavailable, PartialCopy
+    ├─ StorageError         ObjectMissing, StorageDenied (PermissionMissing), StorageUnavailable,
+    │                       PartialCopy
     ├─ ChannelError         an alert was not delivered and will be sent again
     ├─ RecoveryError        a safety check refused a restore; DrillFailed, DrillNoVerdict
     ├─ LockLost             stop the work that the lock protects
@@ -320,6 +321,14 @@ class StorageDenied(StorageError):
     """The backup destination rejected the credentials or denied permission."""
 
     reason, exit_code = "storage_denied", 5
+
+
+class PermissionMissing(StorageDenied):
+    """The backup destination does not allow this operation for these credentials.
+
+    Only this error suggests that the credentials are write-only by design. Any other denial, such
+    as an expired key or an unknown error code, says nothing about what the destination holds.
+    """
 
 
 class StorageUnavailable(StorageError):

@@ -250,7 +250,8 @@ def test_every_reason_has_one_class() -> None:
     while waiting:
         kind = waiting.pop()
         waiting += kind.__subclasses__()
-        if not issubclass(kind, CommandRejected):
+        # The API reports PermissionMissing as its base class, whose reason it inherits.
+        if not issubclass(kind, CommandRejected) and kind is not errors.PermissionMissing:
             assert kind.reason not in seen, (kind, seen.get(kind.reason))
             seen[kind.reason] = kind
     assert not set(errors.REJECT_REASONS) & set(seen)

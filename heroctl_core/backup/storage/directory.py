@@ -32,6 +32,7 @@ from ...errors import (
     Busy,
     FileFault,
     ObjectMissing,
+    PermissionMissing,
     StorageDenied,
     StorageError,
     StorageUnavailable,
@@ -51,7 +52,7 @@ from .base import (
 METADATA_DIR: Final = "metadata"
 _METADATA_BYTES: Final = 65_536
 _CHUNK_BYTES: Final = 1 << 20
-_DENIED: Final = frozenset({errno.EACCES, errno.EPERM, errno.EROFS})
+_NO_PERMISSION: Final = frozenset({errno.EACCES, errno.EPERM})
 _NO_FILE: Final = frozenset({errno.ENOENT, errno.ELOOP, errno.ENOTDIR})
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -225,7 +226,9 @@ class DirectoryStorage:
         if code in _FULL:
             text = f"{self.name}: the destination is full: {error}"
             return StorageUnavailable(text, hint=FULL_HINT)
-        kind = StorageDenied if code in _DENIED else StorageUnavailable
+        if code in _NO_PERMISSION:
+            return PermissionMissing(f"{self.name}: {error}", hint=error.hint)
+        kind = StorageDenied if code == errno.EROFS else StorageUnavailable
         return kind(f"{self.name}: {error}", hint=error.hint)
 
     def _build_unavailable_error(self, problem: str) -> StorageUnavailable:

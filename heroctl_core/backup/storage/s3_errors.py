@@ -13,7 +13,14 @@ from typing import Final
 
 from ...config.destinations import format_recover_command
 from ...config.model import Storage
-from ...errors import HeroctlError, ObjectMissing, StorageDenied, StorageError, StorageUnavailable
+from ...errors import (
+    HeroctlError,
+    ObjectMissing,
+    PermissionMissing,
+    StorageDenied,
+    StorageError,
+    StorageUnavailable,
+)
 from .base import FULL_HINT
 
 # S3 rejects signatures that are 15 minutes off. This leaves room for a slow upload.
@@ -101,9 +108,9 @@ _OPTIONAL_OPERATIONS: Final = (
     )
 )
 _UNSUPPORTED_STATUSES: Final = frozenset({400, 404, 405, 501})
-_PERMISSION_CODES: Final = frozenset(
-    {"AccessDenied", "Forbidden", "Unauthorized", "400", "401", "403"}
-)
+_PERMISSION_CODES: Final = frozenset({"AccessDenied", "Forbidden", "Unauthorized", "403"})
+# Without an error name, these statuses may also mean that the credentials have expired.
+_AMBIGUOUS_CODES: Final = frozenset({"400", "401"})
 # Denials that are not caused by a missing permission: a pattern for the code or message, a
 # description, and a hint.
 _OTHER_DENIALS: Final = tuple(
@@ -137,7 +144,7 @@ _TRANSIENT_CODES: Final = frozenset(
     {"BadDigest", "XAmzContentSHA256Mismatch", "IncompleteBody", "RequestTimeout", "SlowDown"}
     | {"OperationAborted", "RequestTimeTooSkewed"}
 )
-_TRANSIENT_STATUSES: Final = frozenset({429, 500, 502, 503, 504})
+_TRANSIENT_STATUSES: Final = frozenset({408, 429, *range(500, 600)}) - {501}
 KEY_HINT: Final = (
     "check this destination's access key in server.yaml, or in the files named there; if it is in "
     "the output of heroctl config show --shared, correct it with heroctl config share FILE"
@@ -186,24 +193,23 @@ def _classify_permanent_s3_failure(
     numeric error code therefore makes the client reload its credentials.
     """
     code_and_message = f"{response.code} {response.message}"
+    details = _format_s3_error_response(response)
+    named = _NAMED_PERMISSION.search(response.message)
     for pattern, description, hint in _OTHER_DENIALS:
         if pattern.search(code_and_message):
-            return S3Failure(
-                StorageDenied(
-                    f"{prefix}: {description} ({_format_s3_error_response(response)})", hint=hint
-                )
-            )
-    if response.code in _PERMISSION_CODES:
-        named = _NAMED_PERMISSION.search(response.message)
+            # A write-only key for an encrypted bucket is denied kms:Decrypt by name.
+            kind = PermissionMissing if named else StorageDenied
+            return S3Failure(kind(f"{prefix}: {description} ({details})", hint=hint))
+    if response.code in _PERMISSION_CODES | _AMBIGUOUS_CODES:
         permission = named[1] if named else permission
-        details = _format_s3_error_response(response)
         text = f"{prefix}: {details}; the permission {permission} may be missing"
-        error = StorageDenied(text, hint=f"allow {permission} for this access key")
+        kind = PermissionMissing if response.code in _PERMISSION_CODES else StorageDenied
+        error = kind(text, hint=f"allow {permission} for this access key")
         return S3Failure(error, RetryAction.RENEW if response.code.isdigit() else RetryAction.STOP)
     hint = (
         "look up this error in the provider's documentation, and check this destination's settings"
     )
-    return S3Failure(StorageDenied(f"{prefix}: {_format_s3_error_response(response)}", hint=hint))
+    return S3Failure(StorageDenied(f"{prefix}: {details}", hint=hint))
 
 
 def _is_storage_full(response: S3ErrorResponse) -> bool:

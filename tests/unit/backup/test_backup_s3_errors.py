@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
-from heroctl_core.errors import StorageDenied
+from heroctl_core.backup.storage.s3_errors import (
+    RetryAction,
+    S3ErrorResponse,
+    classify_error_response,
+)
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 
 USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform: "
 
@@ -78,3 +82,36 @@ def test_hint_for_a_rejected_access_key_names_the_shared_configuration() -> None
     response = S3ErrorResponse(403, "SignatureDoesNotMatch")
     failure = classify_error_response("far", "s3://bucket/a", "put_object", response)
     assert "heroctl config share FILE" in str(failure.error.hint)
+
+
+@pytest.mark.parametrize(
+    ("response", "kind"),
+    [
+        (S3ErrorResponse(403, "AccessDenied"), PermissionMissing),
+        (S3ErrorResponse(403, "Forbidden"), PermissionMissing),
+        (S3ErrorResponse(401, "Unauthorized"), PermissionMissing),
+        (S3ErrorResponse(403, "403"), PermissionMissing),
+        (S3ErrorResponse(403, "AccessDenied", f"{USER}kms:Decrypt on resource"), PermissionMissing),
+        (S3ErrorResponse(403, "403", skew_s=3600), StorageDenied),
+        (S3ErrorResponse(400, "400"), StorageDenied),
+        (S3ErrorResponse(401, "401"), StorageDenied),
+        (S3ErrorResponse(400, "ExpiredToken"), StorageDenied),
+        (S3ErrorResponse(403, "InvalidAccessKeyId"), StorageDenied),
+        (S3ErrorResponse(403, "AccessDenied", "Download cap exceeded"), StorageDenied),
+        (S3ErrorResponse(403, "Surprise"), StorageDenied),
+        (S3ErrorResponse(501, "NotImplemented"), StorageDenied),
+    ],
+)
+def test_only_a_missing_permission_suggests_write_only_credentials(
+    response: S3ErrorResponse, kind: type[StorageError]
+) -> None:
+    assert type(classify_error_response("far", "s3://b/a", "get_object", response).error) is kind
+
+
+@pytest.mark.parametrize("status", [408, 429, 500, 503, 505, 520, 599])
+@pytest.mark.parametrize("code", ["", "Surprise", "AccessDenied"])
+def test_timeouts_and_server_errors_are_retried(status: int, code: str) -> None:
+    response = S3ErrorResponse(status, code or str(status))
+    failure = classify_error_response("far", "s3://b/a", "put_object", response)
+    assert isinstance(failure.error, StorageUnavailable)
+    assert failure.action is RetryAction.RETRY
