@@ -293,7 +293,8 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
         output.print_line(f"{name:<12} {value}", err=err)
     if plan.get("rehearsal"):  # An older node does not send this key.
         output.print_line(_REHEARSAL, err=err)
-    for line in (*_describe_restore_effects(plan, brief=brief), *describe_revived_tokens(plan)):
+    tokens = describe_revived_tokens(plan, brief=not is_verbose())
+    for line in (*_describe_restore_effects(plan, brief=brief), *tokens):
         output.print_line(line, err=err)
     if plan.get("revived"):
         output.print_line("to restore no token at all, add --revoke-tokens", err=err)
@@ -301,7 +302,7 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
 
 def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
     """Print the result, what was lost, and the next commands."""
-    verb, source = ("undone", "state") if report["undo"] else ("restored", "snapshot")
+    verb = "undone" if report["undo"] else "restored"
     outcome = f"already {verb} at {report['restored_at']}" if report["finished"] else verb
     generation = f", generation {report['generation']}" if is_verbose() else ""
     output.print_line(f"{outcome}: cluster {report['cluster']}{generation}")
@@ -309,12 +310,10 @@ def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None
     if with_losses:
         if report.get("rehearsal"):
             output.print_line(_REHEARSAL)
-        output.print_line(
-            f"the {source} is {format_age(report['age_s'])} old: {report['archive_created_at']}"
-        )
+        output.print_line(_describe_age(report))
         for line in _describe_restore_effects(report, brief=not is_verbose()):
             output.print_line(line)
-    for line in describe_revived_tokens(report):
+    for line in describe_revived_tokens(report, brief=not is_verbose()):
         output.print_line(line)
     _print_pre_restore_backup_location(report)
     hidden = () if is_verbose() else report.get("optional_steps", ())
@@ -322,6 +321,15 @@ def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None
     output.print_line("next:")
     for step in _merge_identical_next_steps(steps):
         output.print_line(f"  {step}")
+
+
+def _describe_age(report: RestoreReportJson) -> str:
+    """Describe the age of what was restored. Replayed changes make it newer than its snapshot."""
+    if report["undo"]:
+        source = "state"
+    else:
+        source = "restored state" if report.get("made_of") else "snapshot"
+    return f"the {source} is {format_age(report['age_s'])} old: {report['archive_created_at']}"
 
 
 def _print_pre_restore_backup_location(report: RestoreReportJson) -> None:

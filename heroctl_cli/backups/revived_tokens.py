@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.toolkit.text import format_count
 
 if TYPE_CHECKING:
-    from heroctl_core.responses.restores import PlanJson
+    from heroctl_core.responses.restores import PlanJson, RevivedTokenJson
 
 _REVOKE_ALL: Final = "--revoke-tokens revokes all restored tokens"
+_NAMES_SHOWN: Final = 3
 _REASONS: Final = {
     "deleted": "deleted",
     "replaced": "replaced; its newer secret stops working",
@@ -17,8 +19,11 @@ _REASONS: Final = {
 }
 
 
-def describe_revived_tokens(plan: PlanJson) -> list[str]:
-    """Return the lines that name each revived token, with the command that revokes it again."""
+def describe_revived_tokens(plan: PlanJson, *, brief: bool = False) -> list[str]:
+    """Return the lines that name each revived token, with the command that revokes it again.
+
+    If `brief` is set, the tokens that are not known to have been revoked share one line.
+    """
     if "revived" not in plan:  # An older node only counts the deleted tokens.
         return _describe_unnamed_tokens(plan)
     revoked = [token for token in plan["revived"] if token["reason"] in _REASONS]
@@ -30,11 +35,24 @@ def describe_revived_tokens(plan: PlanJson) -> list[str]:
     for token in revoked:
         lines.append(f"  {token['name']} ({_REASONS[token['reason']]}): {token['command']}")
     if unknown:
-        lines.append(
-            f"{format_count(len(unknown), 'token')} from the snapshot will be valid, even if "
-            "revoked after the backup, which is unknown; to revoke one:"
-        )
-    return lines + [f"  {token['name']}: {token['command']}" for token in unknown]
+        lines += _describe_possibly_revoked_tokens(unknown, brief=brief)
+    return lines
+
+
+def _describe_possibly_revoked_tokens(
+    tokens: Sequence[RevivedTokenJson], *, brief: bool
+) -> list[str]:
+    count = format_count(len(tokens), "token")
+    summary = f"{count} from the snapshot will be valid, even if revoked after the backup"
+    if not brief:
+        commands = [f"  {token['name']}: {token['command']}" for token in tokens]
+        return [f"{summary}, which is unknown; to revoke one:", *commands]
+    names = ", ".join(token["name"] for token in tokens[:_NAMES_SHOWN])
+    if len(tokens) == 1:
+        return [f"{summary}: {names}; to revoke it: {tokens[0]['command']}"]
+    if len(tokens) > _NAMES_SHOWN:
+        names += f" and {len(tokens) - _NAMES_SHOWN} more (--verbose lists all)"
+    return [f"{summary}: {names}; to revoke one: heroctl acl token put NAME --replace"]
 
 
 def _describe_unnamed_tokens(plan: PlanJson) -> list[str]:

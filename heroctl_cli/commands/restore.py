@@ -7,6 +7,7 @@ that it had before its last restore.
 
 from __future__ import annotations
 
+import os
 from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -18,7 +19,7 @@ import click
 
 from heroctl_core import Client
 from heroctl_core.base.files import has_systemd_unit
-from heroctl_core.config.model import SOCKET_NAME
+from heroctl_core.config.model import DEFAULT_CONFIG_FILE, SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
@@ -162,10 +163,20 @@ def restore_snapshot(
         has_unit=has_systemd_unit(),
         without=without,
         not_ours=not_ours,
+        _config_file=_find_config_file(machine),
         _copied_key_ids=() if online else list_copied_key_ids(key_files, machine.config),
     )
     restore = _Restore(machine, options, connect, address, dry_run=dry_run, yes=yes)
     restores.print_restore_result(restore.run(route, requested), report, dry_run=dry_run, yes=yes)
+
+
+def _find_config_file(machine: local.LocalMachine) -> str | None:
+    """Return the path of the loaded server.yaml, unless it belongs to another data directory."""
+    if machine.config is None:
+        return None
+    if machine.config.node.data_dir.resolve() != machine.data_dir.resolve():
+        return None
+    return str(Path(os.environ.get("HEROCTL_CONFIG") or DEFAULT_CONFIG_FILE).absolute())
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,6 +372,7 @@ def undo_restore(
         revoke_tokens=revoke_tokens,
         has_unit=has_systemd_unit(),
         not_ours=not_ours,
+        _config_file=_find_config_file(machine),
     )
     try:
         with open_undo(stopped, options, probe=machine.build_peer_probe(stopped)) as opened:

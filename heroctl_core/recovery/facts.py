@@ -250,6 +250,8 @@ class RestoreOptions:
     _copied_key_ids: tuple[str, ...] = field(default=(), compare=False, repr=False, kw_only=True)
     # The sealed shared configuration that `recover` has chosen, in place of any other.
     _shared_row: bytes | None = field(default=None, compare=False, repr=False, kw_only=True)
+    # The server.yaml with which this node is started, if it is known.
+    _config_file: str | None = field(default=None, compare=False, repr=False, kw_only=True)
     # The writes that the selected state may be missing, for the audit report.
     _possible_loss: tuple[str, ...] = field(default=(), compare=False, repr=False, kw_only=True)
 

@@ -35,6 +35,7 @@ from .copies import choose_cluster_id, is_copy
 from .preflight import (
     find_reasons_to_refuse_restore,
     find_warnings,
+    format_own_start_instruction,
     get_start_stop_instructions,
     is_finishing,
     is_foreign,
@@ -492,7 +493,8 @@ def _build_next_steps(
         target_facts.node_name,
         "then: move its data directory away, " if foreign else "then: ",
     )
-    steps = [] if target_facts.runs else [f"on {node}, first: {start}"]
+    own_start = format_own_start_instruction(start, options)
+    steps = [] if target_facts.runs else [f"on {node}, first: {own_start}"]
     # A node without an address elects itself immediately and may have no socket.
     if not target_facts.is_alone:
         steps.append(f"on {node}: heroctl status # wait for a leader")

@@ -14,7 +14,7 @@ from .copies import derive_copy_id, is_copy
 # These are keyed by RestoreOptions.has_unit.
 START_INSTRUCTIONS: Final = {
     True: "sudo systemctl start heroctl-server",
-    False: "heroctl server --config FILE",
+    False: "heroctl server # with that node's --config",
 }
 STOP_INSTRUCTIONS: Final = {
     True: "sudo systemctl stop heroctl-server",
@@ -37,6 +37,16 @@ def get_start_stop_instructions(
     if options.in_service or target_facts.is_alone or has_extension:
         return START_SERVICE, STOP_SERVICE
     return START_INSTRUCTIONS[options.has_unit], STOP_INSTRUCTIONS[options.has_unit]
+
+
+def format_own_start_instruction(start: str, options: RestoreOptions) -> str:
+    """Return the instruction `start` for the restored node, with its configuration file if known.
+
+    The other nodes do not get this path, because they may share the machine.
+    """
+    if start != START_INSTRUCTIONS[False]:
+        return start
+    return f"heroctl server --config {shell_quote(options._config_file or 'FILE')}"
 
 
 def is_foreign(archive: ArchiveFacts, target_facts: TargetFacts) -> bool:
@@ -263,6 +273,7 @@ def _refuse_repeated_forced_restore(
     is_repeat = is_same or (newest and receipt.get("forced"))
     if not options.force_bootstrap or not is_repeat or link not in target_facts.lineage:
         return None
+    start = format_own_start_instruction(start, options)
     next_step = "check it with heroctl status" if target_facts.runs else f"start it: {start}"
     which = "this archive" if is_same else "the newest archive at the time"
     when = receipt.get("restored_at")

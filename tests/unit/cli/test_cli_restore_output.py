@@ -95,6 +95,57 @@ def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixtu
     assert lines[-2:] == ["  on n2, n3, n4, n5, then: start", "  if they are lost: resume"]
 
 
+def build_plan_with_tokens(unknown_count: int) -> dict[str, Any]:
+    """Return a plan that revives one deleted token, and others whose fate is unknown."""
+    reasons = {"leaked": "deleted"} | {f"agent-{n}": "unknown" for n in range(unknown_count)}
+    revived = [
+        {"name": name, "reason": reason, "command": f"revoke {name}"}
+        for name, reason in reasons.items()
+    ]
+    return {**PLAN, "revived": revived}
+
+
+@pytest.mark.parametrize(
+    ("count", "ending"),
+    [
+        (1, ": agent-0; to revoke it: revoke agent-0"),
+        (3, ": agent-0, agent-1, agent-2; to revoke one: heroctl acl token put NAME --replace"),
+        (
+            50,
+            (
+                ": agent-0, agent-1, agent-2 and 47 more (--verbose lists all); "
+                "to revoke one: heroctl acl token put NAME --replace"
+            ),
+        ),
+    ],
+)
+def test_tokens_of_unknown_fate_share_one_line(
+    count: int, ending: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for show in (restores.print_plan, restores.print_report):
+        show(build_plan_with_tokens(count))
+        lines = capsys.readouterr().out.splitlines()
+        (line,) = (line for line in lines if "agent-" in line)
+        assert line.startswith(f"{count} token") and line.endswith(ending)
+        assert "  leaked (deleted): revoke leaked" in lines
+
+
+@pytest.mark.usefixtures("verbose")
+def test_verbose_report_lists_every_token(capsys: pytest.CaptureFixture[str]) -> None:
+    restores.print_report(build_plan_with_tokens(50))
+    lines = capsys.readouterr().out.splitlines()
+    assert all(f"  agent-{n}: revoke agent-{n}" in lines for n in range(50))
+
+
+def test_age_is_that_of_the_restored_state_if_changes_were_replayed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    restores.print_report(PLAN)
+    assert "the snapshot is 2 hours old: T" in capsys.readouterr().out
+    restores.print_report({**PLAN, "made_of": {"pieces": 3}})
+    assert "the restored state is 2 hours old: T" in capsys.readouterr().out
+
+
 def test_missing_safety_copy_is_reported_unless_the_directory_was_empty(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -96,6 +96,25 @@ def test_undo_supports_dry_run_and_revoke_tokens(
     assert not has_token(view, "ci")
 
 
+def test_start_step_names_the_configuration_file_of_the_data_directory(
+    node: StoppedNode,
+    archive: Path,
+    heroctl: Heroctl,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("heroctl_cli.commands.restore.has_systemd_unit", lambda: False)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HEROCTL_CONFIG", "server.yaml")
+    config = tmp_path / "server.yaml"
+    for data_dir, shown in ((tmp_path / "other", "FILE"), (node.path, config)):
+        config.write_text(f"cluster: {{name: prod}}\nnode: {{name: node-1, data_dir: {data_dir}}}")
+        config.chmod(0o600)
+        for command in (("restore", archive), ("undo-restore",)):
+            done = heroctl(*command, *YES)
+            assert f"first: heroctl server --config {shown}\n" in done.out, done.err
+
+
 def test_dry_run_warns_about_inconsistent_rows(heroctl: Heroctl, tmp_path: Path) -> None:
     archive = write_prepared_backup(
         tmp_path, build_small_state(), DEFECTS_BY_CHECK["ingress"].change

@@ -38,6 +38,12 @@ def test_steps_avoid_systemctl_without_a_unit() -> None:
     assert "systemctl" not in f"{restore_plan.next_steps} {restore_plan.refusals}"
 
 
+def test_only_the_restored_node_is_started_with_the_known_configuration_file() -> None:
+    steps = plan(options=RestoreOptions(has_unit=False, _config_file="/srv/n 1.yaml")).next_steps
+    assert steps[0] == "on node-1, first: heroctl server --config '/srv/n 1.yaml'"
+    assert steps[2] == "on node-2, then: heroctl server # with that node's --config"
+
+
 def test_embedded_node_is_started_by_its_service() -> None:
     only = Configuration({PRESENT.member_id: MemberSpec("node-1", "", voter=True)})
     alone = replace(PRESENT, members=only, fence=only)
