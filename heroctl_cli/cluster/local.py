@@ -200,6 +200,6 @@ def _load_config(config_file: Path | None) -> Config | None:
     path = config_file or os.environ.get("HEROCTL_CONFIG")
     if not path and not os.access(DEFAULT_CONFIG_FILE, os.R_OK):
         return None
-    from heroctl_core.config.load import load
+    from heroctl_core.config.load import load_for_command
 
-    return load(path or DEFAULT_CONFIG_FILE)
+    return load_for_command(path or DEFAULT_CONFIG_FILE)

@@ -22,7 +22,12 @@ from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.keys import build_json_schema
-from heroctl_core.config.load import LoadedConfig, collect_config_warnings, load_with_origins
+from heroctl_core.config.load import (
+    LoadedConfig,
+    collect_config_warnings,
+    load_socket_path,
+    load_with_origins,
+)
 from heroctl_core.config.model import SHARED_BLOCKS, Config
 from heroctl_core.config.shared import describe_overrides, extract_shared_config, serialize_blocks
 from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
@@ -132,7 +137,7 @@ def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bo
 
 def _load_effective_config(path: Path) -> LoadedConfig:
     """Load server.yaml and add the values, and their origin, of the shared configuration."""
-    loaded = load_with_origins(path)
+    loaded = load_with_origins(path, allow_unset=True)
     config, own = local.add_shared_config(loaded.config), dict(flatten_config(loaded.config))
     shared = {
         key: "shared configuration"
@@ -200,7 +205,7 @@ def _connect_to_local_node(context: click.Context, path: Path) -> Client:
     try:
         if context.get_parameter_source("path") is not ParameterSource.COMMANDLINE:
             return connection.connect_to_local_node()
-        socket = load_with_origins(path).config.socket_path()
+        socket = load_socket_path(path)
         return connection.connect_to_first_reachable([f"unix:{socket}"])
     except Unreachable as error:
         error.hint = (

@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from heroctl_core.base.files import wrap_os_errors
-from heroctl_core.config.load import load
+from heroctl_core.config.load import load_for_command
 from heroctl_core.config.model import Config
 from heroctl_core.crypto.keys import BackupKey, expand_keys, load_key_file
 from heroctl_core.errors import RecoveryError, WrongKey
@@ -36,7 +36,7 @@ def load_existing_config(node: NodeOptions) -> Config | None:
     """
     if not node.files.config_file.exists():
         return None
-    config = load(node.files.config_file)
+    config = load_for_command(node.files.config_file)
     files = replace(node.files, data_dir=config.node.data_dir)
     if not (files.has_state or is_joining(config)):
         return None

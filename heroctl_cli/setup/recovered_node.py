@@ -10,7 +10,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination
-from heroctl_core.config.load import load
+from heroctl_core.config.load import load_for_command
 from heroctl_core.config.shared import seal_shared_config
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
@@ -61,7 +61,7 @@ def adopt_surviving_config(node: NodeOptions) -> NodeOptions:
     rewritten, so it counts only if the options agree with it.
     """
     try:
-        config = load(node.files.config_file)
+        config = load_for_command(node.files.config_file)
     except (ConfigError, FileFault):
         return node  # There is none, or `check_config` refuses it.
     has_one_key = len(config.backup.encryption_key_file) == 1 and config.secrets.key_file is None

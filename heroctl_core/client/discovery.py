@@ -240,6 +240,6 @@ def _read_path_from_env(variable: str) -> Path | None:
 
 
 def _load_socket_path_from_config(path: Path) -> Path:
-    from ..config.load import load
+    from ..config.load import load_socket_path
 
-    return load(path).socket_path()
+    return load_socket_path(path)

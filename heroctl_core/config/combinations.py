@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from ..base.json_text import HIDDEN
 from .model import AlertChannel, Storage
 from .s3_providers import resolve_endpoint
+from .unset_variables import find_unset_variable_error
 
 _LOCAL_KEYS: Final = frozenset({"type", "name", "path", "offsite", "medium", "verify_every_days"})
 # Other channel types need url or url_file.
@@ -51,11 +52,12 @@ def _check_alert_channel_keys_consistent(channel: AlertChannel) -> None:
             raise ValueError(f"a channel of type {channel.type} needs the key {key}")
     # The URL may be a secret, so it is never quoted. The placeholder that `config show` prints
     # is reported later, as a warning.
-    if channel.url is not None and channel.url.value != HIDDEN:
+    url = None if channel.url is None else channel.url.value
+    if url is not None and url != HIDDEN and not find_unset_variable_error(url):
         pattern, rule = _WEB_URL, "https:// or http://, and then a host"
         if channel.type == "apprise":
             pattern, rule = _ANY_URL, "as in ntfy://TOPIC"
-        if not pattern.match(channel.url.value):
+        if not pattern.match(url):
             raise ValueError(f"the url of {channel.name} is not valid; allowed: {rule}")
     if (channel.user is None) != (channel.password_file is None):
         raise ValueError("user and password_file must be set together; allowed: both or none")

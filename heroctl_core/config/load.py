@@ -25,12 +25,14 @@ from .documents import read_documents, read_text_file
 from .options import list_keys
 from .peers import derive_node_name, find_own_address, name_peers
 from .secret_paths import SECRET_KEYS, is_secret_path
+from .unset_variables import DEFERRED_KEYS, build_placeholder
 from .validation import ConfigValidator
 from .yaml_hints import describe_non_mapping
 from .yaml_text import ParsedDocument, Value, format_key_path, format_problem, walk_scalars
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")
 _PUBLIC_FILES: Final = frozenset({"ca_file", "cert_file"})
+_SOCKET_KEYS: Final = (("node", "data_dir"), ("api", "socket"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,50 @@ class LoadedConfig:
 def load(path: str | os.PathLike[str]) -> model.Config:
     """Load the configuration file at `path`, raising ConfigError with one line per error."""
     return load_with_origins(path).config
+
+
+def load_for_command(path: str | os.PathLike[str]) -> model.Config:
+    """Load the configuration file for a command, which may not have the service's variables."""
+    return load_with_origins(path, allow_unset=True).config
+
+
+def load_socket_path(path: str | os.PathLike[str]) -> Path:
+    """Return the node's socket. Only the keys that determine it must be valid.
+
+    An operator must be able to reach a running node without its variables, and while the file has
+    an error elsewhere.
+    """
+    name = os.fspath(path)
+    document = _read_document(path)
+    tree = cast("dict[str, Value]", document.value)
+    selected: dict[str, Value] = {}
+    for block, key in _SOCKET_KEYS:
+        content = tree.get(block)
+        if isinstance(content, dict) and key in content:
+            selected[block] = {key: content[key]}
+    if "api" not in selected and _may_have_mistyped_socket_key(tree):
+        return load_for_command(path).socket_path()  # This reports the mistake.
+    relevant = {key[:length] for key in _SOCKET_KEYS for length in (1, 2)}
+    problems = [problem for problem in document.problems if problem[1] in relevant]
+    document = replace(document, value=selected, problems=problems)
+    blocks = _validate_document(document, _substitute_environment_variables(document), name)
+    return model.Config(node=blocks["node"], api=blocks["api"]).socket_path()
+
+
+def _may_have_mistyped_socket_key(tree: dict[str, Value]) -> bool:
+    """Check whether a typo may hide the socket. The default could belong to another cluster."""
+    if not tree.keys() <= list_keys(model.Config).keys():
+        return True
+    names = {key for _, key in _SOCKET_KEYS}
+    if any(
+        path not in _SOCKET_KEYS and path[-1] in names for path, _ in walk_scalars(tree) if path
+    ):
+        return True
+    for name, block in (("node", model.Node), ("api", model.Api)):
+        content = tree.get(name) or {}
+        if not isinstance(content, dict) or not content.keys() <= list_keys(block).keys():
+            return True
+    return False
 
 
 def load_tree(tree: Mapping[str, Any], name: str) -> model.Config:
@@ -72,28 +118,20 @@ def _report_unshareable_blocks(document: ParsedDocument) -> None:
             document.problems.append((document.locate((block,)), (block,), message))
 
 
-def load_with_origins(path: str | os.PathLike[str], *, is_shared: bool = False) -> LoadedConfig:
+def load_with_origins(
+    path: str | os.PathLike[str], *, is_shared: bool = False, allow_unset: bool = False
+) -> LoadedConfig:
     """Load a configuration file and return it with its warnings and key origins.
 
-    With `is_shared`, the file may contain only the blocks of the shared configuration.
+    With `is_shared`, the file may contain only the blocks of the shared configuration. With
+    `allow_unset`, a credential whose variable is not set becomes a placeholder.
     """
     name = os.fspath(path)
-    try:
-        text = read_text_file(path)
-    except ConfigError as error:
-        if isinstance(error.__cause__, FileNotFoundError):
-            error.hint = "set its path with --config FILE or HEROCTL_CONFIG"
-        raise
-    if not text.strip():  # With the defaults, the node would create a new cluster without backups.
-        raise ConfigError(
-            f"{name} is empty, possibly because the disk was full when it was written",
-            hint="restore it from a copy; to use the defaults, write a comment in the file",
-        )
+    document = _read_document(path)
     mode = Path(path).stat().st_mode
-    document = _parse_single_document(text, name)
     if is_shared:
         _report_unshareable_blocks(document)
-    substituted = _substitute_environment_variables(document)
+    substituted = _substitute_environment_variables(document, allow_unset=allow_unset)
     _report_world_readable_inline_secrets(document, substituted, name, mode)
     blocks = _validate_document(document, substituted, name)
     config = _build_config(blocks, document, name)
@@ -120,6 +158,22 @@ def _list_named_keys(tree: Value, prefix: str = "") -> Iterator[str]:
             yield from _list_named_keys(content, f"{prefix}{name}.")
 
 
+def _read_document(path: str | os.PathLike[str]) -> ParsedDocument:
+    name = os.fspath(path)
+    try:
+        text = read_text_file(path)
+    except ConfigError as error:
+        if isinstance(error.__cause__, FileNotFoundError):
+            error.hint = "set its path with --config FILE or HEROCTL_CONFIG"
+        raise
+    if not text.strip():  # With the defaults, the node would create a new cluster without backups.
+        raise ConfigError(
+            f"{name} is empty, possibly because the disk was full when it was written",
+            hint="restore it from a copy; to use the defaults, write a comment in the file",
+        )
+    return _parse_single_document(text, name)
+
+
 def _parse_single_document(text: str, name: str) -> ParsedDocument:
     documents = read_documents(text, name=name)
     if len(documents) > 1:
@@ -137,7 +191,9 @@ def _describe_environment_origin(variables: str | None) -> str:
     return f"environment {variables} by " if variables else ""
 
 
-def _substitute_environment_variables(document: ParsedDocument) -> dict[KeyPath, str]:
+def _substitute_environment_variables(
+    document: ParsedDocument, *, allow_unset: bool = False
+) -> dict[KeyPath, str]:
     """Replace each ${NAME} with its environment value; return the variables used, by path."""
     variables: dict[KeyPath, str] = {}
     for path, value in list(walk_scalars(document.value)):
@@ -145,12 +201,17 @@ def _substitute_environment_variables(document: ParsedDocument) -> dict[KeyPath,
             continue
         names = _VARIABLE.findall(value)
         missing = [n for n in names if n not in os.environ]
-        for name in missing:
-            message = _describe_missing_variable(name, path)
-            document.problems.append((document.locate(path), path, message))
+        may_defer = allow_unset and path[-1] in DEFERRED_KEYS
         if not missing:
             text = _VARIABLE.sub(lambda match: os.environ[match[1]], value)
             _set_value_at_key_path(document.value, path, text)
+        elif may_defer and all(name.isidentifier() for name in missing):
+            placeholder = build_placeholder(_label_variable(missing[0], path))
+            _set_value_at_key_path(document.value, path, placeholder)
+        else:
+            for name in missing:
+                message = _describe_missing_variable(name, path)
+                document.problems.append((document.locate(path), path, message))
         variables[path] = ", ".join(names)
     return variables
 
@@ -162,8 +223,11 @@ def _describe_missing_variable(name: str, path: KeyPath) -> str:
     """
     if not name.isidentifier():
         return "only the name of an environment variable is allowed in ${...}, without a default"
-    label = HIDDEN if is_secret_path(path) and not name.isupper() else repr(name)
-    return f"the environment has no variable {label}"
+    return f"the environment has no variable {_label_variable(name, path)}"
+
+
+def _label_variable(name: str, path: KeyPath) -> str:
+    return HIDDEN if is_secret_path(path) and not name.isupper() else repr(name)
 
 
 def _set_value_at_key_path(tree: Any, path: KeyPath, value: Value) -> None:
