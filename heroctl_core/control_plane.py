@@ -220,6 +220,7 @@ class ControlPlane(NodeCoordination):
         name: str | None = None,
         advertise: str | None = None,
         backup: str | Path | None = None,
+        recover: bool = False,
         socket: bool = False,
         bootstrap: bool = False,
         extensions: Sequence[Extension] = (),
@@ -250,6 +251,9 @@ class ControlPlane(NodeCoordination):
             advertise: This member's entry in `peers`, if it cannot be found otherwise.
             backup: The destination of daily snapshots and continuous backup: `s3://BUCKET/PREFIX/`
                 or an existing directory. S3 uses the credentials that the AWS tools would find.
+            recover: Whether empty members restore the latest backup instead of forming a new
+                cluster. This call then blocks until the state is restored and confirmed, however
+                long that takes, unless `wait_s` is 0. It needs `backup`.
             socket: Whether to open the Unix socket through which the command line reaches this
                 process. A member with peers always opens it.
             bootstrap: Whether a server without peers may create a new cluster in an empty
@@ -275,6 +279,7 @@ class ControlPlane(NodeCoordination):
         alone = config is None and listen is None
         from .node.opening import (
             MemberArguments,
+            apply_recover_argument,
             resolve_config,
             wait_for_quorum,
             wait_for_replay,
@@ -283,6 +288,7 @@ class ControlPlane(NodeCoordination):
 
         member = MemberArguments(listen, peers, name, advertise)
         node_config, has_api_address = resolve_config(config, data_dir, key_file, member, backup)
+        node_config = apply_recover_argument(node_config, recover, is_given=config is not None)
         node = cls(
             node_config, alone=alone, bootstrap=bootstrap, extensions=extensions, _clock=_clock
         )

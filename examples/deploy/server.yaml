@@ -17,6 +17,9 @@ cluster:
 ##   take precedence, and backup.enabled or backup.storage replaces the whole shared block. See
 ##   heroctl config share.
 #  shared: false
+##   If true, empty nodes restore the latest backup instead of forming a new cluster, once the old
+##   cluster has been silent for 90 seconds. It needs continuous backup in this file.
+#  recover: false
 
 ## Settings of this node.
 #node:

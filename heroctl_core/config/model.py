@@ -175,6 +175,8 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     if conflict := _find_tls_error(config) or _find_address_error(config):
         return conflict
     backup = config.backup
+    if config.cluster.recover and (reason := find_recovery_obstacle(backup)):
+        return "cluster.recover", reason
     has_secrets_key = bool(config.secrets.key_file or backup.encryption_key_file)
     if backup.encryption_recipients and not has_secrets_key:
         reason = "a recipient is only a public key, and stored secrets need a key file; "
@@ -182,6 +184,18 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     if config.raft.listen == config.api.listen:
         return "api.listen", f"{config.api.listen} is also the address of raft.listen"
     return _find_duplicate_destination(config)
+
+
+def find_recovery_obstacle(backup: Backup) -> str | None:
+    """Return why an empty node could not recover with these backup settings, or None."""
+    if not (backup.enabled and backup.storage and backup.continuous):
+        return (
+            "it needs continuous backup to a destination, in this node's own settings; "
+            "allowed: with backup.enabled, backup.storage and backup.continuous"
+        )
+    if not backup.encryption_key_file:
+        return "it needs a key that decrypts the backups; allowed: with backup.encryption_key_file"
+    return None
 
 
 def _find_duplicate_destination(config: Config) -> tuple[str, str] | None:

@@ -42,6 +42,11 @@ class Cluster:
         "this file take precedence, and `backup.enabled` or `backup.storage` replaces the whole "
         "shared block. See `heroctl config share`.",
     )
+    recover: bool = option(
+        False,
+        "If true, empty nodes restore the latest backup instead of forming a new cluster, once the "
+        "old cluster has been silent for 90 seconds. It needs continuous backup in this file.",
+    )
 
 
 @dataclass(frozen=True, slots=True)

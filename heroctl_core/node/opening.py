@@ -14,7 +14,17 @@ from .. import limits
 from ..base.addresses import split_address
 from ..base.files import wrap_os_errors
 from ..catalogue.values import parse_path_argument
-from ..config.model import Api, Backup, Cluster, Config, Continuous, Node, Raft, Tls
+from ..config.model import (
+    Api,
+    Backup,
+    Cluster,
+    Config,
+    Continuous,
+    Node,
+    Raft,
+    Tls,
+    find_recovery_obstacle,
+)
 from ..errors import ConfigError, NodeFault, NotApplied, UsageError
 from ..raft.datadir.identity import read_identity
 from ..state.extensions import Extension
@@ -129,6 +139,29 @@ def resolve_config(
         return _build_member_config(directory, member, backup_block), False
     standalone = Config(Cluster(bootstrap_expect=1), Node(data_dir=directory), backup=backup_block)
     return standalone, False
+
+
+def apply_recover_argument(config: Config, recover: object, *, is_given: bool) -> Config:
+    """Return `config` with the argument `recover`. `is_given` marks the caller's configuration.
+
+    Raises:
+        ConfigError: The value is not a boolean, or there is no continuous backup.
+        UsageError: The argument is combined with a configuration.
+    """
+    if not isinstance(recover, bool):
+        raise ConfigError._for_key(
+            "recover", f"is a {type(recover).__name__}; allowed: True, False"
+        )
+    if not recover:
+        return config
+    if is_given:
+        raise UsageError(
+            "recover cannot be combined with a configuration", hint="set cluster.recover in it"
+        )
+    if find_recovery_obstacle(config.backup):
+        reason = "it needs continuous backup; allowed: with a destination in backup"
+        raise ConfigError._for_key("recover", reason)
+    return replace(config, cluster=replace(config.cluster, recover=True))
 
 
 def _build_backup(keys: tuple[Path, ...], destination: str | Path | None) -> Backup:

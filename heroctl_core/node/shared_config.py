@@ -159,7 +159,11 @@ class SharedConfigReplica:
             from .destination_check import check_new_destinations  # This loads the adapters.
 
             keys = local.backup.encryption_key_file  # `tls.auto` is not valid without them.
-            config = replace(local, backup=replace(shared.backup, encryption_key_file=keys))
+            config = replace(
+                local,
+                cluster=replace(local.cluster, recover=False),  # It limits only local settings.
+                backup=replace(shared.backup, encryption_key_file=keys),
+            )
             key_ids = [key.key_id for key in self._keys.all_keys]
             key_ids += [recipient.key_id for recipient in self._keys.recipients]
             is_restored = self._replicator.machine.epoch > 1

@@ -55,6 +55,8 @@ def complete_request(caller: Caller, others: Sequence[Caller]) -> NodeRequest:
     if not omitted:
         return request
     arguments = {name: omitted.get(name, value) for name, value in request.arguments.items()}
+    # A request names the newer arguments only if they are used.
+    arguments |= {name: value for name, value in omitted.items() if not name.startswith(_EXTENSION)}
     if "config" in omitted:
         arguments = {name: arguments[name] for name in ("config", "bootstrap")}
     extensions = [source[0] for name, source in omitted.items() if name.startswith(_EXTENSION)]

@@ -23,7 +23,7 @@ from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
 from ..key_files import find_missing_key
-from ..opening import MemberArguments, resolve_config
+from ..opening import MemberArguments, apply_recover_argument, resolve_config
 from ..restore_hooks import RestoreHooks
 from .callers import choose_request, find_omitted
 from .request import (
@@ -88,6 +88,7 @@ def connect(
     name: str | None = None,
     advertise: str | None = None,
     backup: str | Path | None = None,
+    recover: bool = False,
     socket: bool = True,
     bootstrap: bool = False,
     extensions: Sequence[str] = (),
@@ -114,6 +115,8 @@ def connect(
         name: The name of this member.
         advertise: This member's entry in `peers`, if it cannot be found otherwise.
         backup: The destination of backups: `s3://BUCKET/PREFIX/` or an existing directory.
+        recover: Whether empty members restore the latest backup instead of forming a new cluster.
+            The call still returns after `wait_s`, and reads raise NotApplied until then.
         socket: Ignored, because this node always opens its Unix socket.
         bootstrap: Whether a server without peers may create a new cluster in an empty directory.
         extensions: The application's own replicated tables, each as `"module:attribute"`. The node
@@ -135,11 +138,13 @@ def connect(
     _check_call(config, wait_s)
     member = MemberArguments(listen, peers, name, advertise)
     node_config, _ = resolve_config(config, data_dir, key_file, member, backup)
+    node_config = apply_recover_argument(node_config, recover, is_given=config is not None)
     reset_data_directory_modes(node_config.node.data_dir)
     caller = describe_caller(
         {"config": config, "data_dir": data_dir, "key_file": key_file, "backup": backup}
         | {"listen": listen, "peers": peers, "name": name, "advertise": advertise}
-        | {"bootstrap": bool(bootstrap)},
+        | {"bootstrap": bool(bootstrap)}
+        | ({"recover": True} if recover else {}),  # A node of 0.8.0 does not know the argument.
         extensions,
     )
     socket_path = node_config.socket_path().absolute()
