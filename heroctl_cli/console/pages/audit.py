@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from fnmatch import fnmatchcase
 
 from heroctl_core import limits
 from heroctl_core.responses.cluster import AuditRecordJson
+from heroctl_core.toolkit.jobs import OUTPUT_REQUESTS_PREFIX
 
 from ...commands.audit import format_actor, summarize_operations
 from ..cluster import ClusterApi
@@ -15,6 +17,7 @@ from ..page import ConsolePage, PageRequest, StatusBadge
 from .undo import list_changed_objects
 
 _KINDS_WITH_PAGE = ("job", "secret", "setting")
+_OUTPUT_REQUEST = f"* setting {OUTPUT_REQUESTS_PREFIX.format(machine='*')}*"
 _COLUMNS = (
     Column("Time"),
     Column("Actor", ""),
@@ -70,12 +73,19 @@ def build_audit_list(
     )
 
 
+def is_output_request(record: AuditRecordJson) -> bool:
+    """Return whether a record is about the short-lived setting that asks for a job's output."""
+    return len(record["what"]) == 1 and fnmatchcase(record["what"][0], _OUTPUT_REQUEST)
+
+
 def build_action_cell(record: AuditRecordJson) -> Cell:
     """Return the cell that describes a record's action, with a link to its object."""
     actions = summarize_operations(record)
     verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
     if len(actions) > 1 or verb not in ("put", "revert") or kind not in _KINDS_WITH_PAGE:
         return Cell(", ".join(actions))
+    if is_output_request(record):
+        return Cell(actions[0])  # The setting no longer exists, so it has no page.
     return Cell(f"{kind} {name}", f"{verb} ", build_detail_url(f"{kind}s", name))
 
 

@@ -100,6 +100,11 @@ def build_replica_badge(job: JobJson) -> StatusBadge | None:
     running = status.get("running") if isinstance(status, dict) else None
     if type(running) is not int or type(desired) is not int:
         return None
+    return build_count_badge(running, desired)
+
+
+def build_count_badge(running: int, desired: int) -> StatusBadge:
+    """Return a badge such as `1 of 2`, which warns if replicas are missing."""
     label = f"{format_number(running)} of {format_number(desired)}"
     return StatusBadge("ok", label) if running >= desired else StatusBadge("warn", label, "wait")
 

@@ -28,9 +28,8 @@ from . import audit
 
 _BACKUP_ROWS: Final = 4
 _CHANGE_ROWS: Final = 4
-_AUDIT_RECORDS: Final = (
-    50  # Fetch more records than are shown, because some may be rejected writes.
-)
+# Rejected writes are not shown, and neither are the two records of each read of a job's output.
+_AUDIT_RECORDS: Final = 200
 _COMMIT_P99, _DISK_FREE, _DISK_SIZE, _BACKUP_LAG, _REVISION = (
     f"heroctl_{name}"
     for name in (
@@ -234,7 +233,9 @@ def _list_recent_changes(records: Sequence[AuditRecordJson], now_ms: int) -> lis
             audit.build_action_cell(record),
         )
         for record in reversed(records)
-        if record["result"] == "applied" and record["actor"] != "leader"
+        if record["result"] == "applied"
+        and record["actor"] != "leader"
+        and not audit.is_output_request(record)
     ]
 
 
