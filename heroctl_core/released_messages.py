@@ -51,6 +51,12 @@ def split_operation_number(message: str) -> tuple[int | None, str]:
     return (int(match[1]), message[match.end() :]) if match else (None, message)
 
 
+def find_lock_holder(message: str) -> tuple[str, int] | None:
+    """Return the lock that a conflict is about, and where its holder or first waiter is named."""
+    match = re.match(r"lock (.*?) is (?:held by|reserved for the waiter) ", message)
+    return (match[1], match.end()) if match else None
+
+
 def find_conflicting_names(message: str) -> list[tuple[str, int, int]]:
     """Return the resource type, start and end of each other object's name in a conflict."""
     return [

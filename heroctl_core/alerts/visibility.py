@@ -30,6 +30,10 @@ def redact_alert(alert: Alert, actor: Actor) -> Alert:
     resource = _RESOURCES.get(alert.name.partition("_")[0], "operator")
     if resource == "operator":
         is_readable = actor.may("read", "operator", "alerts")
+        # This alert quotes the status of a machine.
+        if alert.name == "agent_warning" and actor._is_read_denied("node", alert.subject):
+            resource = "node"
+            is_readable = False
     elif alert.subject:
         is_readable = actor.may_see(resource, alert.subject)
     else:

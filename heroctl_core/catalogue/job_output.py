@@ -40,6 +40,8 @@ class OutputRelay:
     def poll(self, request: OutputRequest, offset: int, actor: Actor) -> OutputChunkJson:
         """Return the output from `offset` on, and ask the agent for it unless that was done."""
         actor.check("write", "job", request.job)
+        if actor._is_read_denied("job", request.job):  # The output may show the job's `env`.
+            raise actor.build_denial(f"read job {request.job}")
         key = _build_key(request)
         if min(offset, request.tail_bytes) < 0:
             raise invalid_input("offset and tail_bytes must not be negative")

@@ -18,7 +18,7 @@ from ..errors import NoLeader, NotApplied, UsageError
 from ..raft.interface import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
-from .access_control.authorization import Actor, check_actor_type
+from .access_control.authorization import Actor, check_actor_type, list_read_denials
 from .resources.selectors import can_match_under, matches_all_under
 from .values import check_type as check_type
 
@@ -238,6 +238,8 @@ def validate_page_arguments(prefix: object, after: object, limit: object) -> Non
 def may_list_any(actor: Actor, resource: str) -> bool:
     """Return whether the actor may list or read at least some names of a resource type."""
     check_actor_type(actor)
+    if "*" in list_read_denials(actor, resource):
+        return False
     return actor.operator or any(actor.may_some(action, resource) for action in ("list", "read"))
 
 
@@ -261,11 +263,12 @@ def check_list_permission(actor: Actor, resource: str, prefix: str = "") -> None
         raise actor.build_denial(f"list {resource}")
     if not prefix or actor.operator or resource not in ("secret", "setting"):
         return
+    is_hidden = any(matches_all_under(glob, prefix) for glob in list_read_denials(actor, resource))
     for action in ("read", "list"):
         rules = [r for p in actor.policies for r in p.rules if r.covers_action(action, resource)]
         is_allowed = any(r.effect != "deny" and can_match_under(r.name, prefix) for r in rules)
         is_denied = any(r.effect == "deny" and matches_all_under(r.name, prefix) for r in rules)
-        if is_allowed and not is_denied:
+        if is_allowed and not is_denied and not is_hidden:
             return
     raise actor.build_denial(f"read any {resource} under {quote(prefix)}")
 

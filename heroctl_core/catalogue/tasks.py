@@ -17,6 +17,7 @@ from .. import limits
 from ..base.codec import NotCanonical, unpack
 from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import quote_last_argument
+from ..base.redaction import HIDDEN
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.interface import Replicator
 from ..state.commands import DeleteTask, NoteTask, PutTask
@@ -121,7 +122,7 @@ class Tasks(Resource[Task], kind="task"):
         if (run := record.find_requested_run(known_id)) is None:
             message = f"task {name} ran, but its result is no longer among the last ten runs"
             raise CommandRejected("request_expired", message)
-        return run
+        return _redact_run(name, run, actor)
 
     def run_and_wait(
         self, name: str, *, timeout_s: float = 60.0, actor: Actor = OPERATOR
@@ -213,6 +214,8 @@ class Tasks(Resource[Task], kind="task"):
         """
         self._authorize_and_validate_write("delete", name, expect, actor)
         if holder := self._find_task_lock_holder(name):
+            if actor._is_read_denied("task", name):
+                holder = HIDDEN
             raise CommandRejected(
                 "conflict",
                 f"task {name} is held by {holder}, which would recreate it",
@@ -268,7 +271,8 @@ class Tasks(Resource[Task], kind="task"):
             if row is None:
                 return None
             record = _decode_task_record(name, row)
-        return record.find_active_run(holder.fence)
+        run = record.find_active_run(holder.fence)
+        return None if run is None else _redact_run(name, run, actor)
 
     def measure_idle(
         self, name: str, plan: TaskPlan, holder: TaskHolder, *, actor: Actor = OPERATOR
@@ -390,6 +394,15 @@ class Tasks(Resource[Task], kind="task"):
 
     here = DeprecatedAlias("list_local")
     note_end = DeprecatedAlias("record_end")
+
+
+def _redact_run(name: str, run: TaskRun, actor: Actor) -> TaskRun:
+    """Hide the text in a run that a write returns, if the actor must not read the task."""
+    if not actor._is_read_denied("task", name):
+        return run
+    return replace(
+        run, runner=run.runner and HIDDEN, by=run.by and HIDDEN, error=run.error and HIDDEN
+    )
 
 
 def _decode_task_record(name: str, row: Fields) -> TaskRecord:

@@ -16,7 +16,7 @@ from ..base.clock import SystemClock
 from ..base.codec import unpack
 from ..base.deadlines import limit_wait
 from ..base.request_ids import normalize_request_id
-from ..errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
+from ..errors import CommandRejected, Conflict, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema, list_members_with_older_schema
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
@@ -38,7 +38,12 @@ from ..state.validation import check_command_size, validate_command
 from ..values.rows import Written as Written
 from .access_control.authorization import Actor, check_actor_type
 from .access_control.command_permissions import check_command_permissions
-from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
+from .access_control.conflict_redaction import (
+    MAY_NAME_OTHERS,
+    redact_conflict,
+    redact_future,
+    redact_outcome,
+)
 from .access_control.grants import PutOrDelete, check_escalation
 from .access_control.routes import check_route_permissions, convert_to_claims
 from .audit_names import look_up_names
@@ -147,9 +152,12 @@ class CommandWriter:
             Overloaded: Too many writes are waiting.
         """
         write = self.prepare(command, actor, request_id)
-        future = self.defer(write, will_wait=False) or self._replicator.propose(
-            write.envelope, write.scoped_id
-        )
+        try:
+            future = self.defer(write, will_wait=False) or self._replicator.propose(
+                write.envelope, write.scoped_id
+            )
+        except Conflict as error:
+            raise redact_conflict(error, actor) from None
         if actor.operator or type(command) not in MAY_NAME_OTHERS:
             return future
         return redact_future(future, actor)
@@ -267,7 +275,10 @@ class CommandWriter:
                 write, look_up_names(command, actor, self._read_acl_row)
             )
         if outcome is None:
-            outcome = self.wait_for_outcome(write, self.defer(write, will_wait=True))
+            try:
+                outcome = self.wait_for_outcome(write, self.defer(write, will_wait=True))
+            except Conflict as error:
+                raise redact_conflict(error, actor) from None
         return unwrap_outcome(redact_outcome(outcome, actor))
 
     def _write_with_names(self, write: PreparedWrite, names: AuditNames) -> Outcome | None:

@@ -49,8 +49,9 @@ if TYPE_CHECKING:
         StatusJson,
         YieldJson,
     )
-    from ..responses.common import ItemsJson, ListJson, PageJson, RefusalJson, WrittenJson
+    from ..responses.common import ItemsJson, ListJson, PageJson, WrittenJson
     from ..responses.resources import (
+        CheckJson,
         DecisionJson,
         IngressJson,
         JobJson,
@@ -166,7 +167,7 @@ class TypedApi:
     def read(self, operations: Operations) -> ReadJson[dict[str, Any]]:
         return self._send("POST", "/v1/read", {"operations": operations})
 
-    def check(self, operations: Operations) -> ItemsJson[RefusalJson]:
+    def check(self, operations: Operations) -> CheckJson:
         return self._send("POST", "/v1/check", {"operations": operations})
 
     def transact(self, operations: Operations) -> WrittenJson:

@@ -212,7 +212,7 @@ class KeyChange:
     def _list_unready_tokens(self, actor: Actor) -> list[str]:
         now_ms = self._replicator.time_ms()
         return [
-            token.name if actor.may_see("token", token.name) else "(hidden)"
+            token.name if actor.may_see("acl", token.name) else "(hidden)"
             for token in self._catalogue.acl.tokens.list()
             if (token.expires_ms or math.inf) > now_ms and not self._clients.is_ready(token.name)
         ]

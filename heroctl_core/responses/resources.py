@@ -112,10 +112,16 @@ class DecisionJson(TypedDict):
     role: str | None
     policy: str | None
     rule: int | None
+    warnings: NotRequired[list[str]]
 
 
 class TokenDecisionJson(DecisionJson):
     token: str
+
+
+class CheckJson(TypedDict):
+    items: list[RefusalJson]
+    warnings: NotRequired[list[str]]
 
 
 class ReadJson(TypedDict, Generic[T]):

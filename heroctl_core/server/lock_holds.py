@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
+from ..base.redaction import HIDDEN
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotFound
 from ..responses.resources import LockJson
@@ -44,13 +46,13 @@ def renew_lock_hold(node: ApiNode, actor: Actor, name: str, *, holder: str) -> A
 
     The status is 404 if the holder does not have the lock, or if the lock is broken.
     """
-    return _build_hold_reply(name, holder, node.locks._renew_hold(name, holder, actor))
+    return _build_hold_reply(name, holder, node.locks._renew_hold(name, holder, actor), actor)
 
 
 @operation("GET /v1/lock-holds/{name:.+}", returns=LockJson)
 def get_lock_hold(node: ApiNode, actor: Actor, name: str, holder: _Holder = "") -> ApiReply:
     """Return a lock if the named holder has it, without renewing it."""
-    return _build_hold_reply(name, holder, node.locks._find_hold(name, holder, actor))
+    return _build_hold_reply(name, holder, node.locks._find_hold(name, holder, actor), actor)
 
 
 @operation("DELETE /v1/lock-holds/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
@@ -62,7 +64,9 @@ def release_lock_hold(name: str, expect: int | None, holder: _Holder = "") -> Co
     return ReleaseLock(name, holder, expect)
 
 
-def _build_hold_reply(name: str, holder: str, lock: HeldLock | None) -> ApiReply:
+def _build_hold_reply(name: str, holder: str, lock: HeldLock | None, actor: Actor) -> ApiReply:
     if lock is None:
         raise NotFound(describe_missing_hold(name, holder))
+    if lock.note and actor._is_read_denied("lock", name):  # Any writer can claim a holder's name.
+        lock = replace(lock, note=HIDDEN)
     return ApiReply(serialize_resource(lock), revision=lock.revision)

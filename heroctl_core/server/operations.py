@@ -28,12 +28,13 @@ from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
-from ..responses.common import ItemsJson, ProblemJson, RefusalJson
-from ..responses.resources import ReadJson
+from ..responses.common import ProblemJson, RefusalJson
+from ..responses.resources import CheckJson, ReadJson
 from ..state.command_kinds import to_operation
 from ..state.commands import Command, Expectation, Transaction
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
+from ..values.deny_patterns import list_pattern_warnings
 from . import documents, pages, series, wire
 from .declaration import operation
 from .node_interface import ApiNode
@@ -233,7 +234,7 @@ def _build_rejection_document(error: HeroctlError, call: ApiCall) -> ProblemJson
 @operation("POST /v1/check", id="check", retry=Retry.SAFE, body="check")
 def check_operations(
     node: ApiNode, actor: Actor, call: ApiCall, *, operations: _Checks
-) -> ItemsJson[RefusalJson]:
+) -> CheckJson:
     """Report which of the operations would be rejected, without writing anything.
 
     An operation may depend on what the preceding ones write.
@@ -247,13 +248,20 @@ def check_operations(
         view, _select_affected_rows(view, allowed), node.acl.time_ms()
     )
     refused = {}
+    warnings: list[str] = []
     # Ingress deletions come first, because another route may replace them in the same transaction.
     for item in sorted(items, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
         try:
             _apply_operation_in_dry_run(dry_run, actor, item)
         except HeroctlError as error:
             refused[item.number] = _build_rejection_document(error, call)
-    return {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
+        else:
+            if (item.action, item.kind) == ("put", "policy"):
+                warnings += list_pattern_warnings(item.name, item.call.body["rules"])
+    result: CheckJson = {
+        "items": [{"operation": number, **refused[number]} for number in sorted(refused)]
+    }
+    return {**result, "warnings": warnings} if warnings else result
 
 
 def _is_operation_permitted(actor: Actor, item: BatchOperation) -> bool:

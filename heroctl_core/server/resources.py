@@ -31,6 +31,7 @@ from ..responses.resources import (
     TokenWrittenJson,
 )
 from ..state.commands import Command
+from ..values.deny_patterns import list_pattern_warnings
 from . import documents
 from .declaration import IGNORED, Document, Handler, operation
 from .node_interface import ApiNode
@@ -160,9 +161,10 @@ def put_policy(
     written = node.acl.put_policy(
         name, rules, expect=expect, request_id=call.request_id, actor=actor
     )
+    warnings = list_pattern_warnings(name, rules)
     if name == ANONYMOUS:
-        return {**written.to_json(), "warnings": list(node.acl.warnings())}
-    return written.to_json()
+        return {**written.to_json(), "warnings": [*node.acl.warnings(), *warnings]}
+    return {**written.to_json(), "warnings": warnings} if warnings else written.to_json()
 
 
 @_declare_resource_routes(RoleJson)
@@ -348,7 +350,10 @@ _CAN_QUERY: Final = {"token": Query("the name of the token to check"), **_WHO_QU
 def check_token_permission(node: ApiNode, actor: Actor, call: ApiCall) -> DecisionJson:
     """Check whether a token may perform an action, and return the decision with its reason."""
     query: Json = {key: value or "" for key, value in read_query(_CAN_QUERY, call).items()}
-    return node.acl.can(**query, actor=actor).to_json()
+    decision = node.acl.can(**query, actor=actor).to_json()
+    if warnings := node.acl._list_pattern_warnings(query["token"], actor):
+        decision["warnings"] = warnings
+    return decision
 
 
 @operation("GET /v1/acl/who", query=_WHO_QUERY)

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
 from ..base.files import wrap_os_errors
-from ..catalogue.access_control.authorization import Actor
+from ..catalogue.access_control.authorization import Actor, check_no_rows_hidden
 from ..errors import NotApplied, UsageError
 from ..responses.backups import RestoreCheckJson, SnapshotSummaryJson
 from ..responses.restores import ExportSummaryJson, PlanJson, RestoreReportJson
@@ -108,6 +108,7 @@ def save_snapshot(
     path, encrypted = directory / "snapshot", not call.parse_flag("unencrypted")
     if with_key := call.parse_flag("with_key"):
         actor.check("restore", "snapshot", "*")  # The key reveals every secret in the archive.
+        check_no_rows_hidden(actor, "receive the key of an archive")
     if not call.parse_flag("upload"):
         saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
         summary = summarize_snapshot(saved)

@@ -1,4 +1,4 @@
-"""Parse and compare JSON values."""
+"""Parse, check and compare JSON values."""
 
 from ..base.json_text import diff_fields, is_same_json, looks_like_json
 from ..base.json_text import load as load_json
@@ -9,6 +9,7 @@ from ..base.text import (
     find_stray_character,
     from_base64,
 )
+from ..values.deny_patterns import list_pattern_warnings
 
 __all__ = [
     "TextParseError",
@@ -18,6 +19,7 @@ __all__ = [
     "find_stray_character",
     "from_base64",
     "is_same_json",
+    "list_pattern_warnings",
     "load_json",
     "looks_like_json",
 ]

@@ -27,6 +27,14 @@ KEEP: Final = "keep"
 _ROW_OVERHEAD_BYTES: Final = 128  # for the version, revision and times of a setting
 
 
+def find_job_of_setting(name: str) -> str | None:
+    """Return the job whose versions the setting `name` holds, or None for any other setting."""
+    if name.startswith(ALLOCATIONS_PREFIX):
+        return name.removeprefix(ALLOCATIONS_PREFIX)
+    job = name.rpartition("/")[2]
+    return job if name.startswith(RUNNING_PREFIX) and is_job_name(job) else None
+
+
 class SecretStamp(NamedTuple):
     """One value of a secret. Version numbers repeat after a restore, but times do not."""
 

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from heroctl_core.errors import CommandRejected
 from heroctl_core.responses.resources import RoleJson, RuleJson, TokenJson
+from heroctl_core.toolkit.values import list_pattern_warnings
 
 from ...commands.acl import ACTIONS
 from ..cluster import ClusterApi
@@ -36,6 +37,7 @@ class PolicyRow:
     name: str
     rules: tuple[str, ...]
     tokens: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +65,7 @@ def load_access_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
                 policy["name"],
                 tuple(map(describe_rule, policy["rules"])),
                 holders_by_policy.get(policy["name"], ()),
+                tuple(list_pattern_warnings(policy["name"], policy["rules"])),
             )
             for policy in policies.items
         ),

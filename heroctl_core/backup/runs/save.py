@@ -18,7 +18,12 @@ from typing import BinaryIO, Final
 
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.codec import pack, unpack
-from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
+from ...catalogue.access_control.authorization import (
+    OPERATOR,
+    Actor,
+    check_no_rows_hidden,
+    check_permission,
+)
 from ...catalogue.reads import call_between_entries, require_complete_state
 from ...catalogue.records import REPLACES
 from ...catalogue.writes import CommandWriter
@@ -113,6 +118,7 @@ class SnapshotSaver:
             raise UsageError(f"cannot save: target is {target!r}, neither a path nor a file")
         if not encrypted:  # Anyone who obtains the file can read every row.
             check_permission(actor, "read", "snapshot", "*")
+            check_no_rows_hidden(actor, "save an unencrypted snapshot")
         if encrypted and not self._wrappers():
             raise NoKey(
                 "this node was started without a cluster key",

@@ -13,11 +13,13 @@ from typing import Final
 
 from ... import limits
 from ...base.quoting import as_text
+from ...base.redaction import HIDDEN
 from ...base.service import Service
 from ...base.token_text import TOKEN_PATTERN
 from ...errors import CommandRejected, NoLeader, TooLarge, UsageError
 from ...state.permissions import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
-from ...values.permissions import Decision, Policy, Token, TokenWritten
+from ...values.deny_patterns import list_pattern_warnings
+from ...values.permissions import Decision, Policy, Rule, Token, TokenWritten
 from ..reads import LOCAL, Consistency, Fields, StateReader, check_type, document_read
 from ..values import invalid_input
 from ..writes import CommandWriter
@@ -238,7 +240,8 @@ class Acl(Service):
             policy = self.get_policy(ANONYMOUS, consistency=consistency, actor=actor)
             return Actor(ANONYMOUS, (policy,)).decide(action, resource, name)
         stored_token = self.get_token(token, consistency=consistency, actor=actor)
-        return self._evaluate_token_permission(stored_token, action, resource, name)
+        decision = self._evaluate_token_permission(stored_token, action, resource, name)
+        return _redact_decision(decision, actor)
 
     @document_read
     def who(
@@ -279,7 +282,29 @@ class Acl(Service):
             "read", "acl", ANONYMOUS
         ):
             decisions[ANONYMOUS] = anonymous_actor.decide(action, resource, name)
-        return {token: decision for token, decision in decisions.items() if decision.allowed}
+        return {
+            token: _redact_decision(decision, actor)
+            for token, decision in decisions.items()
+            if decision.allowed
+        }
+
+    def _list_pattern_warnings(self, token: str, actor: Actor) -> list[str]:
+        """Return the warnings about a token's deny rules, as far as `actor` may read them."""
+        grants: Fields = {"policies": [ANONYMOUS]}
+        if token != ANONYMOUS:
+            stored = self.get_token(token, consistency="stale", actor=actor)
+            roles = [role for role in stored.roles if actor.may_see("acl", role)]
+            grants = {"policies": stored.policies, "roles": roles}
+        try:
+            policies = self._collect_token_policies(grants)
+        except CommandRejected:
+            return []  # A token with too many rules, or one that was just deleted, may do nothing.
+        return [
+            warning
+            for policy in policies
+            if actor.may_see("acl", policy.name)
+            for warning in list_pattern_warnings(policy.name, map(Rule.to_json, policy.rules))
+        ]
 
     def _list_distinct_actors(self) -> list[Actor]:
         """Return one actor for each combination of grants that a token has in the local state."""
@@ -336,6 +361,13 @@ class Acl(Service):
 
     def _find_acl_row(self, key: str) -> Fields | None:
         return self._reader.find("acl", key, "stale")
+
+
+def _redact_decision(decision: Decision, actor: Actor) -> Decision:
+    """Hide the policy of a decision if it is the content of a role that `actor` must not read."""
+    if decision.role is not None and actor._is_read_denied("acl", decision.role):
+        return replace(decision, policy=HIDDEN)
+    return decision
 
 
 def _validate_permission_query(action: object, resource: object, name: object) -> None:

@@ -2,25 +2,29 @@
 
 A deny rule always wins, and anything that no rule allows is denied. `list` shows the rows of a
 resource, but never a secret's value. Permission to read a row implies permission to see it in a
-list. An actor that may write `acl` can grant only the permissions that it has (see grants.py).
+list, and a rule that denies reading it also hides it there. An actor that may write `acl` can grant
+only the permissions that it has (see grants.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...base.clock import rfc3339
 from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import quote
 from ...errors import CommandRejected, UsageError
+from ...state.permissions import RESOURCES
 from ...values.permissions import Decision as Decision
 from ...values.permissions import Policy as Policy
 from ...values.permissions import Rule as Rule
 from ..resources.selectors import GlobSet
 
 _MAX_POLICIES_IN_HINT: Final = 10
+# The lists of these resource types have no content, so a denial of `read` does not affect them.
+LISTED_WITHOUT_CONTENT: Final = frozenset({"backup", "secret"})
 
 
 def list_anonymous_risks(policy: Policy) -> Iterator[str]:
@@ -67,18 +71,33 @@ class Actor:
         """
         if self.operator:
             return True
-        if (names := self._name_patterns.get((action, resource))) is None:
-            names = self._name_patterns[action, resource] = self._compile_name_patterns(
-                action, resource
-            )
-        allowed, denied = names
-        return name in allowed and name not in denied
+        allowed, denied = self._get_name_patterns(action, resource)
+        if name not in allowed or name in denied:
+            return False
+        return not (action == "read" and resource == "setting" and self._copies_denied_job(name))
 
-    def _compile_name_patterns(self, action: str, resource: str) -> tuple[GlobSet, GlobSet]:
-        rules = [rule for policy in self.policies for rule in policy.rules]
-        relevant = [rule for rule in rules if rule.covers_action(action, resource)]
-        allowed = (rule.name for rule in relevant if rule.effect != "deny")
-        return GlobSet(allowed), GlobSet(rule.name for rule in relevant if rule.effect == "deny")
+    def _is_read_denied(self, resource: str, name: str) -> bool:
+        """Return whether a deny rule forbids reading a row, whatever else the actor may do with it.
+
+        Every path that shows a row's content without requiring `read` must check this.
+        """
+        if self.operator:
+            return False
+        _, denied = self._get_name_patterns("read", resource)
+        return name in denied or (resource == "setting" and self._copies_denied_job(name))
+
+    def _copies_denied_job(self, setting: str) -> bool:
+        job = _find_copied_job(setting)
+        return job is not None and self._is_read_denied("job", job)
+
+    def _get_name_patterns(self, action: str, resource: str) -> tuple[GlobSet, GlobSet]:
+        if (names := self._name_patterns.get((action, resource))) is None:
+            rules = [rule for policy in self.policies for rule in policy.rules]
+            relevant = [rule for rule in rules if rule.covers_action(action, resource)]
+            allowed = GlobSet(rule.name for rule in relevant if rule.effect != "deny")
+            denied = GlobSet(rule.name for rule in relevant if rule.effect == "deny")
+            names = self._name_patterns[action, resource] = (allowed, denied)
+        return names
 
     def may_some(self, action: str, resource: str) -> bool:
         """Return whether a rule allows the action on some names, and none denies it on all.
@@ -100,14 +119,9 @@ class Actor:
         Args:
             resource: The resource type, such as "job".
         """
-        rules = [rule for policy in self.policies for rule in policy.rules]
-        relevant = [
-            r
-            for r in rules
-            if r.covers_action("list", resource) or r.covers_action("read", resource)
-        ]
-        allows = any(rule.effect == "allow" and rule.name == "*" for rule in relevant)
-        return self.operator or (allows and all(rule.effect == "allow" for rule in relevant))
+        rules = collect_visibility_rules(self, resource)
+        allows = any(rule.effect == "allow" and rule.name == "*" for rule in rules)
+        return self.operator or (allows and all(rule.effect == "allow" for rule in rules))
 
     def decide(self, action: str, resource: str, name: str) -> Decision:
         """Evaluate the actor's policies for an action. This ignores the `operator` flag.
@@ -120,6 +134,8 @@ class Actor:
         Returns:
             The decision, with the first matching deny rule or else the first matching allow rule.
         """
+        if action == "read" and resource == "setting" and self._copies_denied_job(name):
+            return self.decide("read", "job", _find_copied_job(name) or "")
         allowing: tuple[str, int] | None = None
         for policy in self.policies:
             for number, rule in enumerate(policy.rules, 1):
@@ -134,11 +150,15 @@ class Actor:
     def may_see(self, resource: str, name: str) -> bool:
         """Return whether the actor may see the row `name` of the type `resource` in a list.
 
+        Lists and watches show a row's content, so a denial of `read` overrides `list`.
+
         Args:
             resource: The resource type, such as "job".
             name: The name of the row.
         """
-        return self.may("list", resource, name) or self.may("read", resource, name)
+        if not self.may("list", resource, name):
+            return self.may("read", resource, name)
+        return resource in LISTED_WITHOUT_CONTENT or not self._is_read_denied(resource, name)
 
     def depends_on(self, kind: str, name: str) -> bool:
         """Return whether a write to a policy, role or token can change this actor's permissions.
@@ -197,6 +217,54 @@ class Actor:
 
 OPERATOR: Final = Actor("operator", operator=True, source="local")
 LEADER: Final = Actor("leader", operator=True, source="local")  # The leader's background work.
+
+
+def _find_copied_job(setting: str) -> str | None:
+    """Return the job whose spec, including its `env`, the orchestrator copies into this setting."""
+    if not setting.startswith("heroctl/"):
+        return None
+    from ...values.allocation import find_job_of_setting  # This import is slow.
+
+    return find_job_of_setting(setting)
+
+
+class VisibilityRule(NamedTuple):
+    """One action of a rule that affects which rows a list shows."""
+
+    action: str
+    resource: str
+    effect: str
+    name: str
+
+
+def collect_visibility_rules(actor: Actor, resource: str) -> set[VisibilityRule]:
+    """Return the rules that decide which rows of a resource type the actor sees in a list."""
+    rules = [rule for policy in actor.policies for rule in policy.rules]
+    relevant = {
+        VisibilityRule(action, resource, rule.effect, rule.name)
+        for rule in rules
+        for action in ("list", "read")
+        if rule.covers_action(action, resource)
+    }
+    if resource == "setting":  # Some settings are copies of jobs.
+        names = list_read_denials(actor, "job")
+        relevant.update(VisibilityRule("read", "job", "deny", name) for name in names)
+    return relevant
+
+
+def list_read_denials(actor: Actor, resource: str) -> list[str]:
+    """Return the patterns of the denials of `read` that hide rows of this type in lists."""
+    if actor.operator or resource in LISTED_WITHOUT_CONTENT:
+        return []
+    rules = (rule for policy in actor.policies for rule in policy.rules if rule.effect == "deny")
+    return [rule.name for rule in rules if rule.covers_action("read", resource)]
+
+
+def check_no_rows_hidden(actor: Actor, what: str) -> None:
+    """Raise Denied if a rule hides rows from the actor, because `what` would reveal every row."""
+    for resource in sorted(RESOURCES - {"*", "snapshot"}):
+        if names := list_read_denials(actor, resource):
+            raise actor.build_denial(f"{what}: a rule denies it read on {resource} {names[0]}")
 
 
 def build_token_expired_error(name: str, expires_ms: int) -> CommandRejected:

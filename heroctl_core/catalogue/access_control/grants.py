@@ -29,7 +29,8 @@ from ...state.commands import Command
 from ...state.permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX, validate_policy_rule
 from ...state.rows import RuleViolation, describe_row
 from ...values.permissions import Rule, parse_stored_rules
-from .authorization import Actor
+from ..resources.selectors import can_match_under
+from .authorization import LISTED_WITHOUT_CONTENT, Actor
 
 _Put = PutPolicy | PutRole | PutToken
 _Delete = DeletePolicy | DeleteRole | DeleteToken
@@ -58,12 +59,33 @@ def find_excess_rule(actor: Actor, rules: Sequence[Rule]) -> Rule | None:
             )
             if not has_all or any(_may_rules_overlap(rule, deny) for deny in dropped_denials):
                 return rule
+            if any(_may_reveal_denied_rows(rule, deny) for deny in dropped_denials):
+                return rule
             # `run` reads secrets, so the caller's own denials of secrets must come with it.
             if "run" in rule.actions and any(
                 deny.covers_action("read", "secret") for deny in dropped_denials
             ):
                 return rule
     return None
+
+
+def _may_reveal_denied_rows(allow: Rule, deny: Rule) -> bool:
+    """Return whether an allow rule may show what `deny` forbids reading, in a list or a copy."""
+    if not deny.covers_action("read", deny.resource):
+        return False
+    shows_settings = allow.covers_action("read", "setting") or allow.covers_action(
+        "list", "setting"
+    )
+    if shows_settings and deny.covers_action("read", "job"):
+        from ...values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX  # This import is slow.
+
+        if any(can_match_under(allow.name, each) for each in (ALLOCATIONS_PREFIX, RUNNING_PREFIX)):
+            return True
+    if not LISTED_WITHOUT_CONTENT.isdisjoint((allow.resource, deny.resource)):
+        return False
+    if allow.resource == "snapshot" and allow.covers_action("read", "snapshot"):
+        return True  # An unencrypted snapshot shows every row.
+    return _may_rules_overlap(allow, replace(deny, actions=("list",)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,20 +121,25 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
     if not isinstance(command, PutOrDelete):
         return command
     policies: list[str] = []
+    holders: list[str] = []  # The tokens and roles through which the policies were found.
 
-    def find_row_and_track_policy(key: str) -> dict[str, Any] | None:
+    def find_and_track_row(key: str) -> dict[str, Any] | None:
+        row = find(key)
         if key.startswith(POLICY_PREFIX):
             policies.append(key.removeprefix(POLICY_PREFIX))
-        return find(key)
+        elif row is not None:
+            holders.append(row.get("name", key.removeprefix(ROLE_PREFIX)))
+        return row
 
     if isinstance(command, PutPolicy | DeletePolicy):
-        change = _describe_policy_change(command, find_row_and_track_policy)
+        change = _describe_policy_change(command, find_and_track_row)
     elif isinstance(command, PutRole | DeleteRole):
-        change = _describe_role_change(command, find_row_and_track_policy)
+        change = _describe_role_change(command, find_and_track_row)
     else:
-        change = _describe_token_change(command, find_row_and_track_policy)
+        change = _describe_token_change(command, find_and_track_row)
     # A refusal quotes a rule only if the actor sent it, or may read the policies that it came from.
     is_readable = all(actor.may_see("acl", name) for name in policies)
+    is_readable &= not any(actor._is_read_denied("acl", name) for name in holders)
     was_sent = isinstance(command, PutPolicy)
     _check_actor_has_permissions(actor, change.noun, change.before, may_quote=is_readable)
     _check_actor_has_permissions(

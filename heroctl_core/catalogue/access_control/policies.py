@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ...base.formatting import describe_type
 from ...base.quoting import as_text
@@ -11,6 +12,7 @@ from ...state.acl_commands import DeletePolicy, DeleteRole, PutPolicy, PutRole
 from ...state.commands import Command
 from ...state.names import find_name_error
 from ...state.permissions import ACTIONS
+from ...values.deny_patterns import list_pattern_warnings
 from ...values.permissions import Policy, Rule, parse_stored_rules
 from ...values.permissions import Role as Role
 from ...values.rows import Written
@@ -30,6 +32,8 @@ _ACTIONS: Final = {  # The resource types whose actions differ from the default.
     "snapshot": frozenset({"*", "read", "restore", "save"}),
 }
 _RULE_FIELDS: Final = _REQUIRED_FIELDS | {"effect"}
+
+log = logging.getLogger("heroctl.acl")
 
 
 class AclResource(Resource[V]):
@@ -84,6 +88,8 @@ class Policies(AclResource[Policy], kind="policy"):
     ) -> Written:
         """Create or replace a policy.
 
+        A warning is logged for each deny rule whose pattern probably matches nothing.
+
         Args:
             name: The name of the policy.
             rules: The rules, as `Rule` objects or mappings. `effect` defaults to "allow".
@@ -95,7 +101,12 @@ class Policies(AclResource[Policy], kind="policy"):
             The revision of the write.
         """
         check_permission(actor, "write", "acl", as_text(name))
-        return self._write(self.put_command(name, rules, expect=expect), actor, request_id)
+        command = self.put_command(name, rules, expect=expect)
+        written = self._write(command, actor, request_id)
+        if not self._writer.is_dry_run:
+            for warning in list_pattern_warnings(name, cast("PutPolicy", command).rules):
+                log.warning("%s", warning)
+        return written
 
     def build_value(self, name: str, fields: Fields) -> Policy:
         """Build the policy called `name` from the decoded `fields` of its row."""

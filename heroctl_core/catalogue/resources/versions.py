@@ -7,7 +7,7 @@ from typing import ClassVar, overload
 
 from ...base.codec import unpack
 from ...base.quoting import as_text, quote
-from ...errors import CommandRejected, NotFound
+from ...errors import CommandRejected, Invalid, NotFound
 from ...state.commands import Command, Reversion
 from ...state.versions import HISTORY
 from ...values.rows import Written
@@ -147,7 +147,13 @@ class Versioned(Resource[V]):
         self._authorize_and_validate_write("write", name, expect, actor)
         if expect is None:
             self._reader.wait_for_barrier("linearizable")
-        return self._write(self.revert_command(name, to=to, expect=expect), actor, request_id)
+        try:
+            command = self.revert_command(name, to=to, expect=expect)
+        except Invalid:
+            if actor._is_read_denied(self.right, name):  # The error may quote the earlier version.
+                raise invalid_input(f"{self.noun} {name}: that version is not valid") from None
+            raise
+        return self._write(command, actor, request_id)
 
     def _decode_full_row(self, name: str, row: bytes) -> V:
         """Decode a row of a view as `get` would return it. The caller checks the permission."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from itertools import product
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 from ... import limits
@@ -16,7 +15,7 @@ from ...state.events import Event
 from ...state.extensions import PREFIX
 from ...values.rows import Change, ExtensionRow
 from ...values.value import RowValue
-from ..access_control.authorization import Actor
+from ..access_control.authorization import Actor, collect_visibility_rules, list_read_denials
 from ..reads import check_list_permission, may_list_any, may_see_table
 from ..values import invalid_input
 
@@ -166,13 +165,12 @@ class WatchableCollections:
             return None
         table, _ = place
         resource_types = {r.right for r in self._resources if table in ("", r.table)}
-        rules = [rule for policy in actor.policies for rule in policy.rules]
-        relevant = {
-            (action, resource_type, rule.effect, rule.name)
-            for action, resource_type, rule in product(("list", "read"), resource_types, rules)
-            if rule.covers_action(action, resource_type)
-        }
-        return [list(entry) for entry in sorted(relevant)]
+        rules = {rule for each in resource_types for rule in collect_visibility_rules(actor, each)}
+        entries = [list(rule) for rule in sorted(rules)]
+        if any(list_read_denials(actor, each) for each in resource_types):
+            # A cache that a node of release 0.8.0 filled has the denied rows, and must be reloaded.
+            entries.append(["hidden"])
+        return entries
 
     def _find_resource_type_of_row(self, table: str, key: str) -> WatchableResource:
         found = (r for r in self._registered if r.table == table and key.startswith(r.prefix))

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from ... import limits
 from ...base.cancellation import cancellation_scope
-from ...catalogue.access_control.authorization import Actor
+from ...catalogue.access_control.authorization import Actor, collect_visibility_rules
 from ...errors import RightsChanged
 from ..node_interface import ApiNode
 from ..pages import ListEncoder
@@ -94,20 +94,9 @@ class ListStreams:
 
     def _check_permissions(self, exchange: HttpExchange, resource: str) -> None:
         """Raise an error if the token is no longer valid, or if it would now see other rows."""
-        current = self._authenticate(exchange)
-        if _find_list_rules(current, resource) != _find_list_rules(exchange.actor, resource):
+        current = collect_visibility_rules(self._authenticate(exchange), resource)
+        if current != collect_visibility_rules(exchange.actor, resource):
             raise RightsChanged("the caller's permissions changed during the list")
-
-
-def _find_list_rules(actor: Actor, resource: str) -> set[tuple[str, str, str]]:
-    """Return the effect, action and name pattern of the rules that decide what a list shows."""
-    rules = [rule for policy in actor.policies for rule in policy.rules]
-    return {
-        (rule.effect, action, rule.name)
-        for rule in rules
-        for action in ("list", "read")
-        if rule.covers_action(action, resource)
-    }
 
 
 def _encode_next_part(exchange: HttpExchange, encoder: ListEncoder) -> bytes:

@@ -15,7 +15,7 @@ from typing import Final
 
 from ... import limits
 from ...base.files import wrap_os_errors, write_all
-from ...catalogue.access_control.authorization import Actor
+from ...catalogue.access_control.authorization import Actor, check_no_rows_hidden
 from ...client.wire import format_repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
@@ -62,6 +62,8 @@ class ArchiveTransfers:
     async def send_export(self, exchange: HttpExchange, call: wire.ApiCall) -> wire.ApiReply | None:
         """Rebuild a backed-up state as a temporary archive, and stream it to the client."""
         exchange.actor.check("restore", "snapshot", "*")
+        if call.parse_flag("with_key"):
+            check_no_rows_hidden(exchange.actor, "receive the key of an archive")
         self._check_concurrent_transfer_limit(exchange)
         async with self._create_spool_directory(exchange.actor.name) as directory:
             path = directory / "export"

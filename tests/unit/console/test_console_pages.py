@@ -10,6 +10,8 @@ import pytest
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
+from heroctl_core.toolkit.jobs import JobStatus, OutputRequest
+from tests.harness.backup_history import seed_backups
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 
@@ -169,3 +171,38 @@ def test_change_stream_is_filtered_and_requires_the_cookie(
     connection.close()
     assert event == b"data:\n\n"
     assert browser.get("/changes", Cookie="").status == 403
+
+
+def test_route_shows_the_replicas_of_a_job_that_heroctl_runs(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
+    spec = {"run_by": "heroctl", "command": ["serve"], "machines": ["m1", "m2"]}
+    revision = served.node.jobs.put("web", spec).revision
+    served.node.jobs.put_status("web", JobStatus("rolling", revision, 2, 1).to_json())
+    served.node.ingress.put("shop", host="shop.test", job="web", port=80)
+    assert "shop 1 of 2" in browser.get("/ingress").text
+
+
+def test_requests_for_output_are_not_recent_changes(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
+    seed_backups(served.node)
+    served.node.settings.put("limits", 1)
+    for number in range(30):
+        request = OutputRequest("web", "m1", f"{number:032x}")
+        served.node.settings.put(request.setting, request.to_json())
+        served.node.settings.delete(request.setting)
+    overview = browser.get("/overview")
+    assert "put setting limits" in overview.text
+    assert "logs-" not in overview.text
+    audit = browser.get("/audit")
+    assert "logs-" in audit.text
+    assert 'href="/settings/heroctl' not in audit.html
+
+
+def test_access_page_warns_about_a_mistaken_deny_rule(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
+    rule = {"resource": "job", "name": "pay-*, hr-*", "actions": ["read"], "effect": "deny"}
+    served.node.acl.put_policy("look", [rule])
+    assert "Warning: rule 1 of policy look may deny nothing" in browser.get("/access").text
