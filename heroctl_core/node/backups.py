@@ -253,6 +253,12 @@ class NodeBackups:
         return key_id if KEY_COPIES[key_id].read(self._backups) is None else None
 
     @property
+    def has_failed_local_write(self) -> bool:
+        """Whether this leader could not write its latest snapshot or change segment to its disk."""
+        services = (self._scheduler, self._continuous)
+        return any(service.has_failed_local_write for service in services if service is not None)
+
+    @property
     def failures(self) -> Mapping[tuple[str, ...], int]:
         """The number of failed runs and uploads since startup, by destination and reason."""
         return {} if self._scheduler is None else {**self._scheduler.counters.failures}

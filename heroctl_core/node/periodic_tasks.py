@@ -8,6 +8,7 @@ from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while
 from ..catalogue.maintenance import CatalogueMaintenance
 from ..config.model import Config
 from ..interpreter import MemoryReleaser
+from .full_disk import FullDiskHandover
 from .parts import NodeParts
 from .self_metrics import NodeMetricsRecorder
 
@@ -35,6 +36,7 @@ def build_periodic_tasks(
             maintenance.expire_metrics,
             maintenance.expire_tokens,
             node.backups.begin_restore_test,
+            FullDiskHandover(node).hand_over_if_needed,
         ),
         node.backups.refresh_cache,
         node.backups.publish_config_digest,

@@ -16,6 +16,8 @@ from ..base.files import wrap_os_errors
 from ..catalogue.metrics import Metrics
 from ..raft.interface import CommitTimes, Replicator
 
+DISK_FREE_SERIES: Final = "heroctl_disk_free_bytes"
+
 _MINUTE_MS: Final = 60_000
 _LATENCY_QUANTILE: Final = 0.99
 
@@ -71,7 +73,7 @@ class NodeMetricsRecorder:
         labels = {"node": self._node}
         with wrap_os_errors(self._data_dir):
             disk = os.statvfs(self._data_dir)
-        yield "heroctl_disk_free_bytes", labels, disk.f_bavail * disk.f_frsize
+        yield DISK_FREE_SERIES, labels, disk.f_bavail * disk.f_frsize
         yield "heroctl_disk_size_bytes", labels, disk.f_blocks * disk.f_frsize
         if p99_s is not None:
             yield "heroctl_raft_commit_p99_seconds", labels, round(p99_s, 4)

@@ -27,7 +27,7 @@ from ...catalogue.leadership import is_active_leader
 from ...catalogue.record_types import FlushRequest
 from ...catalogue.records import CHANGES, FLUSH
 from ...catalogue.rotation import KeyringSource
-from ...errors import UsageError, WrongKey
+from ...errors import FileFault, UsageError, WrongKey
 from ...raft.interface import RaftStatus, Replicator
 from ...snapshot.archive import KeyWrapper
 from ...snapshot.change_segment import (
@@ -69,7 +69,7 @@ class SegmentWriter:
     """A writer that turns the leader's change journal into spooled segments.
 
     One thread calls `flush_if_due`, `run_maintenance` and `update_lag`, each regardless of whether
-    the others failed. Any thread may read `lags`.
+    the others failed. Any thread may read `lags` and `spool_error`.
     """
 
     def __init__(
@@ -88,6 +88,7 @@ class SegmentWriter:
     ) -> None:
         """Set up the writer. `list_moved` names the destinations whose records do not apply."""
         self.lags: tuple[DestinationLag, ...] = ()
+        self.spool_error: str | None = None  # Why this leader could not write its last segment.
         self.wakeup = threading.Event()  # Set to have `flush_if_due` called immediately.
         self._replicator = replicator
         self._backups = backups
@@ -126,6 +127,7 @@ class SegmentWriter:
         """
         if not is_active_leader(self._replicator) or self._list_moved():
             self._leadership = None
+            self.spool_error = None
             return False
         status = self._replicator.status()
         term, is_new = (status.term, status.lineage[-1]), False
@@ -230,6 +232,7 @@ class SegmentWriter:
             (end for end in ends if end >= floor), default=floor
         )
         self._state_fingerprint = ""
+        self.spool_error = None
         # Later changes are written again, because the segments of one node must not overlap.
         self._spool.drop(lambda segment: segment.revision > self._flushed_revision)
 
@@ -269,7 +272,12 @@ class SegmentWriter:
         spooled = SpooledSegment(
             name, captured.after, captured.revision, first_ms, captured.time_ms, len(data)
         )
-        self._spool.add(spooled, data)
+        try:
+            self._spool.add(spooled, data)
+        except FileFault as error:
+            self.spool_error = f"node {self._node} cannot write change segments: {error}"
+            raise
+        self.spool_error = None
         self._reset_segment_count_after_snapshot()
         self._segment_count += 1
 
@@ -386,7 +394,7 @@ class SegmentWriter:
     def update_lag(self) -> None:
         """Recompute how far each backup destination is behind, and publish it in `lags`."""
         lineage, sent = self._replicator.status().lineage, self._get_upload_progress()
-        problems = [sender.problem for sender in self._senders]
+        problems = {sender.name: self.spool_error or sender.problem for sender in self._senders}
         inputs = self._replicator.machine.revision, sent, problems
         if inputs == self._lag_inputs or not lineage:
             return
@@ -422,7 +430,7 @@ class SegmentWriter:
                 sender.name,
                 since_ms,
                 *restorable[sender.name],
-                sender.problem,
+                problems[sender.name],
                 sent.get(sender.name),
             )
             for sender, since_ms in zip(

@@ -45,6 +45,11 @@ class ContinuousBackupService:
         """The backup lag of each destination, at most a second old."""
         return self._writer.lags
 
+    @property
+    def has_failed_local_write(self) -> bool:
+        """Whether this leader could not write its latest change segment to the spool."""
+        return self._writer.spool_error is not None
+
     def wake(self) -> None:
         """Check for a flush request and refresh `lags` now."""
         self._writer.wakeup.set()

@@ -38,6 +38,7 @@ from ...errors import (
     ArchiveError,
     CommandRejected,
     Damaged,
+    FileFault,
     HeroctlError,
     NotApplied,
     PartialCopy,
@@ -114,7 +115,13 @@ class Runner:
         self._spool_dir = spool_dir
         self._local = local
         self._destinations = destinations
+        self._failed_write_term: int | None = None
         counters.initialize_failure_counts(destinations)
+
+    @property
+    def has_failed_local_write(self) -> bool:
+        """Whether the latest snapshot of this term could not be written to disk. Thread-safe."""
+        return self._failed_write_term == self._replicator.status().term
 
     @property
     def key_ids(self) -> str:
@@ -164,6 +171,7 @@ class Runner:
         """Save and record a snapshot. Return it with a warning about anything that it omits."""
         self._prepare(run)
         path = self._spool_dir / f"backup-{run.name}"
+        self._failed_write_term = None
         try:
             # The audit log shows this name.
             actor = replace(LEADER, name=run.by) if run.by else LEADER
@@ -171,6 +179,9 @@ class Runner:
             self._store_restored_state(run)
             now_ms = self._replicator.clock_ms()
             archive = store_snapshot_locally(path, run, self._local, self._destinations, now_ms)
+        except (FileFault, StorageError):
+            self._failed_write_term = self._replicator.status().term
+            raise
         finally:
             path.unlink(missing_ok=True)
         # Record the snapshot before the run is marked as done. Otherwise, a crash between the two

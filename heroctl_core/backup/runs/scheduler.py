@@ -88,6 +88,11 @@ class RunPlanner:
         return None if run is None else self._runner.finish(run)
 
     @property
+    def has_failed_local_write(self) -> bool:
+        """Whether this leader could not write its latest snapshot to disk. Thread-safe."""
+        return self._runner.has_failed_local_write
+
+    @property
     def records_fingerprint(self) -> int:
         """A fingerprint of the backup records, which changes whenever a record does."""
         return self._replicator.machine.fingerprint(BACKUPS)
@@ -204,6 +209,11 @@ class Scheduler:
                 for destination in destinations
             ),
         ]
+
+    @property
+    def has_failed_local_write(self) -> bool:
+        """Whether this leader could not write its latest snapshot to disk."""
+        return self._planner.has_failed_local_write
 
     def start(self) -> None:
         """Start the planner and destination threads."""
