@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from heroctl_core.config import model
+from heroctl_core.config.destinations import parse_destination
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import UsageError
 from heroctl_core.node import offline
@@ -60,6 +61,12 @@ from ..terminal.sections import RestoreCommand
     "newest ones. Use this if an intruder may have changed them.",
 )
 @add_bucket_options
+@click.option(
+    "--keep-s3-credentials",
+    is_flag=True,
+    help="Use the given access key or role for future backups to URL, instead of the old "
+    "cluster's. It needs permission to write.",
+)
 @add_node_options
 @restores.dry_run_option
 @restores.yes_option
@@ -90,6 +97,7 @@ def recover_cluster(
     allow_older: bool,
     former_versions: bool,
     earlier_settings: bool,
+    keep_s3_credentials: bool,
     dry_run: bool,
     yes: bool,
     revoke_tokens: bool,
@@ -100,13 +108,17 @@ def recover_cluster(
     is_latest = at is None and revision is None
     if earlier_settings and is_latest:
         raise UsageError("--earlier-settings needs --at or --before")
+    if keep_s3_credentials and rehearsal:
+        raise UsageError("--keep-s3-credentials and --rehearsal cannot be used together")
+    if keep_s3_credentials and parse_destination(url).type != "s3":
+        raise UsageError("--keep-s3-credentials needs an s3:// destination")
     if not rehearsal:
         node = adopt_surviving_config(node)
     node.files.check_usable(offline.DataDirStage.RESTORED)
     kits = node.read_keys()
     key = node.files.load_key(kits)
     storage = build_destination(url, bucket)
-    # This configuration holds the bucket's credentials, and is never written.
+    # This configuration holds the bucket's credentials, and is not written to server.yaml.
     source = model.Config(
         model.Cluster(choose_cluster(storage, cluster, with_deleted=True)),
         model.Node(data_dir=node.files.data_dir),
@@ -142,7 +154,8 @@ def recover_cluster(
         ends = (newest or state).stored_ends or find_stored_ends(source, [key], output.print_notice)
         archive = states.SelectedArchive(state.name, state.path, stored_ends=ends)
         rollback = None if is_latest else Rollback(newest, earlier_settings)
-        setup = plan_setup(node, archive, key, key_ids, options, rollback)
+        kept = storage if keep_s3_credentials else None
+        setup = plan_setup(node, archive, key, key_ids, options, rollback, kept)
         result = set_up_and_restore(setup, archive, options, dry_run=dry_run, yes=yes)
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
     if node.start and not dry_run:

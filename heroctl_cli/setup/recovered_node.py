@@ -33,6 +33,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import old_machines, possible_loss, restores, states
 from ..terminal import output
+from .kept_credentials import describe_kept_credentials, keep_credentials
 from .node_files import NodeFiles, add_peers
 from .node_options import NodeOptions
 
@@ -87,10 +88,12 @@ def plan_setup(
     backup_key_ids: Sequence[str],
     options: RestoreOptions,
     rollback: Rollback | None = None,
+    kept: model.Storage | None = None,
 ) -> Setup:
     """Return the setup of the new node, whose peers are the old members. Nothing is written.
 
-    `backup_key_ids` are the keys of the newest known snapshot.
+    `backup_key_ids` are the keys of the newest known snapshot. The credentials of `kept` replace
+    those that the old cluster had for that destination.
     """
     shared, problem = None, "the backups have no shared configuration"
     with open_archive(source.path, [key], allow_unencrypted=not options.encrypted) as archive:
@@ -108,6 +111,9 @@ def plan_setup(
         config = node.files.check_config(node.build_config(cluster, address, shared=False))
         return Setup(node, key, key_state, config, newest=newest)
     shared, warnings = rollback.choose_settings(shared) if rollback else (shared, [])
+    if kept is not None:
+        shared = keep_credentials(shared, kept)
+        warnings.append(describe_kept_credentials(kept))
     old_addresses = [] if shared is None else list(shared.members.values())
     if (edited := node.files.edited_config) is not None:
         config = add_peers(edited, old_addresses)
@@ -118,7 +124,7 @@ def plan_setup(
         warnings += plan_restored_settings(config, cluster, shared).warnings
         # A repeated recovery would otherwise keep the configuration of the first attempt.
         row = None
-        if rollback is not None:
+        if rollback is not None or kept is not None:
             row = seal_shared_config(shared, key, (head.cluster_id, cluster))
         storage = shared.backup.storage
         return Setup(node, key, key_state, config, storage, tuple(warnings), row, newest)

@@ -1,0 +1,50 @@
+"""Put the bucket credentials given to `heroctl recover` into the recovered configuration."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from heroctl_core.config.destinations import format_destination, format_recover_command, is_among
+from heroctl_core.config.model import Storage
+from heroctl_core.config.shared import SharedConfig
+from heroctl_core.errors import UsageError
+
+
+def keep_credentials(shared: SharedConfig | None, given: Storage) -> SharedConfig:
+    """Return `shared` with the credentials of `given` for the destination at the same location.
+
+    Raises:
+        UsageError: The shared configuration has no such destination.
+    """
+    storages = () if shared is None else shared.backup.storage
+    if shared is None or not is_among(given, storages):
+        commands = [format_recover_command(each) for each in storages if each.type == "s3"]
+        other = f", or use it with {' or '.join(commands)}" if commands else ""
+        raise UsageError(
+            f"--keep-s3-credentials: {format_destination(given)} is not a destination in the "
+            "recovered shared configuration",
+            hint=f"omit the option{other}",
+        )
+    updated = tuple(
+        _copy_credentials(given, each) if is_among(each, [given]) else each for each in storages
+    )
+    return replace(shared, backup=replace(shared.backup, storage=updated))
+
+
+def describe_kept_credentials(given: Storage) -> str:
+    """Return the plan's warning, because a recovery proves only that the credentials can read."""
+    credentials = "the given access key" if given.access_key_id else "each machine's IAM role"
+    return (
+        f"backups to {format_destination(given)} will use {credentials}, "
+        "which needs permission to write there"
+    )
+
+
+def _copy_credentials(source: Storage, target: Storage) -> Storage:
+    return replace(
+        target,
+        access_key_id=source.access_key_id,
+        access_key_id_file=None,
+        secret_access_key=source.secret_access_key,
+        secret_access_key_file=None,
+    )

@@ -1,0 +1,84 @@
+"""`heroctl recover` with another bucket key than the lost cluster had."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import ControlPlane
+from heroctl_core.base.files import write_atomic
+from heroctl_core.catalogue.backup_records import CopyState
+from heroctl_core.config.load import load
+from heroctl_core.config.model import Storage
+from heroctl_core.node import confirmation
+from heroctl_core.recovery.shared_config import apply_stored_shared_config
+from tests.e2e.test_e2e_new_machine import AS_PROD, DESTROYED, Cli, heroctl
+from tests.harness.polling import wait
+from tests.harness.s3_server import s3_server
+from tests.harness.site import Machine, Site, find_loopback_addresses
+
+__all__ = ["heroctl"]
+
+KEEP = "--keep-s3-credentials"
+
+
+def read_destinations(machine: Machine) -> tuple[Storage, ...]:
+    return apply_stored_shared_config(load(machine.config_file)).backup.storage
+
+
+def test_backups_use_the_given_key_only_on_request(
+    tmp_path: Path, heroctl: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.2)
+    old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
+    near = tmp_path / "near"
+    near.mkdir()
+    heroctl("init", "--cluster", "prod", "--config", old.config_file, "--address", old.raft)
+    with s3_server(tmp_path) as bucket:
+        old_secret = tmp_path / "old.secret"
+        write_atomic(old_secret, bucket.secret_access_key.encode())
+        far = bucket.format_yaml_entry().replace(
+            f"secret_access_key: {bucket.secret_access_key}",
+            f"secret_access_key_file: {old_secret}",
+        )
+        storage = f"[{{name: near, type: local, path: {near}}}, {far}]"
+        shared = tmp_path / "shared.yaml"
+        write_atomic(shared, f"backup: {{enabled: true, storage: {storage}}}".encode())
+        with ControlPlane.open(old.config_file, socket=True) as plane:
+            plane.serve()
+            heroctl("config", "share", shared, "--config", old.config_file)
+            wait(lambda: [*near.glob("*.tar.gz")])
+            wait(lambda: plane.backups.archives()[0].copies["far"].state is CopyState.OK)
+        write_atomic(old_secret, b"no-longer-valid")
+        shutil.copytree(bucket.directory / "prod", bucket.directory / "copy")
+        keys = tmp_path / "s3.keys"
+        secret = f"AWS_SECRET_ACCESS_KEY={bucket.secret_access_key}"
+        write_atomic(keys, f"AWS_ACCESS_KEY_ID={bucket.access_key_id}\n{secret}\n".encode())
+        options = (
+            *("--endpoint", bucket.endpoint_url, "--s3-ca-file", bucket.ca_file),
+            *("--s3-credentials", keys, "--key-file", old.kit_file),
+            *("--config", new.config_file, "--address", new.raft, *AS_PROD, DESTROYED),
+        )
+
+        text = heroctl("recover", "s3://backups/copy/", *options, KEEP, "--allow-older", code=2)
+        assert "heroctl recover s3://backups/prod/" in text
+        assert not new.config_file.exists()
+
+        heroctl("recover", "s3://backups/prod/", *options)
+        assert read_destinations(new) == read_destinations(old)
+
+        text = heroctl("recover", "s3://backups/prod/", *options, KEEP)
+        assert "will use the given access key" in text
+        assert bucket.secret_access_key not in text + new.config_file.read_text()
+        assert read_destinations(new) == (read_destinations(old)[0], bucket.storage())
+        with ControlPlane.open(new.config_file) as plane:
+            wait(lambda: [*bucket.directory.glob(f"prod/*-g{plane.status().generation}-*.tar.gz")])
+
+
+@pytest.mark.parametrize("words", [("backups",), ("s3://backups/prod/", "--rehearsal")])
+def test_option_is_refused_where_it_would_have_no_effect(
+    heroctl: Cli, tmp_path: Path, words: tuple[str, ...]
+) -> None:
+    assert KEEP in heroctl("recover", *words, KEEP, "--config", tmp_path / "server.yaml", code=2)
