@@ -24,11 +24,12 @@ from .node.coordination import NodeCoordination
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
     from types import TracebackType
 
     from .alerts.alerts import Alerts
+    from .alerts.message import AlertMessage
     from .backup.continuous.flush import ContinuousBackup
     from .backup.runs.planned import Planned
     from .backup.runs.save import SnapshotSaver as Saving
@@ -102,6 +103,7 @@ class ControlPlane(NodeCoordination):
 
         extensions = validate_extensions(extensions)
         self.config = self.local_config = config
+        self._alert_functions: Sequence[Callable[[AlertMessage], object]] = ()
         self._reload_lock = threading.Lock()
         self._pid = os.getpid()
         self._serving = ApiListeners(self)
@@ -219,7 +221,8 @@ class ControlPlane(NodeCoordination):
         peers: Sequence[str] | None = None,
         name: str | None = None,
         advertise: str | None = None,
-        backup: str | Path | None = None,
+        backup: str | Path | Mapping[str, object] | None = None,
+        alerts: Sequence[Mapping[str, object] | Callable[[AlertMessage], object] | str] = (),
         recover: bool = False,
         socket: bool = False,
         bootstrap: bool = False,
@@ -251,6 +254,11 @@ class ControlPlane(NodeCoordination):
             advertise: This member's entry in `peers`, if it cannot be found otherwise.
             backup: The destination of daily snapshots and continuous backup: `s3://BUCKET/PREFIX/`
                 or an existing directory. S3 uses the credentials that the AWS tools would find.
+                For other settings, pass the configuration's `backup` block as a mapping, in which
+                `enabled` and `continuous` are on, and `storage` also takes URLs and paths.
+            alerts: The channels that receive alerts: entries of the configuration's `alerts` block
+                as mappings, and functions, which may be named as `"module:attribute"`. A function
+                is called with each message in a thread of its own, and again if it raises.
             recover: Whether empty members restore the latest backup instead of forming a new
                 cluster. This call then blocks until the state is restored and confirmed, however
                 long that takes, unless `wait_s` is 0. It needs `backup`.
@@ -265,7 +273,7 @@ class ControlPlane(NodeCoordination):
             The running node.
 
         Raises:
-            ConfigError: The configuration is invalid.
+            ConfigError: The configuration, `backup` or `alerts` is invalid.
             UsageError: The arguments are incomplete, or cannot be combined.
             Busy: Another process is using the data directory.
             NoKey: The cluster key is missing or unusable.
@@ -277,6 +285,7 @@ class ControlPlane(NodeCoordination):
 
         require_posix("running a node")
         alone = config is None and listen is None
+        from .config.arguments import parse_alerts
         from .node.opening import (
             MemberArguments,
             apply_recover_argument,
@@ -287,12 +296,16 @@ class ControlPlane(NodeCoordination):
         )
 
         member = MemberArguments(listen, peers, name, advertise)
-        node_config, has_api_address = resolve_config(config, data_dir, key_file, member, backup)
+        alert_arguments = parse_alerts(alerts)
+        node_config, has_api_address = resolve_config(
+            config, data_dir, key_file, member, backup, channels=alert_arguments.channels
+        )
         node_config = apply_recover_argument(node_config, recover, is_given=config is not None)
         node = cls(
             node_config, alone=alone, bootstrap=bootstrap, extensions=extensions, _clock=_clock
         )
         node._runtime.generations.serves_api = has_api_address
+        node._alert_functions = alert_arguments.functions
         try:
             node._start()
             if alone:
@@ -643,7 +656,7 @@ class ControlPlane(NodeCoordination):
     def _build_alerts(self) -> Alerts:
         from .node.alerts import open_alerts
 
-        return open_alerts(self._parts, lambda: self.config)
+        return open_alerts(self._parts, lambda: self.config, self._alert_functions)
 
     def _get_or_create_keyring(self) -> Keyring:
         return self._keyring.get_or_create()

@@ -68,16 +68,18 @@ def _detach_as_node(directory: RunDirectory) -> bool:
     return is_node
 
 
-def _open_node(request: NodeRequest) -> ControlPlane:
+def _open_node(directory: RunDirectory, request: NodeRequest) -> ControlPlane:
     # A process that loses the race for the lock exits without these slow imports.
     with suspend_gc():
         from .control_plane import ControlPlane
         from .node.workers.request import load_extensions
+        from .node.workers.sealed_arguments import unseal_arguments
 
         portable.raise_open_file_limit()
         dedicate_process()
         extensions = load_extensions(request.extensions)
-        node = ControlPlane.open(**request.arguments, socket=True, extensions=extensions, wait_s=0)
+        arguments = unseal_arguments(directory, request)
+        node = ControlPlane.open(**arguments, socket=True, extensions=extensions, wait_s=0)
         freeze_gc()
     return node
 
@@ -86,8 +88,10 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
     """Run the node until it is no longer needed, or raise the error that stopped it."""
     from .node.workers.request import list_new_modules
 
-    with _open_node(request) as node:
-        directory.write_modules(modules := list_new_modules({}) if request.extensions else {})
+    with _open_node(directory, request) as node:
+        directory.write_modules(
+            modules := list_new_modules({}) if request.imports_user_code else {}
+        )
         module_count = len(sys.modules)
         directory.write_outcome(NodeOutcome(request.fingerprint, time.time()))
         log.info("the node has started, pid %d", os.getpid())
@@ -96,7 +100,7 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
             time.sleep(_POLL_S)
             if node.fault is not None:
                 raise node.fault
-            if request.extensions and module_count != (module_count := len(sys.modules)):
+            if request.imports_user_code and module_count != (module_count := len(sys.modules)):
                 modules |= list_new_modules(modules)  # A function may import a module when it runs.
                 directory.write_modules(modules)
             now_s = time.monotonic()

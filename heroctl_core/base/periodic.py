@@ -43,7 +43,8 @@ class PeriodicRunner:
     def close(self, wait_s: float | None = None) -> None:
         """Stop the thread and wait for running tasks, for at most `wait_s` seconds if given."""
         self._stopped.set()
-        if self._thread.is_alive():
+        # A task may run a program's function that closes the node.
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join(wait_s)
 
     def run_all(self) -> None:

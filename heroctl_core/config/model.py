@@ -109,6 +109,8 @@ class Config:
     explicit_blocks: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     # The dotted keys that the file names. They override shared ones even with default values.
     _named_keys: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    # Whether it was built from the arguments of `open`, so that its owner has no server.yaml.
+    _is_from_arguments: bool = field(default=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         try:

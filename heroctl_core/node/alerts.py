@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -10,6 +10,7 @@ from ..alerts.acknowledgements import Acknowledgements
 from ..alerts.agent_warnings import read_agent_warnings
 from ..alerts.alerts import Alerts
 from ..alerts.capacity import CapacityReader
+from ..alerts.function_channel import AlertFunction, open_function_channels
 from ..alerts.message import NotificationChannel
 from ..alerts.observer import Observer
 from ..base.formatting import shell_quote
@@ -22,11 +23,13 @@ from .parts import NodeParts
 _KEY_PREFIX: Final = "whsec_"  # Other senders of signed webhooks issue their keys with this prefix.
 
 
-def open_alerts(node: NodeParts, config: Callable[[], Config]) -> Alerts:
+def open_alerts(
+    node: NodeParts, config: Callable[[], Config], functions: Sequence[AlertFunction] = ()
+) -> Alerts:
     """Build the alert service without starting it.
 
-    The channels come from the current configuration. Other settings are read from `config` each
-    time they are needed.
+    The channels come from the current configuration and from `functions`. Other settings are read
+    from `config` each time they are needed.
     """
     data_dir, credentials, clock = node.data_dir, node.credentials, node.clock
 
@@ -62,11 +65,13 @@ def open_alerts(node: NodeParts, config: Callable[[], Config]) -> Alerts:
         token_time_ms=node.catalogue.acl.time_ms,
         usage=capacity.measure_usage,
     )
+    channels = [open_channel(entry) for entry in current.alerts]
+    channels += open_function_channels(functions, [channel.name for channel in channels])
     return Alerts(
         node.runtime,
         observer.gather_facts,
         Acknowledgements(node.catalogue.backups, current.node.name),
-        [open_channel(entry) for entry in current.alerts],
+        channels,
         data_dir.path / "alerts",
         clock,
         cluster=current.cluster.name,

@@ -76,6 +76,8 @@ class NodeBackups:
         self.tested_ms: int | None = None  # Cached by `refresh_cache` for the node status.
         self._has_backup_failed = False  # This is cached in the same way.
         self._config = config
+        # A program that embeds the node may change its working directory before a restore test.
+        self._key_files = tuple(path.absolute() for path in config.backup.encryption_key_file)
         self._config_check = self._create_backup_config_comparison()
         if self._is_continuous_enabled:
             replicator.machine.ensure_journal()
@@ -141,8 +143,9 @@ class NodeBackups:
 
         with self._lock:
             if self._restore_tests is None:
+                block = replace(self._config.backup, encryption_key_file=self._key_files)
                 self._restore_tests = open_restore_tests(
-                    self._config,
+                    replace(self._config, backup=block),
                     self._replicator,
                     self._backups,
                     self._data_dir,

@@ -65,6 +65,7 @@ def examine_backup_setup(
     next_ms: int | None = None,
     failing: Mapping[str, str] | None = None,
     cluster_id: str | None = None,
+    channels: Sequence[str] = (),
 ) -> list[Finding]:
     """Run all backup checks and return the findings.
 
@@ -78,6 +79,7 @@ def examine_backup_setup(
         next_ms: The start time of the next scheduled backup.
         failing: The latest delivery error of each failing alert channel, by name.
         cluster_id: The id of the node's cluster.
+        channels: The names of the node's alert channels, including its program's functions.
     """
     clock, backup, node = clock or SystemClock(), config.backup, config.node
     key_ids, findings = _load_key_ids(backup)
@@ -96,7 +98,7 @@ def examine_backup_setup(
         )
     findings += check_schedule(backup, clock.time_ms(), next_ms)
     if backup.enabled:
-        findings.append(_check_alert_channels_work(config, failing or {}))
+        findings.append(_check_alert_channels_work(config, failing or {}, channels))
     if node.data_dir.is_dir():
         findings.append(check_space(node.data_dir, backup))
     return findings + diagnose_backup_destinations(
@@ -104,15 +106,15 @@ def examine_backup_setup(
     )
 
 
-def _check_alert_channels_work(config: Config, failing: Mapping[str, str]) -> Finding:
+def _check_alert_channels_work(
+    config: Config, failing: Mapping[str, str], channels: Sequence[str]
+) -> Finding:
     """Check that a working alert channel will report backup failures."""
     if failing:
         text = "; ".join(f"delivery to {name} failed: {error}" for name, error in failing.items())
         return Finding(Level.WARN, "alerts", text, "fix the channel, then run heroctl alert test")
-    if config.alerts:
-        return ok_finding(
-            "alerts", f"failures are reported to {', '.join(c.name for c in config.alerts)}"
-        )
+    if names := channels or [channel.name for channel in config.alerts]:
+        return ok_finding("alerts", f"failures are reported to {', '.join(names)}")
     place = "server.yaml"
     if config.cluster.shared and "alerts" not in find_overriding_blocks(config):
         place = "the output of heroctl config show --shared, run heroctl config share FILE"
@@ -120,6 +122,11 @@ def _check_alert_channels_work(config: Config, failing: Mapping[str, str]) -> Fi
         f"add a channel to {place} and test it with heroctl alert test; for example "
         "alerts: [{type: slack, name: chat, url_file: /etc/heroctl/chat.url}]"
     )
+    if config._is_from_arguments:
+        action = (
+            "pass a channel to open() or connect() and test it with heroctl alert test; for "
+            'example alerts=[{"type": "slack", "name": "chat", "url": URL}]'
+        )
     return Finding(Level.WARN, "alerts", "no alert channel reports backup failures", action)
 
 
@@ -197,6 +204,7 @@ class _NodeFacts:
     failing: Mapping[str, str]
     cluster_id: str | None
     members: Sequence[str]
+    channels: Sequence[str] = ()
 
 
 def _observe_node(node: DoctorNode) -> _NodeFacts:
@@ -209,6 +217,7 @@ def _observe_node(node: DoctorNode) -> _NodeFacts:
         failing={name: state.problem for name, state in deliveries.items() if state.problem},
         cluster_id=raft.cluster_id,
         members=[member.name for member in raft.members],
+        channels=list(deliveries),
     )
 
 
@@ -282,6 +291,7 @@ class Doctor(Service):
             node.next_ms,
             node.failing,
             node.cluster_id,
+            node.channels,
         )
         for destination in config.backup.storage:
             if destination.type == "local":

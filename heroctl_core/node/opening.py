@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
+import os
 import socket
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -15,6 +16,7 @@ from ..base.addresses import split_address
 from ..base.files import wrap_os_errors
 from ..catalogue.values import parse_path_argument
 from ..config.model import (
+    AlertChannel,
     Api,
     Backup,
     Cluster,
@@ -104,7 +106,9 @@ def resolve_config(
     data_dir: str | Path | None,
     key_file: str | Path | None,
     member: MemberArguments = NO_MEMBER,
-    backup: str | Path | None = None,
+    backup: str | Path | Mapping[str, object] | None = None,
+    *,
+    channels: tuple[AlertChannel, ...] = (),
 ) -> tuple[Config, bool]:
     """Return the given, loaded or default configuration, and whether it sets api.listen.
 
@@ -117,12 +121,17 @@ def resolve_config(
         raise UsageError(
             "listen, peers, name, advertise and backup cannot be combined with a configuration"
         )
+    if config is not None and channels:
+        raise ConfigError(
+            "alerts: only functions can be combined with a configuration",
+            hint="put the other channels into its alerts block",
+        )
     if isinstance(config, Config):
         return config, config.api.listen != Api().listen
     if config is not None:
         from ..config.load import load_with_origins  # Import YAML only for a file.
 
-        loaded = load_with_origins(parse_path_argument("config", config))
+        loaded = load_with_origins(_parse_config_path(config))
         for warning in loaded.warnings:
             log.warning("%s: %s", config, warning)
         return loaded.config, "api.listen" in loaded.origins
@@ -136,9 +145,10 @@ def resolve_config(
         )
     directory, backup_block = parse_path_argument("data_dir", data_dir), _build_backup(keys, backup)
     if member != NO_MEMBER:
-        return _build_member_config(directory, member, backup_block), False
-    standalone = Config(Cluster(bootstrap_expect=1), Node(data_dir=directory), backup=backup_block)
-    return standalone, False
+        built = _build_member_config(directory, member, backup_block)
+    else:
+        built = Config(Cluster(bootstrap_expect=1), Node(data_dir=directory), backup=backup_block)
+    return replace(built, alerts=channels, _is_from_arguments=True), False
 
 
 def apply_recover_argument(config: Config, recover: object, *, is_given: bool) -> Config:
@@ -164,11 +174,35 @@ def apply_recover_argument(config: Config, recover: object, *, is_given: bool) -
     return replace(config, cluster=replace(config.cluster, recover=True))
 
 
-def _build_backup(keys: tuple[Path, ...], destination: str | Path | None) -> Backup:
+def _parse_config_path(config: str | Path) -> Path:
+    """Return the path of the configuration file. Callers often pass the data directory instead."""
+    path = parse_path_argument("config", config)
+    # Unlike the methods of Path, these do not raise if a parent directory is inaccessible.
+    is_directory = os.path.isdir(path)  # noqa: PTH112
+    if is_directory or not (path.suffix or os.path.lexists(path)):
+        raise ConfigError(
+            f"{path} {'is a directory' if is_directory else 'does not exist'}, but the first "
+            "argument must be a configuration file",
+            hint=f"for a data directory, pass data_dir={str(path)!r}",
+        )
+    return path
+
+
+def _build_backup(keys: tuple[Path, ...], destination: object) -> Backup:
     """Return the `backup` block, with scheduled and continuous backup to any `destination`."""
     block = Backup(encryption_key_file=keys)
     if destination is None:
         return block
+    if isinstance(destination, Mapping):
+        from ..config.arguments import parse_backup
+
+        return parse_backup(destination, keys[0])
+    if not isinstance(destination, str | Path):  # It is not quoted, because it may hold secrets.
+        raise ConfigError(
+            f"backup: has the type {type(destination).__name__}; allowed: a URL, a path or a "
+            "mapping",
+            hint='for several destinations, pass backup={"storage": [...]}',
+        )
     from ..config.destinations import parse_destination
 
     if not (isinstance(destination, str) and "://" in destination):

@@ -14,6 +14,7 @@ from ..base.periodic import PeriodicRunner
 from ..base.service import Service
 from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor
 from ..catalogue.catalogue import Catalogue
+from ..config.arguments import ARGUMENTS_HINT
 from ..config.model import Config
 from ..config.shared import (
     SharedConfig,
@@ -25,7 +26,7 @@ from ..config.shared import (
     seal_shared_config,
 )
 from ..crypto.sealed import read_wrapping_key_id
-from ..errors import CommandRejected, HeroctlError, NotApplied
+from ..errors import CommandRejected, HeroctlError, NotApplied, UsageError
 from ..raft.interface import Replicator, list_members_with_older_schema
 from ..recovery.shared_config import StoredRow, read_copy, write_copy
 from ..state.cluster_commands import PutSharedConfig
@@ -61,6 +62,8 @@ class SharedConfigService(Service):
 
         Raises:
             ConfigError: The blocks are invalid.
+            UsageError: This node was opened from arguments, and the cluster has no shared
+                configuration, so no node would use it.
             StorageError: A new destination cannot be written.
             RecoveryError: A new destination has the backups of another cluster with this name.
             Denied: The caller is not the local operator.
@@ -134,13 +137,22 @@ class SharedConfigReplica:
     def write(self, shared: SharedConfig, actor: Actor) -> SharedConfig:
         """Replicate `shared`, apply it on this node, and return it with the current members."""
         apply_shared_config(self._get_local(), shared)  # This checks it against the local settings.
-        self._catalogue.view()  # The cluster id and the members must be current.
+        view = self._catalogue.view()  # The cluster id and the members must be current.
+        is_unused = self._get_local()._is_from_arguments
+        if is_unused and view.get(SHARED_CONFIG, SHARED_CONFIG_KEY) is None:
+            raise UsageError(
+                "this node takes its settings from the arguments of its program, not from a shared "
+                "configuration: nothing was changed",
+                hint=ARGUMENTS_HINT,
+            )
         self._check_members_can_read(shared)
         self._check_destinations(shared)
         shared = replace(shared, members=self._list_members())
         self._write_row("settings", shared, None, actor)
         if self._get_local().cluster.shared:
             self._follow_row()
+        elif is_unused:
+            log.warning("%s", *self.list_warnings())
         return shared
 
     def _check_members_can_read(self, shared: SharedConfig) -> None:
@@ -181,6 +193,8 @@ class SharedConfigReplica:
         """Return the reasons why the shared configuration does not fully apply on this node."""
         local = self._get_local()
         node, overriding = local.node.name, find_overriding_blocks(local)
+        if local._is_from_arguments and not local.cluster.shared:
+            return [f"{node} does not use the shared configuration: {ARGUMENTS_HINT}"]
         if not local.cluster.shared:
             return [f"{node} ignores the shared configuration: cluster.shared is not true"]
         if self._problem:

@@ -54,11 +54,13 @@ def complete_request(caller: Caller, others: Sequence[Caller]) -> NodeRequest:
     request, omitted = caller.request, find_omitted(caller, others)
     if not omitted:
         return request
-    arguments = {name: omitted.get(name, value) for name, value in request.arguments.items()}
-    # A request names the newer arguments only if they are used.
-    arguments |= {name: value for name, value in omitted.items() if not name.startswith(_EXTENSION)}
+    kept = {name: value for name, value in omitted.items() if not name.startswith(_EXTENSION)}
+    arguments = request.arguments | kept
     if "config" in omitted:
+        functions = [entry for entry in arguments.get("alerts", ()) if isinstance(entry, str)]
         arguments = {name: arguments[name] for name in ("config", "bootstrap")}
+        if functions:
+            arguments["alerts"] = functions
     extensions = [source[0] for name, source in omitted.items() if name.startswith(_EXTENSION)]
     paths = [path for each in (caller, *reversed(others)) for path in each.request.import_path]
     return replace(
@@ -85,7 +87,7 @@ def choose_request(
         changed_modules: The files that have changed since the node imported them.
     """
     request = complete_request(caller, others)
-    if caller.request.extensions and changed_modules:
+    if caller.request.imports_user_code and changed_modules:
         # Workers that start together see the same changes, so they replace the node only once.
         suffix = compute_digest(changed_modules)
         return replace(request, fingerprint=f"{request.fingerprint}+{suffix}")

@@ -7,7 +7,7 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from ...base.portable import require_posix
 from ...client import local_socket
 from ...client.blocking.client import Client
 from ...client.wire import parse_problem
+from ...config.arguments import parse_alerts
 from ...config.model import Config
 from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
@@ -34,6 +35,7 @@ from .request import (
 )
 from .restore_monitor import RestoreMonitor
 from .run_directory import Caller, NodeRequest, RunDirectory
+from .sealed_arguments import SealedArguments
 from .supervisor import NODE_PROGRAM, NodeSupervisor
 
 START_TIMEOUT_S: Final = 120.0  # A node with a large state needs a while to load it.
@@ -87,7 +89,8 @@ def connect(
     peers: Sequence[str] | None = None,
     name: str | None = None,
     advertise: str | None = None,
-    backup: str | Path | None = None,
+    backup: str | Path | Mapping[str, object] | None = None,
+    alerts: Sequence[Mapping[str, object] | str] = (),
     recover: bool = False,
     socket: bool = True,
     bootstrap: bool = False,
@@ -114,7 +117,9 @@ def connect(
         peers: The addresses of all members, as for `ControlPlane.open`.
         name: The name of this member.
         advertise: This member's entry in `peers`, if it cannot be found otherwise.
-        backup: The destination of backups: `s3://BUCKET/PREFIX/` or an existing directory.
+        backup: The destination of backups, or their settings, as for `ControlPlane.open`.
+        alerts: The channels that receive alerts, as for `ControlPlane.open`. Name each function as
+            `"module:attribute"`, because the node's process imports and calls it.
         recover: Whether empty members restore the latest backup instead of forming a new cluster.
             The call still returns after `wait_s`, and reads raise NotApplied until then.
         socket: Ignored, because this node always opens its Unix socket.
@@ -127,7 +132,7 @@ def connect(
         A client with an operator's permissions. It is closed when the process exits.
 
     Raises:
-        ConfigError: The configuration is invalid.
+        ConfigError: The configuration, `backup` or `alerts` is invalid.
         UsageError: An argument is invalid, or the data directory belongs to another user.
         Busy: A process that has no Unix socket is using the data directory.
         WrongKey: Other callers are connected, and their node uses another key.
@@ -137,14 +142,18 @@ def connect(
     require_posix("running a node")
     _check_call(config, wait_s)
     member = MemberArguments(listen, peers, name, advertise)
-    node_config, _ = resolve_config(config, data_dir, key_file, member, backup)
+    channels = parse_alerts(alerts).channels
+    node_config, _ = resolve_config(config, data_dir, key_file, member, backup, channels=channels)
+    sealed = SealedArguments(backup, alerts)
     node_config = apply_recover_argument(node_config, recover, is_given=config is not None)
     reset_data_directory_modes(node_config.node.data_dir)
     caller = describe_caller(
-        {"config": config, "data_dir": data_dir, "key_file": key_file, "backup": backup}
+        {"config": config, "data_dir": data_dir, "key_file": key_file, "backup": sealed.backup}
         | {"listen": listen, "peers": peers, "name": name, "advertise": advertise}
         | {"bootstrap": bool(bootstrap)}
-        | ({"recover": True} if recover else {}),  # A node of 0.8.0 does not know the argument.
+        # A node of 0.8.0 does not know these arguments, so they are passed only if they are used.
+        | ({"alerts": sealed.alerts} if sealed.alerts else {})
+        | ({"recover": True} if recover else {}),
         extensions,
     )
     socket_path = node_config.socket_path().absolute()
@@ -163,6 +172,8 @@ def connect(
             _raise_recent_failure(directory, request)
             if config is None and (kept_config := request.arguments["config"]):
                 socket_path = resolve_config(kept_config, None, None)[0].socket_path().absolute()
+            in_use = [request, directory.read_request(), *(other.request for other in others)]
+            sealed.store(directory, key_file, filter(None, in_use))
             directory.write_request(request)
             supervisor = NodeSupervisor(directory, caller)
         client = _SupervisingClient(f"unix:{socket_path}", supervisor)
@@ -180,8 +191,8 @@ def connect(
 def _check_call(config: object, wait_s: object) -> None:
     if getattr(getattr(sys.modules["__main__"], "__spec__", None), "name", "") == NODE_PROGRAM:
         raise UsageError(
-            "the module of an extension calls connect() when the node imports it",
-            hint="move the extension to a module of its own",
+            "the module of an extension or alert function calls connect() when the node imports it",
+            hint="move the extension or function to a module of its own",
         )
     if isinstance(config, Config):
         raise UsageError("connect() takes the path of a configuration file, not a Config")

@@ -1,9 +1,11 @@
 """The files through which workers and their node process coordinate, in DATA_DIR/workers/.
 
     request.json   the release and arguments of the newest caller of `connect`
+    sealed.json    the encrypted arguments that requests refer to by digest
+    sealed.key     their key, for callers without a key file
     status.json    the outcome of the latest start
     failure.json   the outcome of the latest start that failed
-    modules.json   the source files that a node with extensions has imported
+    modules.json   the source files that a node with extensions or alert functions has imported
     callers/       what each caller has passed, in a file that it keeps locked, shared
     callers.lock   locked while a process reads or changes callers/
     node.lock      locked by the node process
@@ -69,7 +71,7 @@ class NodeRequest:
         python: The caller's interpreter.
         import_path: The caller's `sys.path`.
         working_directory: The caller's working directory.
-        arguments: The arguments of `ControlPlane.open`, as JSON values.
+        arguments: The arguments of `ControlPlane.open`, as JSON values. See sealed_arguments.py.
         extensions: The extensions, as `module:attribute`.
     """
 
@@ -79,6 +81,12 @@ class NodeRequest:
     working_directory: str
     arguments: dict[str, Any]
     extensions: list[str]
+
+    @property
+    def imports_user_code(self) -> bool:
+        """Whether the node imports extensions or alert functions."""
+        alerts = self.arguments.get("alerts", ())
+        return bool(self.extensions) or any(isinstance(entry, str) for entry in alerts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +129,7 @@ class RunDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.log_file = path / "node.log"
+        self.key_file = path / "sealed.key"
 
     def create(self) -> None:
         """Create the directory, or raise UsageError if another user controls what it executes.
@@ -152,6 +161,13 @@ class RunDirectory:
 
     def write_request(self, request: NodeRequest) -> None:
         self._write_json("request.json", asdict(request))
+
+    def read_sealed(self) -> dict[str, str]:
+        """Return each encrypted argument in hex, by digest."""
+        return self._read_json("sealed.json") or {}
+
+    def write_sealed(self, sealed: dict[str, str]) -> None:
+        self._write_json("sealed.json", sealed)
 
     def read_outcome(self) -> NodeOutcome | None:
         fields = self._read_json("status.json")
