@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from .node.snapshots import Snapshots
     from .recovery.selftest.restore_tests import RestoreTests
     from .recovery.source.repository import BackupRepository
+    from .responses.cluster import ConfigCheckJson
     from .server.status import Status
     from .state.extensions import Extension
 
@@ -97,6 +98,7 @@ class ControlPlane(NodeCoordination):
         from .node.opening import build_raft_settings, validate_extensions
         from .node.parts import NodeParts
         from .node.serving import ApiListeners
+        from .node.unreadable_files import UnreadableFileReporter
         from .raft.datadir.directory import DataDirectory
         from .raft.network.credentials import PeerCredentials
         from .raft.runtime import Runtime
@@ -105,6 +107,7 @@ class ControlPlane(NodeCoordination):
         self.config = self.local_config = config
         self._alert_functions: Sequence[Callable[[AlertMessage], object]] = ()
         self._reload_lock = threading.Lock()
+        self._config_file: Path | None = None  # `heroctl server` reloads it.
         self._pid = os.getpid()
         self._serving = ApiListeners(self)
         self._close_lock = threading.RLock()
@@ -166,6 +169,12 @@ class ControlPlane(NodeCoordination):
             clock=clock,
             advance=self.lifecycle.advance_epoch,
         )
+        self._file_reporter = UnreadableFileReporter(
+            self._runtime,
+            catalogue.backups,
+            lambda: self._add_shared_config(self.local_config),
+            self._get_shared_files_digest,
+        )
         self._parts = NodeParts(
             self._runtime,
             catalogue,
@@ -174,6 +183,7 @@ class ControlPlane(NodeCoordination):
             self._credentials,
             clock,
             KeyFileMonitor(config, self._keys.find_backup_key_id),
+            self._file_reporter,
         )
         self._key_change = KeyChange(
             self._runtime,
@@ -380,7 +390,13 @@ class ControlPlane(NodeCoordination):
     def _add_shared_config(self, local: Config) -> Config:
         return self._shared_replica.apply_to(local) if local.cluster.shared else local
 
+    def _get_shared_files_digest(self) -> str:
+        is_shared = self.local_config.cluster.shared
+        return self._shared_replica.get_digest_if_files_are_named() if is_shared else ""
+
     def _apply_shared_config(self) -> None:
+        with suppress(HeroctlError):  # `config share` waits for this. A periodic task repeats it.
+            self._file_reporter.publish()
         with self._reload_lock:
             if (config := self._add_shared_config(self.local_config)) != self.config:
                 self._apply_config(config)
@@ -569,10 +585,18 @@ class ControlPlane(NodeCoordination):
             if config.cluster.shared:
                 self._shared_replica.mark_applied()
 
+    def _check_config_file(self) -> ConfigCheckJson:
+        from .node.config_check import check_config_file
+
+        return check_config_file(
+            self._config_file, self.local_config, self._add_shared_config, self._keys.wrapping
+        )
+
     def _apply_config(self, config: Config) -> None:
         self._serving.apply_limits(config.limits)
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
+        self._file_reporter.examine()
         self.__dict__.pop("stored", None)  # The next access rebuilds it with the new destinations.
         if have_channels_changed:
             self.alerts.close()

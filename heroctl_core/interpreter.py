@@ -49,6 +49,11 @@ def dedicate_process() -> None:
     _use_one_malloc_arena()
 
 
+def is_dedicated_process() -> bool:
+    """Check whether this process only runs a node, as `heroctl server` does."""
+    return _dedicated.is_set()
+
+
 def _use_one_malloc_arena() -> None:
     """Make all threads share one heap, unless the operator has set a number.
 

@@ -88,6 +88,15 @@ environment, which overrides the file. Unknown or duplicate keys and YAML anchor
 `systemctl reload heroctl-server` applies most changes to a running server. These need a restart:
 {list_restart_keys()}. So does adding or removing `tls` as a whole. The server logs each
 changed key, and whether it needs a restart.
+
+If a node runs with the file, `heroctl config check` also has that node load it, with the service's
+user, sandbox and environment. The check fails if the reload would fail, except that a variable that
+only the command has is a warning that a restart is needed. A named file that the node cannot read
+is a warning too. Without such a node, the check uses only the command's own user and environment.
+
+Other commands work without the service's variables in `url`, `access_key_id` and
+`secret_access_key`; such a destination fails when a command uses it. To find the running node, they
+read only `node.data_dir` and `api.socket`.
 """
 
 REQUEST_RULES_HEAD: Final = '''\

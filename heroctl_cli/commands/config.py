@@ -37,7 +37,7 @@ from heroctl_core.node.key_files import find_missing_key
 from heroctl_core.node.keys import read_credentials
 from heroctl_core.recovery.shared_config import read_stored_shared_config
 
-from ..cluster import connection, local
+from ..cluster import connection, local, local_node_check
 from ..cluster.local import config_option
 from ..terminal import output
 
@@ -51,12 +51,15 @@ _KIT_KEYS: Final = ("path", "bucket", "prefix", "provider", "endpoint_url", "reg
 @click.command(
     "check",
     help="Validate server.yaml and report each error with its location. Also reads the key and TLS "
-    "files that it refers to.",
+    "files that it refers to. A node that runs with this file checks it too, with its own user and "
+    "environment.",
 )
 @config_option
 @output.add_output_option
 def _validate_config_file(path: Path) -> None:
-    loaded = load_with_origins(path)
+    node_result = local_node_check.request_check(path)
+    # Only the node can tell whether the service has a variable that this command does not have.
+    loaded = load_with_origins(path, allow_unset=node_result is not None)
     for warning in loaded.warnings:
         output.warn(warning)
     if missing := find_missing_key(loaded.config):
@@ -70,8 +73,12 @@ def _validate_config_file(path: Path) -> None:
     warnings += filter(None, map(describe_loopback_alias, (config.raft.listen, config.api.listen)))
     warnings += [text for text in collect_config_warnings(config) if text not in loaded.warnings]
     warnings += _describe_overrides(loaded.config)
+    warnings += node_result["warnings"] if node_result else []
     for warning in warnings:
         output.warn(warning)
+    if node_result and (restart := local_node_check.require_reloadable(path, node_result)):
+        output.warn(restart)
+        warnings.append(restart)
     result: dict[str, Any] = {"file": os.fspath(path), "warnings": [*loaded.warnings, *warnings]}
     lines = [f"{path}: ok"]
     if config.backup.enabled:

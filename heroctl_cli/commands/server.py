@@ -62,6 +62,7 @@ def _run_node(
     with ExitStack() as stack:
         with suspend_gc():
             plane = stack.enter_context(_open_node(path, settings, bootstrap=bootstrap))
+            plane._config_file = path.absolute()
             plane.serve()  # The socket may already report that the node is ready.
             # The scheduler is loaded while the node is already contacting its peers.
             from heroctl_core.orchestration import Scheduler

@@ -21,7 +21,9 @@ from typing import Final, Self
 
 from .. import limits
 from ..errors import Busy, FileFault, UsageError
+from ..interpreter import is_dedicated_process
 from . import portable
+from .access_advice import advise_service_access
 from .forks import detect_fork, register_fork_cleanup
 from .formatting import shell_quote
 from .mounts import NETWORK_FILE_SYSTEMS, detect_file_system, is_accessible_to_others
@@ -38,12 +40,12 @@ AMPLE_FREE_BYTES: Final = 5 * 1024**3  # This much free space is enough on a dis
 
 # The errors of link(2) on a file system without hard links. Windows reports EINVAL.
 _NO_HARD_LINKS: Final = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK, errno.EINVAL)
+_OWNER_HINT: Final = "run the command as the user who owns the path, or choose another path"
 _HINTS: Final = {
     errno.ENOSPC: "free some space or choose another directory, then try again",
     errno.EDQUOT: "this user's disk quota is exhausted: free some space, then try again",
     errno.EROFS: "the file system is mounted read-only: choose another directory",
-    errno.EACCES: "run the command as the user who owns the path, or choose another path",
-    errno.EPERM: "run the command as the user who owns the path, or choose another path",
+    errno.EPERM: _OWNER_HINT,
     errno.ENOENT: "check the path",
     errno.EIO: "the disk reports errors: check the kernel log and use another disk",
 }
@@ -56,7 +58,15 @@ def wrap_os_errors(path: Path | str) -> Iterator[None]:
         yield
     except OSError as error:
         text = error.strerror or str(error)
-        raise FileFault(f"{path}: {text.lower()}", hint=_HINTS.get(error.errno or 0)) from error
+        hint = advise_access(path) if error.errno == errno.EACCES else _HINTS.get(error.errno or 0)
+        raise FileFault(f"{path}: {text.lower()}", hint=hint) from error
+
+
+def advise_access(path: str | os.PathLike[str], *, through_group: bool = False) -> str:
+    """Return the hint for a denied path. `advise_service_access` describes `through_group`."""
+    if is_dedicated_process():
+        return advise_service_access(Path(path), through_group=through_group)
+    return _OWNER_HINT
 
 
 def fsync_dir(path: Path | str) -> None:
@@ -264,22 +274,25 @@ def read_private_file(path: Path | str, *, max_bytes: int, any_mode: bool = Fals
     `any_mode` skips the permission check. Use it for directories that are private themselves, such
     as systemd's credentials directory.
     """
-    with wrap_os_errors(path):
-        fd = os.open(path, os.O_RDONLY | portable.O_NONBLOCK | portable.O_BINARY)
-        with os.fdopen(fd, "rb") as file:
-            status = os.fstat(fd)
-            if not stat.S_ISREG(status.st_mode):
-                raise FileFault(f"{path} is not a regular file", hint="check the path")
-            if not any_mode and is_accessible_to_others(path, status):
-                mode = stat.S_IMODE(status.st_mode)
-                raise FileFault(
-                    f"{path} can be read or written by others (mode {mode:04o}, must be 0600)",
-                    hint=_advise_private_mode(Path(path), status.st_uid),
-                )
-            data = file.read(max_bytes + 1)
+    with wrap_os_errors(path), open(path, "rb", opener=_open_without_blocking) as file:
+        status = os.fstat(file.fileno())
+        if not stat.S_ISREG(status.st_mode):
+            raise FileFault(f"{path} is not a regular file", hint="check the path")
+        if not any_mode and is_accessible_to_others(path, status):
+            mode = stat.S_IMODE(status.st_mode)
+            raise FileFault(
+                f"{path} can be read or written by others (mode {mode:04o}, must be 0600)",
+                hint=_advise_private_mode(Path(path), status.st_uid),
+            )
+        data = file.read(max_bytes + 1)
     if len(data) > max_bytes:
         raise FileFault(f"{path} has more than {max_bytes} bytes", hint="check the path")
     return data
+
+
+def _open_without_blocking(path: str, flags: int) -> int:
+    """Open a file for `open`, which unlike `os.fdopen` closes it again if it is a directory."""
+    return os.open(path, flags | portable.O_NONBLOCK)
 
 
 def _advise_private_mode(path: Path, owner: int) -> str:

@@ -237,6 +237,17 @@ class KnownMembers(TypedDict):
     joined_ms: dict[str, int]
 
 
+class FileReport(TypedDict):
+    """The files of its configuration that a node of release `version` cannot read.
+
+    `shared` is the digest of the shared configuration that it examined, if that names files.
+    """
+
+    warnings: list[str]
+    shared: str
+    version: str
+
+
 class HostingMember(TypedDict):
     """The member that is hosting a restore test for another cluster."""
 

@@ -161,6 +161,7 @@ CLIENT_TRUST: Final = RecordFamily("trust/", types.TrustingTokens)  # By an acce
 MEMBERS: Final = Record("members", types.KnownMembers)
 FORMER_SIZE: Final = Record("former-size", types.FormerSize)
 CONFIG_DIGESTS: Final = RecordFamily("block/", types.ConfigDigest)  # By node name.
+FILE_REPORTS: Final = RecordFamily("unreadable/", types.FileReport)  # By node name.
 ACKNOWLEDGEMENTS: Final = RecordFamily("alert/", Acknowledgement)  # By a digest of the alert.
 
 # These names belong to the state machine, which cannot import this module.

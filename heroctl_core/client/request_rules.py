@@ -25,11 +25,12 @@ BATCHABLE_WRITES = (
 )  # fmt: skip
 NODE_BOUND_REQUESTS = (
     "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",
-    "GET /v1/cluster/config?", "PUT /v1/cluster/config?", "GET /v1/cluster/key?",
-    "GET /v1/backup/position?", "POST /v1/backup/flush?", "GET /v1/backup/timeline?",
-    "POST /v1/backup/verify?", "GET /v1/backup/archives?", "POST /v1/backup/archives?",
-    "DELETE /v1/backup/archives/", "GET /v1/backup/retention?", "POST /v1/backup/retention/",
-    "POST /v1/backup/doctor?", "GET /livez?", "GET /readyz?", "GET /metrics?",
+    "GET /v1/cluster/config?", "PUT /v1/cluster/config?", "GET /v1/cluster/config/check?",
+    "GET /v1/cluster/key?", "GET /v1/backup/position?", "POST /v1/backup/flush?",
+    "GET /v1/backup/timeline?", "POST /v1/backup/verify?", "GET /v1/backup/archives?",
+    "POST /v1/backup/archives?", "DELETE /v1/backup/archives/", "GET /v1/backup/retention?",
+    "POST /v1/backup/retention/", "POST /v1/backup/doctor?", "GET /livez?", "GET /readyz?",
+    "GET /metrics?",
 )  # fmt: skip
 URGENT_REQUESTS = (
     "PUT /v1/node-heartbeat/", "POST /v1/lock-renewals?", "POST /v1/lock-hold-renewals/",
@@ -39,12 +40,12 @@ PATHS_WITHOUT_NODE_KEYS = (
     "/v1/node-heartbeat/", "/v1/acl/can?", "/v1/keyring?", "/v1/keyring/rotate?", "/v1/drill?",
     "/v1/revisions?", "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
     "/v1/cluster/transfer-leader?", "/v1/cluster/sync-time?", "/v1/cluster/join?",
-    "/v1/cluster/yield?", "/v1/cluster/config?", "/v1/cluster/key?", "/v1/cluster/key/finish?",
-    "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?", "/v1/lock-turns?",
-    "/v1/lock-withdrawals?", "/v1/backup/schedule?", "/v1/backup/runs/", "/v1/backup/runs?",
-    "/v1/backup/status?", "/v1/backup/history?", "/v1/backup/timeline?", "/v1/backup/verify?",
-    "/v1/backup/findings?", "/v1/backup/findings/", "/v1/backup/archives?", "/v1/backup/archives/",
-    "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?",
-    "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
-    "/v1/job-logs/", "/v1/node-logs/", "/v1/openapi.json?",
+    "/v1/cluster/yield?", "/v1/cluster/config?", "/v1/cluster/config/check?", "/v1/cluster/key?",
+    "/v1/cluster/key/finish?", "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?",
+    "/v1/lock-turns?", "/v1/lock-withdrawals?", "/v1/backup/schedule?", "/v1/backup/runs/",
+    "/v1/backup/runs?", "/v1/backup/status?", "/v1/backup/history?", "/v1/backup/timeline?",
+    "/v1/backup/verify?", "/v1/backup/findings?", "/v1/backup/findings/", "/v1/backup/archives?",
+    "/v1/backup/archives/", "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?",
+    "/v1/backup/key-copies?", "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/",
+    "/v1/task-end/", "/livez?", "/readyz?", "/v1/job-logs/", "/v1/node-logs/", "/v1/openapi.json?",
 )  # fmt: skip

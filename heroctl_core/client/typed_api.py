@@ -41,6 +41,7 @@ if TYPE_CHECKING:
         AuditChainJson,
         AuditRecordJson,
         ChannelTestJson,
+        ConfigCheckJson,
         JoiningJson,
         KeyChangeJson,
         MemberJson,
@@ -230,6 +231,9 @@ class TypedApi:
 
     def get_shared_config(self) -> SharedConfigJson:
         return self._get("/v1/cluster/config")
+
+    def check_config_file(self) -> ConfigCheckJson:
+        return self._get("/v1/cluster/config/check")
 
     def put_shared_config(self, blocks: object) -> SharedConfigJson:
         return self._send("PUT", "/v1/cluster/config", blocks)

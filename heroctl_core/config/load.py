@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from ..base.addresses import is_loopback
 from ..base.clock import DAY_MS
-from ..base.files import has_systemd_unit
+from ..base.files import advise_access, has_systemd_unit
 from ..base.formatting import shell_quote
 from ..base.group_access import reset_data_directory_modes
 from ..base.json_text import HIDDEN
@@ -25,7 +25,12 @@ from .documents import read_documents, read_text_file
 from .options import list_keys
 from .peers import derive_node_name, find_own_address, name_peers
 from .secret_paths import SECRET_KEYS, is_secret_path
-from .unset_variables import DEFERRED_KEYS, build_placeholder
+from .unset_variables import (
+    DEFERRED_KEYS,
+    UNSET_VARIABLE,
+    advise_setting_variable,
+    build_placeholder,
+)
 from .validation import ConfigValidator
 from .yaml_hints import describe_non_mapping
 from .yaml_text import ParsedDocument, Value, format_key_path, format_problem, walk_scalars
@@ -54,6 +59,15 @@ def load(path: str | os.PathLike[str]) -> model.Config:
 def load_for_command(path: str | os.PathLike[str]) -> model.Config:
     """Load the configuration file for a command, which may not have the service's variables."""
     return load_with_origins(path, allow_unset=True).config
+
+
+def list_unset_keys(path: str | os.PathLike[str]) -> list[str]:
+    """Return the keys of a configuration file that use a variable that this process has not set."""
+    return [
+        format_key_path(key)
+        for key, value in walk_scalars(_read_document(path).value)
+        if isinstance(value, str) and not os.environ.keys() >= set(_VARIABLE.findall(value))
+    ]
 
 
 def load_socket_path(path: str | os.PathLike[str]) -> Path:
@@ -165,6 +179,8 @@ def _read_document(path: str | os.PathLike[str]) -> ParsedDocument:
     except ConfigError as error:
         if isinstance(error.__cause__, FileNotFoundError):
             error.hint = "set its path with --config FILE or HEROCTL_CONFIG"
+        elif isinstance(error.__cause__, PermissionError):
+            error.hint = advise_access(path, through_group=True)
         raise
     if not text.strip():  # With the defaults, the node would create a new cluster without backups.
         raise ConfigError(
@@ -223,7 +239,7 @@ def _describe_missing_variable(name: str, path: KeyPath) -> str:
     """
     if not name.isidentifier():
         return "only the name of an environment variable is allowed in ${...}, without a default"
-    return f"the environment has no variable {_label_variable(name, path)}"
+    return f"{UNSET_VARIABLE} {_label_variable(name, path)}"
 
 
 def _label_variable(name: str, path: KeyPath) -> str:
@@ -272,7 +288,8 @@ def _validate_document(
     problems += [p for p in _find_non_loopback_addresses(document) if p[1] not in reported_paths]
     if problems:
         lines = [format_problem(name, *problem) for problem in sorted(problems, key=lambda p: p[0])]
-        raise ConfigError("\n".join(lines))
+        has_unset = any(message.startswith(UNSET_VARIABLE) for _, _, message in problems)
+        raise ConfigError("\n".join(lines), hint=advise_setting_variable() if has_unset else None)
     return blocks
 
 

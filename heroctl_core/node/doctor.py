@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from ..raft.interface import Replicator
     from ..responses.backups import BackupKeyJson
     from .keys import NodeKeys
+    from .unreadable_files import UnreadableFileReporter
 
 # There are no retries, because an operator is waiting.
 INTERACTIVE_RETRY_POLICY = S3RetryPolicy(idle_timeout_s=10.0, waits_s=())
@@ -193,6 +194,8 @@ class DoctorNode(Protocol):
     def _runtime(self) -> Replicator: ...
     @property
     def _keys(self) -> NodeKeys: ...
+    @property
+    def _file_reporter(self) -> UnreadableFileReporter: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,12 +208,14 @@ class _NodeFacts:
     cluster_id: str | None
     members: Sequence[str]
     channels: Sequence[str] = ()
+    file_warnings: Sequence[str] = ()
 
 
 def _observe_node(node: DoctorNode) -> _NodeFacts:
     """Gather the facts for an examination, or raise if the node must not store probe objects."""
     refuse_in_rehearsal(node._runtime)
     raft, deliveries = node._runtime.status(), node.alerts.deliveries
+    node._file_reporter.examine()
     return _NodeFacts(
         config=node.config,
         next_ms=node.planned.timetable().next_ms[0],
@@ -218,6 +223,7 @@ def _observe_node(node: DoctorNode) -> _NodeFacts:
         cluster_id=raft.cluster_id,
         members=[member.name for member in raft.members],
         channels=list(deliveries),
+        file_warnings=node._file_reporter.list_warnings(),
     )
 
 
@@ -297,7 +303,7 @@ class Doctor(Service):
             if destination.type == "local":
                 storage = Watchdog().guard(open_storage(destination))
                 findings += check_visibility(self._backups, storage, config.node.name, node.members)
-        return findings
+        return findings + [Finding(Level.WARN, "files", text, "") for text in node.file_warnings]
 
     def look(self, *, actor: Actor) -> list[Finding]:
         """Call `examine`. This name is deprecated."""

@@ -11,6 +11,7 @@ from ..raft.network.credentials import TlsCredentials
 from ..raft.runtime import Runtime
 from .backups import NodeBackups
 from .key_files import KeyFileMonitor
+from .unreadable_files import UnreadableFileReporter
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,3 +25,4 @@ class NodeParts:
     credentials: TlsCredentials | None
     clock: Clock
     key_files: KeyFileMonitor
+    file_reporter: UnreadableFileReporter

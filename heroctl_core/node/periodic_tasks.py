@@ -40,6 +40,7 @@ def build_periodic_tasks(
         ),
         node.backups.refresh_cache,
         node.backups.publish_config_digest,
+        node.file_reporter.publish,
         MemoryReleaser().release_if_due,
         *more_tasks,
     ]

@@ -33,6 +33,7 @@ from ..state.cluster_commands import PutSharedConfig
 from ..state.extensions import SHARED_CONFIG
 from ..state.shared_config import SHARED_CONFIG_KEY, compute_row_digest
 from .keys import NodeKeys
+from .unreadable_files import list_named_files
 
 _POLL_S: Final = 0.25
 _VERIFY_INTERVAL_SCHEMA: Final = 11
@@ -222,6 +223,15 @@ class SharedConfigReplica:
             return local
         return apply_shared_config(local, shared)
 
+    def get_digest_if_files_are_named(self) -> str:
+        """Return the digest of the row that `apply_to` applies, or "" if that names no files."""
+        stored = self._stored
+        shared = self._shared
+        if shared is None or stored is None or stored.is_pending:
+            return ""
+        has_files = any(list_named_files((shared.backup, shared.alerts)))
+        return compute_row_digest(stored.row) if has_files else ""
+
     def mark_applied(self) -> None:
         """Clear the warning about a failure to start backups, after a successful reload."""
         if self._shared is not None:
@@ -294,7 +304,10 @@ class SharedConfigReplica:
                 apply_shared_config(self._get_local(), opened)
                 shared = opened
         finally:
-            self._stored, self._shared, self._problem = stored, shared, ""
+            # A thread that sees the new row must also see its content.
+            self._shared = shared
+            self._stored = stored
+            self._problem = ""
 
     def _report_problem(self, error: HeroctlError) -> None:
         reason = "; ".join(error.message.splitlines())

@@ -68,6 +68,7 @@ def gather_status(
         backup=(
             *((earlier.format_warning(), KEEP_NEW_CLUSTER) if earlier else ()),
             *node.backups.find_config_warnings(),
+            *node.file_reporter.list_warnings(),
             *_list_upload_failures(node, config, lag),
             *(() if shared_config is None else shared_config.list_warnings()),
         ),

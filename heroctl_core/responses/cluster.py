@@ -137,6 +137,15 @@ class SharedConfigJson(SharedBlocksJson):
     warnings: list[str]
 
 
+@component
+class ConfigCheckJson(TypedDict):
+    file: str | None
+    error: str | None
+    hint: str | None
+    unset_keys: list[str]
+    warnings: list[str]
+
+
 class TlsJson(TypedDict):
     certificate_expires: Time
     authority_expires: Time

@@ -22,6 +22,7 @@ from ..responses.cluster import (
     AuditChainJson,
     AuditRecordJson,
     ChannelTestJson,
+    ConfigCheckJson,
     JoiningJson,
     KeyChangeJson,
     MemberJson,
@@ -193,7 +194,18 @@ def put_shared_config(
 ) -> SharedConfigJson:
     """Replace the `backup` and `alerts` blocks that all nodes share."""
     shared = node.shared_config.share({"backup": backup, "alerts": alerts}, actor=actor)
-    return {**shared.to_json(), "warnings": node.shared_config.list_warnings()}
+    warnings = node.shared_config.list_warnings() + node._file_reporter.await_warnings()
+    return {**shared.to_json(), "warnings": warnings}
+
+
+def _require_operator_for_config_check(actor: Actor) -> None:
+    actor.check_operator("a node checks its configuration file")
+
+
+@operation("GET /v1/cluster/config/check", guard=_require_operator_for_config_check, is_bound=True)
+def check_config_file(node: ApiNode) -> ConfigCheckJson:
+    """Check whether this node could reload its server.yaml and read the files that it names."""
+    return node._check_config_file()
 
 
 @operation("GET /v1/cluster/key", is_bound=True)

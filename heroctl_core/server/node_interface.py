@@ -28,7 +28,7 @@ from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
 from ..catalogue.writes import CommandWriter
 from ..responses.backups import BackupKeyJson
-from ..responses.cluster import KeyChangeJson
+from ..responses.cluster import ConfigCheckJson, KeyChangeJson
 from ..state.commands import Command
 from ..state.machine import View
 from ..state.outcome import Outcome
@@ -165,6 +165,13 @@ class SharedConfigInterface(Protocol):
         """Return the reasons why the shared configuration does not fully apply on this node."""
 
 
+class FileReporterInterface(Protocol):
+    """Reports the files of their configuration that the members cannot read."""
+
+    def await_warnings(self) -> list[str]:
+        """Return all members' warnings, after a bounded wait for those that have yet to report."""
+
+
 class KeyChangeInterface(Protocol):
     """Moves the cluster to the newest key of this node's key file."""
 
@@ -242,6 +249,8 @@ class ApiNode(Protocol):
     @property
     def _key_change(self) -> KeyChangeInterface: ...
     @property
+    def _file_reporter(self) -> FileReporterInterface: ...
+    @property
     def _command_writer(self) -> CommandWriter: ...
     @property
     def _state_reader(self) -> StateReader: ...
@@ -268,6 +277,9 @@ class ApiNode(Protocol):
             Denied: The actor lacks permission. This is raised directly, not through the
                 future.
         """
+
+    def _check_config_file(self) -> ConfigCheckJson:
+        """Return what a reload of the node's configuration file would find."""
 
     def restored_revision(self) -> int:
         """Return the revision of the latest restore, or 0."""

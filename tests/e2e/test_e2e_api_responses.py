@@ -187,6 +187,7 @@ def exercise_embedded_node(api: Recorder, directory: Path, patch: pytest.MonkeyP
         patch.setattr(type(served.node.lifecycle), "yield_to", lambda *_, **__: "yielded")
         api.write("PUT", "/v1/cluster/config", {"backup": {"retention_days": 7}})
         api.get("/v1/cluster/config")
+        api.get("/v1/cluster/config/check")
         change = api.get("/v1/cluster/key")
         patch.setattr(type(served.node._key_change), "advance", lambda *_, **__: change)
         api.write("POST", "/v1/cluster/key/finish", {"key_ids": change["key_ids"]})

@@ -37,10 +37,12 @@ from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
+from heroctl_core.node.config_check import check_config_file
 from heroctl_core.node.doctor import Doctor
 from heroctl_core.node.key_change import KeyChange
 from heroctl_core.node.keys import NodeKeys
 from heroctl_core.node.shared_config import SharedConfigReplica, SharedConfigService
+from heroctl_core.node.unreadable_files import UnreadableFileReporter
 from heroctl_core.recovery.applying.target import RestoreTestResult
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
@@ -157,6 +159,10 @@ class MemoryNode(CatalogueParts):
         self._key_change = KeyChange(
             self.replicator, catalogue, self._keys, self.rotation, lambda: config, Future
         )
+        self._file_reporter = UnreadableFileReporter(
+            self.replicator, self.backups, lambda: self.config, lambda: ""
+        )
+        self._check_config_file = lambda: check_config_file(None, config, lambda own: own, KEY)
         self.doctor = Doctor(self, clock=clock)
         self.alerts = Alerts(
             self.replicator,

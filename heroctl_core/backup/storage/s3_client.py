@@ -44,7 +44,7 @@ from ...base.clock import add_clock_hint, is_certificate_date_error
 from ...base.secret_files import read_secret
 from ...config.model import Storage
 from ...config.s3_providers import get_provider, resolve_endpoint
-from ...config.unset_variables import UNSET_VARIABLE_HINT, find_unset_variable_error
+from ...config.unset_variables import advise_setting_variable, find_unset_variable_error
 from ...errors import FileFault, StorageDenied, StorageUnavailable
 from ...version import __version__
 from .base import PARALLEL_READS, ProgressCallback
@@ -396,7 +396,7 @@ def _load_credentials(config: Storage) -> tuple[str | None, str | None]:
     if key_id is not None:
         key_id = key_id.strip()
     if problem := find_unset_variable_error(key_id) or find_unset_variable_error(secret):
-        raise StorageDenied(f"{config.name}: {problem}", hint=UNSET_VARIABLE_HINT)
+        raise StorageDenied(f"{config.name}: {problem}", hint=advise_setting_variable())
     if config.access_key_id_file is not None:
         key_id = _read_credential_file(config, config.access_key_id_file)
     if config.secret_access_key_file is not None:
