@@ -18,7 +18,7 @@ from heroctl_core.toolkit.interpreter import suspend_gc
 from heroctl_core.toolkit.kinds import KINDS
 from heroctl_core.toolkit.text import HIDDEN
 
-from .terminal import output, streams
+from .terminal import output, streams, sudo
 from .terminal.sections import SectionedGroup, Sections
 
 if TYPE_CHECKING:
@@ -72,6 +72,9 @@ _SECTIONS: Final[Sections] = {
     "Set up and administer": "init join server dev cluster config acl tls",
 }
 _COMMON_OPTIONS: Final = ("--addr", "--context", "--output", "-o")
+# These commands use the node's files. Their arguments hold no secret, so a hint may repeat them.
+_SUDO_COMMANDS: Final = frozenset({"snapshot", "recover"})
+_UNREADABLE_PATH: Final = re.compile(r"\w+ (.*) is not readable\.", re.DOTALL)
 _OPTION_AWAITING_VALUE: Final = "heroctl.open"
 _EXTRA_ARGUMENT_SUFFIX: Final = ": unexpected extra argument"
 _HARMLESS_ARGUMENT: Final = re.compile(r"-[A-Za-z0-9]|-{0,2}[a-z0-9./_-]{1,24}")
@@ -88,10 +91,7 @@ class LazyGroup(SectionedGroup):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, accepting common options before the command name too."""
-        leading_options: list[str] = []
-        while args and args[0].partition("=")[0] in _COMMON_OPTIONS:
-            length = 1 if "=" in args[0] else 2
-            leading_options, args = leading_options + args[:length], args[length:]
+        leading_options, args = _split_leading_options(args)
         if leading_options and leading_options[-1] in _COMMON_OPTIONS:
             ctx.meta[_OPTION_AWAITING_VALUE] = leading_options[-1]
         # Arguments after "--" belong to another program.
@@ -213,16 +213,33 @@ def run(arguments: list[str]) -> int:
         sys.stdout.flush()
         return result if isinstance(result, int) else 0
     except HeroctlError as error:
-        return output.print_error(error, settings)
+        return _report_error(error, arguments, settings)
     except click.ClickException as error:
-        return output.print_error(convert_click_error(error), settings)
+        return _report_error(convert_click_error(error), arguments, settings)
     except (click.Abort, KeyboardInterrupt):
         return output.print_error(Interrupted("interrupted"), settings)
     except OSError as error:
         # File and socket errors are normally translated where they occur. This is the fallback.
         location = f"{error.filename}: " if error.filename else ""
         reason = (error.strerror or str(error)).lower()
-        return output.print_error(HeroctlError(location + reason), settings)
+        converted = HeroctlError(location + reason)
+        converted.__cause__ = error
+        return _report_error(converted, arguments, settings)
+
+
+def _report_error(error: HeroctlError, arguments: list[str], settings: output.CliSettings) -> int:
+    """Print the error of a command line and return its exit code."""
+    if not _SUDO_COMMANDS.isdisjoint(_split_leading_options(arguments)[1][:1]):
+        sudo.suggest_sudo(error, arguments)
+    return output.print_error(error, settings)
+
+
+def _split_leading_options(arguments: list[str]) -> tuple[list[str], list[str]]:
+    """Return the common options before the command name, and the remaining arguments."""
+    count = 0
+    while count < len(arguments) and arguments[count].partition("=")[0] in _COMMON_OPTIONS:
+        count += 1 if "=" in arguments[count] else 2
+    return arguments[:count], arguments[count:]
 
 
 def convert_click_error(error: click.ClickException) -> UsageError:
@@ -260,6 +277,14 @@ def convert_click_error(error: click.ClickException) -> UsageError:
             f"{_format_parameter_name(parameter, context)} is missing",
             hint=f"{path} {required}; {hint}",
         )
+    if not takes_secrets and (unreadable := _UNREADABLE_PATH.fullmatch(error.message)):
+        name = _format_parameter_name(parameter, context)
+        denied = UsageError(
+            f"{name} {unreadable[1]}: permission denied",
+            hint="run the command as root, or as the user who owns the path",
+        )
+        denied.__cause__ = PermissionError()
+        return denied
     reason = _describe_invalid_value(parameter.type, error)
     if takes_secrets:
         reason = _QUOTED_ARGUMENT.sub(HIDDEN, reason)

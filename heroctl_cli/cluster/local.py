@@ -6,12 +6,14 @@ The order of precedence is flag, environment variable, configuration file, defau
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.base.group_access import reset_data_directory_modes
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE, DEFAULT_DATA_DIR, Config
 from heroctl_core.crypto.keys import BackupKey, load_key_file
@@ -83,6 +85,17 @@ class LocalMachine:
     def cluster_name(self) -> str:
         """The configured cluster name, or the default name if there is no configuration."""
         return (self.config or Config()).cluster.name
+
+    def require_access(self) -> None:
+        """Raise FileFault if this user may not use the node's files, as happens without sudo.
+
+        Such a user sees no destination and no key, so a later error would name the wrong cause.
+        """
+        with wrap_os_errors(self.data_dir), suppress(FileNotFoundError, NotADirectoryError):
+            os.scandir(self.data_dir).close()
+        if self.config is None and self.data_dir == DEFAULT_DATA_DIR:
+            with wrap_os_errors(DEFAULT_CONFIG_FILE), suppress(FileNotFoundError):
+                DEFAULT_CONFIG_FILE.open("rb").close()
 
     def load_keys(self) -> list[BackupKey]:
         """Load the cluster keys. Raise NoKey if a key file is unusable."""

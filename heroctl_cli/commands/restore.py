@@ -140,6 +140,8 @@ def restore_snapshot(
         )
     machine = local.resolve_local_machine(data_dir, key_files)
     states.require_one_archive_source(file, selection)
+    if not online:
+        machine.require_access()
     connect = partial(connection.connect, addr, data_dir=data_dir)
     requested: str | RecoveryRequest
     if file is None:
@@ -365,6 +367,7 @@ def undo_restore(
     from heroctl_core.recovery.planning.preflight import STOP_INSTRUCTIONS
 
     machine = local.resolve_local_machine(data_dir, key_files)
+    machine.require_access()
     stopped = machine.describe_stopped_node()
     options = RestoreOptions(
         force_bootstrap=force,
