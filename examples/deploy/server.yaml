@@ -109,7 +109,8 @@ cluster:
 backup:
 ##   If true, the leader takes snapshots on backup.schedule.
 #  enabled: true
-##   The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday.
+##   The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday. It may
+##   also be "@hourly", "@daily", "@weekly", "@monthly" or "@yearly".
 #  schedule: "0 3 * * *"
 ##   The IANA time zone of the snapshot and restore test schedules.
 #  timezone: UTC
@@ -193,7 +194,7 @@ backup:
 #  test_restore:
 ##     If true, the leader runs restore tests on schedule. See heroctl backup test.
 #    enabled: true
-##     The restore test schedule, as a cron expression.
+##     The restore test schedule, in the same form as backup.schedule.
 #    schedule: "0 4 1 * *"
 ##     The name of the cluster under clusters to restore into. Each test wipes that cluster.
 ##     Default: a temporary node on the same machine.

@@ -25,6 +25,15 @@ from croniter.croniter import CroniterBadCronError, CroniterBadDateError
 
 from .. import limits
 
+CRON_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 _ALLOWED_FORMAT: Final = 'five fields as in "0 3 * * *" (minute, hour, day, month, weekday)'
 _FIELDS: Final = ("minute", "hour", "day", "month", "weekday")
 _FIELD_SIZES: Final = (60, 24, 31, 12, 7)

@@ -175,7 +175,7 @@ class RestoreTest:
     )
     schedule: str = option(
         "0 4 1 * *",
-        "The restore test schedule, as a cron expression.",
+        "The restore test schedule, in the same form as `backup.schedule`.",
         check=validate_cron_expression,
     )
     target: str | None = option(
@@ -252,7 +252,8 @@ class Backup:
     )
     schedule: str = option(
         "0 3 * * *",
-        "The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday.",
+        "The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday. "
+        'It may also be `"@hourly"`, `"@daily"`, `"@weekly"`, `"@monthly"` or `"@yearly"`.',
         check=validate_cron_expression,
     )
     timezone: str = option(

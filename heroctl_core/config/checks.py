@@ -33,9 +33,16 @@ def check_api_address(text: str) -> str:
 
 
 def validate_cron_expression(line: str) -> str:
-    """Return `line` if it is a cron expression."""
-    from ..base.schedule import find_cron_error
+    """Return the five-field form of a cron expression or of a nickname such as `@daily`.
 
+    A member of an older release would ignore a shared configuration that contains a nickname.
+    """
+    from ..base.schedule import CRON_NICKNAMES, find_cron_error
+
+    if line in CRON_NICKNAMES:
+        return CRON_NICKNAMES[line]
+    if line.startswith("@"):
+        raise ValueError(f"{line!r} is not one of {', '.join(CRON_NICKNAMES)}")
     if problem := find_cron_error(line):
         raise ValueError(f"{line!r} {problem}")
     return line

@@ -18,6 +18,8 @@ _TYPE_NAMES: Final[dict[type, str]] = {
     list: "a list",
     dict: "a mapping",
 }
+_BOOLEAN_WORDS: Final = {"yes": "true", "on": "true", "no": "false", "off": "false"}
+_LEADING_ZEROS: Final = re.compile("0+([0-9]{1,18})")
 _USER_AND_PASSWORD: Final = re.compile("//.*@")
 # In these blocks, wrong indentation or a mistyped key can put a secret under any other key.
 _SENSITIVE_KEYS: Final = frozenset({"alerts", "clusters", "drill", "secrets", "storage", "tls"})
@@ -40,19 +42,32 @@ def describe_unknown_key(name: str, block: type) -> str:
     return f"unknown key{suggestion}; allowed: {', '.join(allowed)}"
 
 
-def describe_wrong_type(path: Path, value: object, expected: type, spelling: str | None) -> str:
+def describe_wrong_type(
+    path: Path, value: object, expected: type, spelling: str | None, *, is_quoted: bool = True
+) -> str:
     """Return the error message for a configuration value that has the wrong type.
 
     If the value is a number, `spelling` may give its original text in the file, such as `3.10`.
+    If it is text, `is_quoted` says whether it may have been written in quotes.
     """
     placeholder = _get_placeholder_if_secret(path, value, is_misplaced=expected in (list, dict))
     advice = ""
     if expected is str and not placeholder and isinstance(value, int | float):
         advice = ": quote this"
     elif expected in (int, bool) and isinstance(value, str):
-        advice = ", without quotes"
+        advice = ", without quotes" if is_quoted else ""
+        if not placeholder and (correction := _correct_spelling(value, expected)):
+            advice = f": write {correction}"
     description = placeholder or spelling or describe_value(path, value)
     return f"is {description}; allowed: {_TYPE_NAMES.get(expected, 'text')}{advice}"
+
+
+def _correct_spelling(text: str, expected: type) -> str | None:
+    """Return the accepted spelling of a number such as `030`, or of a boolean such as `yes`."""
+    if expected is bool:
+        return _BOOLEAN_WORDS.get(text.lower())
+    match = _LEADING_ZEROS.fullmatch(text)
+    return None if match is None else match[1]
 
 
 def describe_failed_check(path: Path, value: object, error: ValueError) -> str:

@@ -15,7 +15,7 @@ from . import explain
 from .combinations import COMBINATION_CHECKS
 from .model import Secret
 from .options import REQUIRED, Key, Option, list_keys
-from .yaml_text import ParsedDocument, parse_bool_or_int
+from .yaml_text import AMBIGUOUS, ParsedDocument, parse_bool_or_int
 
 
 class ConfigValidator:
@@ -104,8 +104,23 @@ class ConfigValidator:
         written_type = str if expected in (Path, Secret) else expected
         if type(value) is not written_type:
             spelling = self._document.number_spellings.get(path)
-            self._record_problem(path, explain.describe_wrong_type(path, value, expected, spelling))
+            is_unquoted = expected in (int, bool) and self._discard_advice_to_quote(path)
+            message = explain.describe_wrong_type(
+                path, value, expected, spelling, is_quoted=not is_unquoted
+            )
+            self._record_problem(path, message)
         return type(value) is written_type
+
+    def _discard_advice_to_quote(self, path: KeyPath) -> bool:
+        """Remove the parser's error for an ambiguous value, and return whether there was one.
+
+        It advises quotes, which a key for a number or a boolean rejects too.
+        """
+        problems = self._document.problems
+        ambiguous = [each for each in problems if each[1] == path and AMBIGUOUS in each[2]]
+        for problem in ambiguous:
+            problems.remove(problem)
+        return bool(ambiguous)
 
     def _run_check_and_record_error(
         self, check: Callable[[Any], object], value: object, path: KeyPath

@@ -12,20 +12,11 @@ from zoneinfo import ZoneInfo
 
 from ..base.clock import is_valid_duration_s
 from ..base.quoting import quote
-from ..base.schedule import find_cron_error, find_cron_step_error
+from ..base.schedule import CRON_NICKNAMES, find_cron_error, find_cron_step_error
 from ..errors import CommandRejected, UsageError
 from .schedules import IntervalSchedule, OneTimeSchedule
 from .scheduling import TaskPlan, build_plan
 
-_NICKNAMES: Final = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-}
 _SECOND: Final = timedelta(seconds=1)
 _TEN_YEARS: Final = timedelta(days=3650)
 _EARLIEST, _LATEST = datetime(2000, 1, 1, tzinfo=UTC), datetime(2999, 1, 1, tzinfo=UTC)
@@ -64,9 +55,9 @@ def check_time_limits(max_s: object, grace_s: object) -> None:
 def _expand_cron_nickname(cron: object) -> str:
     if not isinstance(cron, str):
         raise CommandRejected("invalid", f"cron is {quote(cron)}: it is not text")
-    line = _NICKNAMES.get(cron, cron)
+    line = CRON_NICKNAMES.get(cron, cron)
     if line.startswith("@"):
-        problem: str | None = f"is not one of {', '.join(_NICKNAMES)}"
+        problem: str | None = f"is not one of {', '.join(CRON_NICKNAMES)}"
     elif find_cron_error(line):
         return line  # `build_plan` reports it.
     else:

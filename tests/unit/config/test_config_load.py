@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.config import load, model, values
+from heroctl_core.config.shared import SharedConfig, serialize_blocks
 from heroctl_core.errors import ConfigError
 
 GUIDE = """\
@@ -112,7 +113,11 @@ def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
         ("node: {data_dir: state}", "1:18", "is not an absolute path; it must start with /"),
         ('node: {data_dir: "/a\\0b"}', "1:18", "a path cannot contain a null character"),
         ("node: 3", "1:7", "is 3; allowed: a mapping"),
-        ("backup: {enabled: yes}", "1:19", "write true, or quote this"),
+        ("backup: {enabled: yes}", "1:19", "is 'yes'; allowed: true or false: write true"),
+        ("backup: {retention_days: 030}", "1:26", "allowed: a whole number: write 30"),
+        ("backup: {retention_days: 090}", "1:26", "allowed: a whole number: write 90"),
+        ("backup: {retention_days: '030'}", "1:26", "allowed: a whole number: write 30"),
+        ("backup: {schedule: '@reboot'}", "1:20", "is not one of @hourly, @daily"),
         ("backup: {enabled: 'true'}", "1:19", "allowed: true or false, without quotes"),
         ("backup: {retention_days: '30'}", "1:26", "allowed: a whole number, without quotes"),
         ("backup: {timezone: Mars/One}", "1:20", "is not a time zone; allowed: a name such as UTC"),
@@ -249,3 +254,10 @@ def test_model_imports_no_third_party_library() -> None:
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True,
                           env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)})  # fmt: skip
     assert done.stdout.strip() == "set()"
+
+
+def test_schedule_nicknames_are_shared_in_a_form_that_older_members_accept(tmp_path: Path) -> None:
+    path = tmp_path / "shared.yaml"
+    path.write_text("backup: {schedule: '@daily', test_restore: {schedule: '@weekly'}}")
+    blocks = serialize_blocks(SharedConfig(load.load(path).backup), with_secrets=True)
+    assert blocks["backup"] == {"schedule": "0 0 * * *", "test_restore": {"schedule": "0 0 * * 0"}}
