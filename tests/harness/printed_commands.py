@@ -17,9 +17,9 @@ from heroctl_cli.terminal.output import CliSettings
 COMPUTED = "COMPUTED"
 
 _START = re.compile(r"(?<![\w./:=\[\0-])heroctl +(?=[a-z-])")
-# Here the word is the program's name in a sentence, part of a format label, or a Kubernetes object.
+# Here the word is the program's name in a sentence, a format label, a user or a Kubernetes object.
 _NOT_A_COMMAND = re.compile(
-    r"\b(?:[Tt]his|a|as|points|run_by:|exec|generic|statefulset) heroctl (?!\w+ \w+ --)"
+    r"\b(?:[Tt]his|a|as|points|run_by:|exec|generic|statefulset|600 -o) heroctl (?!\w+ \w+ --)"
     r"|heroctl (?:(?:\w+ ){1,2}v1|\w+\\n|key id\"|is |release |secret for )"
 )
 _WORD = re.compile(r"""((?:'[^'\n]*'|"[^"\n]*"|[^\s;|&<>()`'"#\[\]])+) ?""")

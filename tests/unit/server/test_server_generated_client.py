@@ -56,7 +56,7 @@ MORE_BODIES: Final[dict[str, Any]] = {
 REFUSED: Final = {
     400: "flush_backup",
     403: "bootstrap_acl reset_acl drill force_bootstrap join_cluster resume_cluster "
-    "yield_generation get_shared_config put_shared_config",
+    "yield_generation get_shared_config put_shared_config check_config_file",
     404: "record_backup_findings "
     "pause_task revert_job revert_secret revert_setting restore_backup acknowledge_alerts "
     "prune_backups run_task end_task get_backup_run get_task delete_task delete_cluster_member "
