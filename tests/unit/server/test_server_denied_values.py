@@ -272,6 +272,14 @@ def test_acl_can_agrees_that_the_copy_of_a_denied_job_is_denied(caller: Caller) 
     assert decision.why == "rule 2 of policy test denies it"
 
 
+def test_decision_does_not_name_the_policy_of_a_denied_role(caller: Caller) -> None:
+    acl = caller.node.acl
+    acl.put_token("shop", roles=[NAME])
+    actor = caller.set_rules(EVERYTHING, deny_read("acl"))
+    assert acl.can("shop", "read", "job", "web", actor=actor).policy == "(hidden)"
+    assert acl.who("read", "job", "web", actor=actor)["shop"].policy == "(hidden)"
+
+
 def test_output_of_a_denied_job_is_refused(caller: Caller) -> None:
     caller.set_rules(EVERYTHING, deny_read("job"))
     assert caller.send("POST", f"/v1/job-logs/{NAME}", BODIES["/v1/job-logs/NAME"])[0] == 403
