@@ -38,9 +38,11 @@ if TYPE_CHECKING:
     from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
+    from .node.automatic_recovery import AutomaticRecovery
     from .node.doctor import Doctor
     from .node.restore_test_host import DrillHost
     from .node.shared_config import SharedConfigReplica, SharedConfigService
+    from .node.sign_writer import SignWriter
     from .node.snapshots import Snapshots
     from .recovery.selftest.restore_tests import RestoreTests
     from .recovery.source.repository import BackupRepository
@@ -204,8 +206,30 @@ class ControlPlane(NodeCoordination):
             every_s=INTERVAL_S / 5,
         )
         self._hooks = ExtensionHooks(self._runtime, extensions, catalogue, self._data_dir.path)
+        self._recovery: AutomaticRecovery | None = None
+        self._sign_writer: SignWriter | None = None
+        if config.cluster.recover:
+            self._build_recovery_services(clock)
         attach_services(catalogue, self)
         attach_services(self, self)
+
+    def _build_recovery_services(self, clock: Clock) -> None:
+        from .node.sign_writer import SignWriter  # These imports load the storage code.
+
+        self._sign_writer = SignWriter(
+            self._runtime, lambda: self.config, lambda: self._keys.wrapping, clock
+        )
+        if self._data_dir.header is None:
+            from .node.automatic_recovery import AutomaticRecovery
+
+            self._recovery = AutomaticRecovery(
+                self._runtime,
+                self.lifecycle,
+                self._data_dir,
+                self._keys,
+                lambda: self.config,
+                clock,
+            )
 
     def _start(self) -> None:
         self._runtime.start(self._keyring.get_stored_keyring, self._key_follower)
@@ -217,6 +241,9 @@ class ControlPlane(NodeCoordination):
         self._hooks.start()
         self.lifecycle._confirmer.start()
         self._node_backups.start()
+        for service in (self._sign_writer, self._recovery):
+            if service is not None:
+                service.start()
         if self.config.cluster.shared:
             self._shared_replica.start()
 
@@ -273,7 +300,7 @@ class ControlPlane(NodeCoordination):
                 cluster. This call then blocks until the state is restored and confirmed, however
                 long that takes, unless `wait_s` is 0. It needs `backup`.
             socket: Whether to open the Unix socket through which the command line reaches this
-                process. A member with peers always opens it.
+                process. A member with peers, or a node with `recover`, always opens it.
             bootstrap: Whether a server without peers may create a new cluster in an empty
                 directory.
             extensions: The application's own replicated tables. See `Extension`.
@@ -320,9 +347,11 @@ class ControlPlane(NodeCoordination):
             node._start()
             if alone:
                 wait_until_serving(node._runtime, node._keyring)
-            has_socket = socket or bool(node_config.raft.peers)
+            has_socket = socket or bool(node_config.raft.peers) or node_config.cluster.recover
             node._serving.listen(node_config, on_socket=has_socket, on_network=has_api_address)
-            if not alone:
+            if node._recovery is not None and wait_s > 0:
+                node._recovery.wait()
+            if not alone or node._recovery is not None:
                 wait_for_quorum(node._runtime, wait_s)
             wait_for_replay(node._runtime)
         except BaseException:
@@ -546,6 +575,7 @@ class ControlPlane(NodeCoordination):
             self.alerts,
             runners=(self._periodic_tasks, self._reseal_task),
             shared_config=self._shared_replica if self.config.cluster.shared else None,
+            sign_warnings=() if self._sign_writer is None else self._sign_writer.warnings,
         )
 
     @property
@@ -638,6 +668,9 @@ class ControlPlane(NodeCoordination):
 
     def _close(self) -> None:
         self._close_locks()
+        for service in (self._recovery, self._sign_writer):
+            if service is not None:
+                service.close()
         self.lifecycle._confirmer.close()
         self._serving.close()
         self.watches.close(self.fault)

@@ -39,6 +39,7 @@ INNER_LAYERS = (
     *("backup.naming", "backup.storage", "backup.inventory", "backup.conflicts", "backup.runs"),
     *("backup.health", "backup.pruning", "backup.continuous", "backup.repair", "backup"),
     *("recovery", "recovery.source", "recovery.planning", "recovery.applying", "recovery.selftest"),
+    "recovery.automatic",
 )
 TOP = {
     "heroctl_core",

@@ -31,6 +31,7 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 
 _GRACE_S: Final = 1.0
+STATE_MISSING: Final = "this node has not received the cluster's state, or is still loading it"
 
 
 class _PrivateConsistency(Enum):
@@ -186,13 +187,11 @@ def require_complete_state(machine: StateMachine) -> StateMachine:
     """Return `machine`, unless a caller would mistake it for an empty or much older cluster.
 
     Raises:
-        NoLeader: The node is joining or replaying its log; see raft/completeness.py.
+        NoLeader: The node is joining, recovering or replaying its log; see raft/completeness.py.
     """
     if machine.is_incomplete:
-        raise NoLeader(
-            "this node has not received the cluster's state, or is still loading it",
-            hint="use another node",
-        )
+        message, hint = machine.refusal or (STATE_MISSING, "use another node")
+        raise NoLeader(message, hint=hint)
     return machine
 
 

@@ -177,8 +177,8 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     if conflict := _find_tls_error(config) or _find_address_error(config):
         return conflict
     backup = config.backup
-    if config.cluster.recover and (reason := find_recovery_obstacle(backup)):
-        return "cluster.recover", reason
+    if config.cluster.recover and (obstacle := find_recovery_obstacle(backup)):
+        return "cluster.recover", obstacle
     has_secrets_key = bool(config.secrets.key_file or backup.encryption_key_file)
     if backup.encryption_recipients and not has_secrets_key:
         reason = "a recipient is only a public key, and stored secrets need a key file; "

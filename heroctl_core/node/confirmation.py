@@ -194,7 +194,12 @@ class Confirmer:
         own = confirmation.read_restored_timeline(header, self._data_dir.generation_directory)
         destinations = [confirmation.open_claim_destination(entry) for entry in backup.storage]
         return confirmation.ConfirmationAttempt(
-            own, destinations, self._keys, is_attended=is_attended, note=self._show_progress
+            own,
+            destinations,
+            self._keys,
+            is_attended=is_attended,
+            note=self._show_progress,
+            skips_write_only=self._get_config().cluster.recover,
         )
 
     def _publish_and_wait(self, attempt: ConfirmationAttempt) -> None:

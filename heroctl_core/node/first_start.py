@@ -37,6 +37,8 @@ def check_first_start(
     joins = data_dir.read_marker("join") is not None or read_departure_record(data_dir) is not None
     if data_dir.header is not None or joins:
         return ""
+    if config.cluster.recover and config.expected_voters > 0:
+        return ""  # The node creates a cluster only if it finds no backups.
     if alone:
         return describe_old_backups(config, is_running=True)
     if config.expected_voters == 0:

@@ -3,15 +3,15 @@
 In a forced bootstrap, the server is running read-only without a quorum. It first freezes, which
 stops all votes, acknowledgements and elections in the old generation. It then restores into its own
 data directory and continues in the new generation, in the same process. If an error occurs before
-CURRENT is changed, the old generation continues.
+CURRENT is changed, the old generation continues. An empty node takes the same steps.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from threading import Lock
@@ -26,7 +26,15 @@ from ..catalogue.record_types import MissedWrites, RestoreOrigin
 from ..catalogue.records import MISSED_WRITES, ORIGIN, PAUSED
 from ..config.model import Config
 from ..crypto.keys import BackupKey
-from ..errors import Busy, CommandRejected, NodeFault, NotApplied, OutcomeUnknown, RecoveryError
+from ..errors import (
+    Busy,
+    CommandRejected,
+    Interrupted,
+    NodeFault,
+    NotApplied,
+    OutcomeUnknown,
+    RecoveryError,
+)
 from ..limits import TRANSFER_TIMEOUT_S
 from ..raft.generations.messages import CONTESTED_HINT, HAS_QUORUM_HINT
 from ..raft.interface import Mode
@@ -147,19 +155,57 @@ class Lifecycle(Service):
                     self._prepare_forced_bootstrap(opened, archive.name, options).plan
                 )
             confirmed_plan = self._pop_confirmed_plan(options)
-            if not self._restore_lock.acquire(blocking=False):
-                raise Busy(
-                    "another restore into this node is in progress",
-                    hint="wait until it is done: heroctl status --verbose shows the generation",
-                )
-            try:
+            with self._lock_for_restore():
                 return self._restore_while_frozen(
                     lambda: self._prepare_forced_bootstrap(
                         opened, archive.name, options, confirmed_plan
                     )
                 )
+
+    def _restore_empty_node(
+        self, archive: Path, options: RestoreOptions, approve: Callable[[RestorePlan], None]
+    ) -> RestoreReport:
+        """Restore like a forced bootstrap, but not beside any node with data, and then confirm.
+
+        `approve` is called while the node is frozen, and raises to prevent the restore.
+        """
+
+        def check_still_empty() -> None:
+            if self._data_dir.header is not None:
+                raise Interrupted("this node has joined a cluster")
+
+        def prepare() -> PreparedRestore:
+            prepared = self._prepare_forced_bootstrap(
+                opened, archive.name, options, is_forced=False
+            )
+            approve(prepared.plan)
+            return prepared
+
+        with (
+            _open_restore_archive(archive, self._keys.all_keys, options) as opened,
+            self._lock_for_restore(),
+        ):
+            opened.verify()
+            try:
+                return self._restore_while_frozen(prepare, check_still_empty)
             finally:
-                self._restore_lock.release()
+                self._confirmer.start()  # It does nothing unless this restore has taken effect.
+
+    @contextmanager
+    def _lock_for_restore(self) -> Iterator[None]:
+        if not self._restore_lock.acquire(blocking=False):
+            raise Busy(
+                "another restore into this node is in progress",
+                hint="wait until it is done: heroctl status --verbose shows the generation",
+            )
+        try:
+            yield
+        finally:
+            self._restore_lock.release()
+
+    def _wait_for_running_restore(self) -> None:
+        with self._restore_lock:
+            pass
 
     def restore_online(
         self,
@@ -369,8 +415,10 @@ class Lifecycle(Service):
         """
         return self._conflicts.yield_to(name, confirm_cluster=confirm_cluster)
 
-    def _restore_while_frozen(self, prepare: Callable[[], PreparedRestore]) -> RestoreReport:
-        self._freeze_node()
+    def _restore_while_frozen(
+        self, prepare: Callable[[], PreparedRestore], check: Callable[[], None] = lambda: None
+    ) -> RestoreReport:
+        self._freeze_node(check)
         before = self._data_dir.header
         try:
             report = prepare().execute()
@@ -382,10 +430,18 @@ class Lifecycle(Service):
             self._wait_until_serving()
         return report
 
-    def _freeze_node(self) -> None:
-        """Stop the node's Raft activity. On a timeout, queue a call that resumes it afterwards."""
+    def _freeze_node(self, check: Callable[[], None]) -> None:
+        """Stop the node's Raft activity, unless `check` raises on the engine thread.
+
+        On a timeout, queue a call that resumes it afterwards.
+        """
+
+        def freeze() -> None:
+            check()
+            self._runtime.freeze("forced bootstrap")
+
         try:
-            self._call_on_engine(lambda: self._runtime.freeze("forced bootstrap"))
+            self._call_on_engine(freeze)
         except OutcomeUnknown:
             self._runtime.call(self._runtime.thaw)
             raise
@@ -430,6 +486,8 @@ class Lifecycle(Service):
         name: str,
         options: RestoreOptions,
         confirmed_plan: RestorePlan | None = None,
+        *,
+        is_forced: bool = True,
     ) -> PreparedRestore:
         from ..recovery.applying.offline_target import DataDirTarget
         from ..recovery.applying.restore import make_archive_source, prepare_restore
@@ -449,7 +507,7 @@ class Lifecycle(Service):
             make_archive_source(opened, options.archive_name or name, self._keys.all_keys),
             target,
             self._keys.all_keys,
-            replace(self._add_node_details_to_restore_options(options), force_bootstrap=True),
+            replace(self._add_node_details_to_restore_options(options), force_bootstrap=is_forced),
             self._clock,
             self._probe_peers,
             sorted(config.raft.peers.values()),

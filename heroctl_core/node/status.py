@@ -38,6 +38,7 @@ def gather_status(
     *,
     runners: Sequence[PeriodicRunner],
     shared_config: SharedConfigReplica | None,
+    sign_warnings: Sequence[str] = (),
 ) -> Status:
     """Return the node's latest knowledge of itself and the cluster."""
     machine = node.runtime.machine
@@ -52,7 +53,8 @@ def gather_status(
         # The node that formed the cluster warns on its own only until the leader has looked.
         warnings = (text for text in raft.warnings if not text.startswith(WARNING_PREFIX))
         raft = replace(raft, warnings=tuple(warnings))
-    if config.expected_voters == 0 and not raft.cluster_id:
+    is_held = node.runtime.generations.hold is not None  # The hold has its own warning.
+    if config.expected_voters == 0 and not raft.cluster_id and not is_held:
         raft = replace(raft, warnings=(*raft.warnings, _describe_empty_node(config)))
     return Status(
         cluster=config.cluster.name,
@@ -70,6 +72,7 @@ def gather_status(
             *node.backups.find_config_warnings(),
             *node.file_reporter.list_warnings(),
             *_list_upload_failures(node, config, lag),
+            *sign_warnings,
             *(() if shared_config is None else shared_config.list_warnings()),
         ),
         backup_failures=node.backups.failures,

@@ -63,8 +63,9 @@ def test_forced_bootstrap_on_a_node_that_has_not_joined(
     new.must("join", node.address)
     node.kill()
     new.start()
-    with new.operate({"stop it": new.stop}, FILE=archive) as operator:
-        operator.resolve_refusal("has not joined", *RESTORE, archive, "--force-bootstrap")
+    with new.operate() as operator:
+        new.must(*RESTORE, archive, "--force-bootstrap", *YES)
+        operator.resolve_warning("UNCONFIRMED")
 
 
 def test_quorum_that_returns_during_a_forced_bootstrap(

@@ -127,6 +127,8 @@ class SnapshotSaver:
                 "node, use ControlPlane.open(key_file=FILE)",
             )
         if not self._replicator.status().cluster_id:
+            if refusal := self._replicator.machine.refusal:
+                raise ReadOnly(refusal[0], hint=refusal[1])
             raise ReadOnly("this node has not joined a cluster, so there is nothing to save")
         started_s = time.monotonic()
         for extension in self._extensions:

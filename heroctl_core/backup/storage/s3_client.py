@@ -260,7 +260,7 @@ class S3Client:
             )
         except (boto.BotoCoreError, ValueError, OSError) as error:
             raise StorageDenied(
-                f"{config.name}: {error}", hint="check this destination's settings in server.yaml"
+                f"{config.name}: {error}", hint="check this destination's settings"
             ) from error
         client.meta.events.register_last("request-created.s3", _mark_body_signed)
         client.meta.events.register_first("needs-retry.s3.HeadBucket", self._reject_redirect_loop)
@@ -322,7 +322,7 @@ class S3Client:
             text = f"{name}: no response for {url} at {self._describe_endpoint(error)}: {detail}"
             hint = "check endpoint_url, the network and the proxy"
             return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
-        hint = "check this destination's settings in server.yaml"
+        hint = "check this destination's settings"
         return S3Failure(StorageDenied(f"{name}: {error}", hint=hint))
 
     def _describe_endpoint(self, error: Exception) -> str:

@@ -146,8 +146,9 @@ _TRANSIENT_CODES: Final = frozenset(
 )
 _TRANSIENT_STATUSES: Final = frozenset({408, 429, *range(500, 600)}) - {501}
 KEY_HINT: Final = (
-    "check this destination's access key in server.yaml, or in the files named there; if it is in "
-    "the output of heroctl config show --shared, correct it with heroctl config share FILE"
+    "check this destination's access key in the backup settings, the files named there or the "
+    "AWS_* variables; if it is in the output of heroctl config show --shared, correct it with "
+    "heroctl config share FILE"
 )
 CA_HINT: Final = "set ca_file to the certificate of its CA"
 _GIVEN_KEY_HINT: Final = "check the access key and its secret, then repeat this command"

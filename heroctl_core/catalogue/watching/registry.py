@@ -209,6 +209,7 @@ class Watches(Service):
         key_range = self.collections.resolve_prefix(prefix, actor)
         status = self._replicator.status()
         if not status.cluster_id:
+            require_complete_state(self._replicator.machine)  # Its error may have the reason.
             raise NotApplied("this node has not joined a cluster yet", hint="use another node")
         restored = [link.restore_id for link in status.lineage[-1:]]
         visibility = self.collections.list_visibility_rules(key_range, actor)

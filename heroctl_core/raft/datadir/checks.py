@@ -21,7 +21,7 @@ RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
     *("left", "frozen", "suspect", "contested", "confirmed", "parent_left"),
-    *("join", "removed", "capabilities", "locks"),
+    *("join", "removed", "capabilities", "locks", "copy"),
 )
 _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),

@@ -30,7 +30,7 @@ from . import markers, messages, rules
 from .lock_pause import LockPause
 from .messages import summarize_abandoned_commands
 from .neighbours import PeerTracker, RaftSettings
-from .rules import GenerationStep, StepKind
+from .rules import GenerationStep, Hold, StepKind
 
 Decide = Callable[[rules.RuleInputs], GenerationStep]
 
@@ -83,6 +83,9 @@ class GenerationActions:
         self.contested: str | None = None
         # What the automatic confirmation waits for. Any thread may set this.
         self.confirmation_note: str | None = None
+        # It keeps an empty node from forming a cluster, and so its peers of any release too.
+        self.hold = Hold() if settings.recovers and directory.header is None else None
+        self.is_restoring = False  # A forced bootstrap is writing to this empty node's directory.
         self._split_brain_warning: str | None = None
         self._is_new = False  # This node bootstrapped the cluster.
         self._removed: Mapping[str, int] = {}
@@ -90,6 +93,11 @@ class GenerationActions:
     def start_peer_check(self, now_s: float) -> None:
         """Start querying all known addresses, which must precede voting in a generation."""
         self.contested = self.confirmation_note = None
+        self.is_restoring = False
+        if self.directory.header is not None:
+            self.hold = None
+            if self.directory.read_marker(markers.COPY) is not None:
+                self.directory.clear_marker(markers.COPY)
         self.was_contested = self.directory.read_marker("contested") is not None
         self._queried_s = now_s
         self._quorum_s = -math.inf
@@ -277,15 +285,30 @@ class GenerationActions:
         is_to_join = self.directory.read_marker("join") or markers.read_departure_record(
             self.directory
         )
-        return 0 if is_to_join else self.settings.expect
+        is_held = self.hold is not None or self.is_restoring
+        return 0 if is_to_join or is_held else self.settings.expect
+
+    def set_hold(self, hold: Hold | None) -> None:
+        """Replace the hold and log its new reason. A node that has a cluster has no hold."""
+        if self.directory.header is not None:
+            return
+        if hold is not None and hold != self.hold:
+            log.warning("%s; %s", hold.message, hold.hint)
+        self.hold = hold
 
     @property
     def confirmed(self) -> bool:
         """Whether the cluster from before the last restore can no longer commit writes.
 
-        A node without a Raft listener always counts as confirmed, because no peer can reach it.
+        A node without a Raft listener counts as confirmed, because no peer can reach it. With
+        `recover` it must claim its timeline first, because two of them may restore the same backup.
+        Turning `recover` on does not undo a confirmation, which the pause of locks has recorded.
         """
-        return self.settings.listen is None or markers.is_confirmed(self.directory)
+        if self.settings.listen is not None:
+            return markers.is_confirmed(self.directory)
+        if not self.settings.recovers or self.directory.read_marker("locks") is not None:
+            return True
+        return markers.is_confirmed(self.directory)
 
     @property
     def is_startup_check_complete(self) -> bool:
@@ -315,6 +338,8 @@ class GenerationActions:
             own.append(messages.describe_earlier_conflict(self.neighbours.unanswered_addresses))
         elif unconfirmed := self.unconfirmed_warning:
             own.append(unconfirmed)
+        if self.hold is not None:
+            own.append(f"{self.hold.message}; {self.hold.hint}")
         if left := markers.read_departure_record(self.directory):
             own.append(messages.describe_pending_join(left))
         # Epoch 1 means that there has been no restore since.
@@ -347,7 +372,7 @@ class GenerationActions:
             key_id=settings.key_id,
             expect=self._bootstrap_expect,
             has_quorum=node is not None and _is_in_quorum(node),
-            suspended=node is not None and node.suspended is not None,
+            suspended=self.is_restoring or (node is not None and node.suspended is not None),
             left=directory.get_own_departures(),
             header=header.to_value() if header else {},
             confirmed=header is not None and self.confirmed,

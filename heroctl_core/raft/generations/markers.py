@@ -8,9 +8,13 @@ docs/explanation/generations.md.
 from __future__ import annotations
 
 import logging
+from typing import Final
 
 from ..datadir.directory import DataDirectory
 from .rules import DepartureRecord
+
+# An empty node with `cluster.recover` has seen another cluster use its backup destination.
+COPY: Final = "copy"
 
 log = logging.getLogger("heroctl.raft")
 

@@ -80,11 +80,11 @@ def require_no_quorum(node: RaftNode | None) -> RaftNode:
     """Return `node` if it has no quorum, which a forced bootstrap requires.
 
     Raises:
-        RecoveryError: The node has a quorum or has not joined a cluster.
+        RecoveryError: The node has a quorum, or has closed its log because of a disk problem.
     """
     if node is None:
         raise RecoveryError(
-            "this node has not joined a cluster yet",
+            "this node has closed its log because of a disk problem",
             hint="stop it, run heroctl snapshot restore FILE, then start it",
         )
     if node.may_vote and node.has_quorum():

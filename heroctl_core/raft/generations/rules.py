@@ -79,6 +79,22 @@ class DepartureRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class Hold:
+    """Why an empty node with `cluster.recover` forms no cluster, and what ends the wait.
+
+    The defaults describe a node that has just started. See recovery/automatic/rules.py.
+    """
+
+    reason: str = "it is looking for its cluster and for backups"
+    hint: str = "no action is needed"
+
+    @property
+    def message(self) -> str:
+        """The reason as a complete message."""
+        return f"this node has no state yet: {self.reason}"
+
+
+@dataclass(frozen=True, slots=True)
 class RuleInputs:
     """The inputs of `decide_next_step`. Times are in seconds."""
 

@@ -23,7 +23,7 @@ from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.watchdog import Watchdog
 from ...config.model import Storage
 from ...crypto.keys import BackupKey
-from ...errors import HeroctlError, RecoveryError, StorageUnavailable
+from ...errors import HeroctlError, PermissionMissing, RecoveryError, StorageUnavailable
 from ...raft.datadir.header import Header
 from ...values.timeline_ids import format_timeline_id, shorten_id
 from ..facts import Claim, TimelineEnd
@@ -83,11 +83,13 @@ class ConfirmationAttempt:
         *,
         is_attended: bool,
         note: Callable[[str], object] = lambda _: None,
+        skips_write_only: bool = False,
     ) -> None:
         self._own = own
         self._destinations = {entry.location.name: entry for entry in destinations}
         self._keys = keys
         self._is_attended = is_attended
+        self._skips_write_only = skips_write_only
         self._name = build_claim_name(own.cluster_name, own.ancestry[-1])
         self._overrides: dict[str, str] = {}  # The name of each object, by overridden timeline.
         self._is_published = False
@@ -212,7 +214,15 @@ class ConfirmationAttempt:
         self._known_ends[name] = {end.timeline: end.revision for end in ends}
         errors += (*catalog.errors.values(), *catalog.segments.errors)
         problem = str(errors[0]) if errors else None
-        return DestinationListing(name, destination.is_offsite, ends, tuple(claims), problem)
+        is_write_only = bool(errors) and all(isinstance(e, PermissionMissing) for e in errors)
+        return DestinationListing(
+            name,
+            destination.is_offsite,
+            ends,
+            tuple(claims),
+            problem,
+            is_skipped=self._skips_write_only and is_write_only,
+        )
 
 
 def _list_timeline_ends(

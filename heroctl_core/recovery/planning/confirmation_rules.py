@@ -62,6 +62,7 @@ class DestinationListing:
     """The timelines and claims that one destination holds for a cluster.
 
     `problem` says why the listing is incomplete, or why this node's claim is missing from it.
+    `is_skipped` marks a write-only destination of a cluster with `recover`.
     """
 
     name: str
@@ -69,6 +70,7 @@ class DestinationListing:
     ends: tuple[TimelineEnd, ...] = ()
     claims: tuple[Claim, ...] = ()
     problem: str | None = None
+    is_skipped: bool = False
 
 
 def find_objection(
@@ -233,8 +235,10 @@ def has_destination_quorum(listings: Sequence[DestinationListing]) -> bool:
     """Return whether so many destinations were checked that any two recoveries share one.
 
     That takes a majority, and the first name breaks a tie. If there are offsite destinations, only
-    they count, because the others are expected to be lost with the site.
+    they count, because the others are expected to be lost with the site. Skipped destinations do
+    not count if another can be read, because no automatic recovery of this cluster reads them.
     """
+    listings = [listing for listing in listings if not listing.is_skipped] or listings
     voters = [listing for listing in listings if listing.is_offsite] or listings
     if not voters:
         return True

@@ -17,6 +17,7 @@ from typing import Final
 from ...base import portable
 from ...catalogue.access_control.acl import Acl
 from ...catalogue.access_control.authorization import Actor
+from ...catalogue.reads import STATE_MISSING
 from ...client import local_socket
 from ...config.model import Limits
 from ...crypto.pem import TRUSTED_KEYS_HEADER
@@ -182,7 +183,12 @@ class RequestAuthenticator:
         actor, expires_at_s = self._actor_cache.get(key, (NO_ACTOR, 0.0))
         if now_s >= expires_at_s:
             acl = self._node.acl
-            actor = authenticate_bearer_token(acl, header, source=source)
+            try:
+                actor = authenticate_bearer_token(acl, header, source=source)
+            except NoLeader as error:
+                # The reason of a recovery names destinations and keys, and the caller is unknown.
+                hint = "use another node, or run heroctl status on this one's machine"
+                raise NoLeader(STATE_MISSING, hint=hint) from error
             if cas := request.headers.get(TRUSTED_KEYS_HEADER.lower()):
                 self._node._key_change.note_client(actor, cas.split(","))
             ttl_s = _CACHE_TTL_S

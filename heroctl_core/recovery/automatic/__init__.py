@@ -1,0 +1,1 @@
+"""Recover a lost cluster when its empty nodes start, as `cluster.recover` requests."""

@@ -1,0 +1,65 @@
+"""Read what each destination shows of a cluster: its sign of life, and whether it has snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from ...backup.inventory.catalog import Location
+from ...backup.naming.names import parse_archive_name
+from ...backup.storage.parallel import call_in_parallel
+from ...backup.storage.watchdog import Watchdog
+from ...crypto.keys import BackupKey
+from ...errors import ArchiveError, HeroctlError, ObjectMissing, PermissionMissing
+from .observations import DestinationReading
+from .sign_of_life import SIGN_BYTES_MAX, build_sign_name, open_sign
+
+
+def read_destinations(
+    locations: Sequence[Location], cluster: str, keys: Sequence[BackupKey]
+) -> list[DestinationReading]:
+    """Read the destinations in parallel, and give up on one that hangs."""
+    calls = {}
+    for location in locations:
+        # Each one has its own watchdog, because a slow destination is needed like any other.
+        calls[location.name] = partial(read_destination, location.guard(Watchdog()), cluster, keys)
+    return [
+        DestinationReading(name, error=result) if isinstance(result, HeroctlError) else result
+        for name, result in call_in_parallel(calls).items()
+    ]
+
+
+def read_destination(
+    location: Location, cluster: str, keys: Sequence[BackupKey]
+) -> DestinationReading:
+    """Read one destination.
+
+    Credentials may allow only one of the two requests. What that one shows still proves that there
+    are backups.
+
+    Raises:
+        StorageError: The destination failed for another reason than a missing permission.
+    """
+    assert location.claims is not None
+    denial: PermissionMissing | None = None
+    sealed: bytes | None = None
+    has_snapshot = False
+    try:
+        sealed = location.claims.read_start(build_sign_name(cluster), SIGN_BYTES_MAX)
+    except ObjectMissing:
+        pass
+    except PermissionMissing as error:
+        denial = error
+    try:
+        names = (parse_archive_name(listed.name) for listed in location.snapshots.list())
+        has_snapshot = any(name is not None and name.cluster == cluster for name in names)
+    except PermissionMissing as error:
+        denial = error
+    reading = DestinationReading(location.name, has_snapshot, sealed, error=denial)
+    if sealed is None:
+        return reading
+    try:
+        return replace(reading, sign=open_sign(sealed, cluster, keys))
+    except ArchiveError as error:
+        return replace(reading, sign_error=error)

@@ -1,0 +1,137 @@
+"""Collect the inputs that the recovery rules ask for, and carry out their decision.
+
+The node and the clock are arguments, so that the simulation runs this same code.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final, Protocol
+
+from ...base.clock import Clock
+from ...errors import HeroctlError, Interrupted
+from ...raft.generations.rules import Hold
+from . import observations, rules
+from .observations import DestinationReading, LatestState, SignHistory
+from .rules import PeerSurvey, RecoveryAction, RecoveryDecision, RecoveryInputs
+
+# The first and the longest delay after a refused restore. Each attempt downloads the whole state.
+_FETCH_DELAY_S: Final = (15.0, 300.0)
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+class EmptyNode(Protocol):
+    """The node that recovers. Each method blocks, and may raise HeroctlError."""
+
+    def survey_peers(self) -> PeerSurvey:
+        """Return what the node knows about the other nodes now."""
+
+    def read_destinations(self) -> Sequence[DestinationReading]:
+        """Read every destination."""
+
+    def has_copy_marker(self) -> bool:
+        """Return whether the data directory records that the sign of life was seen to change."""
+
+    def set_copy_marker(self, *, is_set: bool) -> None:
+        """Durably store or delete that record."""
+
+    def set_hold(self, hold: Hold | None) -> None:
+        """Keep the node from forming a cluster and from answering reads, or allow both."""
+
+    def restore_latest(
+        self, destinations: Sequence[str], approve: Callable[[LatestState], None]
+    ) -> None:
+        """Restore the latest state, and declare the old machines destroyed.
+
+        `approve` is called last before the first change, and raises to prevent it.
+        """
+
+
+class _NotApproved(Exception):
+    def __init__(self, decision: RecoveryDecision) -> None:
+        super().__init__()
+        self.decision = decision
+
+
+class RecoveryProcedure:
+    """The recovery of one empty node. Call `advance` every few seconds, from one thread."""
+
+    def __init__(self, node: EmptyNode, clock: Clock) -> None:
+        self._node = node
+        self._clock = clock
+        self._history = SignHistory()
+        self._is_copy = node.has_copy_marker()
+        self._skipped: set[str] = set()
+        self._refusal: RecoveryDecision | None = None  # The result of the last restore attempt.
+        self._fetch_from_s = -math.inf
+        self._fetch_delay_s = _FETCH_DELAY_S[0]
+
+    def advance(self) -> RecoveryDecision:
+        """Take the next step, and return JOIN, FOUND, WAIT or, after a restore, RESTORE."""
+        decision = rules.decide_recovery(RecoveryInputs(self._node.survey_peers()))
+        if decision.action is RecoveryAction.READ:
+            inputs = self._read_inputs()
+            decision = rules.decide_recovery(inputs)
+            if decision.action is RecoveryAction.FETCH:
+                decision = self._restore_if_due(inputs, decision)
+            else:
+                self._refusal = None
+        if decision.action is RecoveryAction.JOIN:
+            self._history = SignHistory()  # The sign is now written by this node's own cluster.
+        if decision.action is not RecoveryAction.WAIT:
+            self._is_copy = False
+        try:
+            if self._is_copy != self._node.has_copy_marker():
+                self._node.set_copy_marker(is_set=self._is_copy)
+        finally:  # The hold must also apply if the disk is full.
+            self._node.set_hold(decision.hold)
+        return decision
+
+    def _read_inputs(self) -> RecoveryInputs:
+        readings = self._node.read_destinations()
+        now_s = self._clock.monotonic_s()
+        self._history = observations.record_readings(self._history, readings, now_s)
+        self._is_copy |= self._history.has_changed
+        if not observations.list_unreadable(readings):
+            self._warn_about_skipped(readings)
+        # The peers are surveyed last, because reading may take long.
+        survey = self._node.survey_peers()
+        return RecoveryInputs(survey, readings, self._history.silent_s, self._is_copy)
+
+    def _warn_about_skipped(self, readings: Sequence[DestinationReading]) -> None:
+        skipped = {reading.name for reading in readings if reading.is_write_only}
+        for name in sorted(skipped - self._skipped):
+            log.warning("destination %s is write-only, so the recovery skips its backups", name)
+        self._skipped = skipped
+
+    def _restore_if_due(self, inputs: RecoveryInputs, fetch: RecoveryDecision) -> RecoveryDecision:
+        if self._refusal is None:
+            self._fetch_delay_s = _FETCH_DELAY_S[0]
+            self._node.set_hold(fetch.hold)
+        elif self._clock.monotonic_s() < self._fetch_from_s:
+            return self._refusal
+        readable = [reading.name for reading in inputs.readings or () if reading.error is None]
+        try:
+            self._node.restore_latest(readable, self._approve)
+        except Interrupted:
+            raise
+        except _NotApproved as refusal:
+            self._refusal = refusal.decision
+        except HeroctlError as error:
+            hold = rules.describe_failed_restore(error)
+            self._refusal = RecoveryDecision(RecoveryAction.WAIT, hold)
+        else:
+            return replace(fetch, action=RecoveryAction.RESTORE)
+        self._fetch_from_s = self._clock.monotonic_s() + self._fetch_delay_s
+        self._fetch_delay_s = min(2 * self._fetch_delay_s, _FETCH_DELAY_S[1])
+        return self._refusal
+
+    def _approve(self, latest: LatestState) -> None:
+        """Decide again with new readings, because the old cluster may return during a download."""
+        decision = rules.decide_recovery(replace(self._read_inputs(), latest=latest))
+        if decision.action is not RecoveryAction.RESTORE:
+            raise _NotApproved(decision)

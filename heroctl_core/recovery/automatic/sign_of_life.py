@@ -1,0 +1,62 @@
+"""The sign of life: the one object that shows whether a cluster runs, and on which machines.
+
+Backups do not name the voters, and an idle cluster stores nothing. Addresses alone prove nothing,
+because a copy of a deployment can have the same ones. See docs/reference/archive-format.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from ...base.codec import pack, unpack
+from ...crypto.keys import BackupKey
+from ...crypto.sealed import decrypt_with_key, encrypt_with_key
+from ...errors import Damaged
+
+SIGN_BYTES_MAX: Final = 65_536
+_LABEL: Final = "heroctl alive v1"
+
+
+@dataclass(frozen=True, slots=True)
+class SignOfLife:
+    """What a running member says about its cluster.
+
+    Attributes:
+        timeline: The id of the timeline that it serves.
+        voters: The sorted Raft addresses of the voters. A standalone node's address is empty.
+        time_ms: The cluster's time when the sign was written.
+    """
+
+    timeline: str
+    voters: tuple[str, ...]
+    time_ms: int
+
+
+def build_sign_name(cluster: str) -> str:
+    """Return the name of a cluster's sign in `claims/`."""
+    return f"heroctl-{cluster}.alive"
+
+
+def seal_sign(sign: SignOfLife, cluster: str, key: BackupKey) -> bytes:
+    """Encrypt a sign. The bytes differ with every call, even if the clock stands still."""
+    value = {"timeline": sign.timeline, "voters": list(sign.voters), "time_ms": sign.time_ms}
+    return encrypt_with_key(pack(value), key, _LABEL, build_sign_name(cluster).encode())
+
+
+def open_sign(sealed: bytes, cluster: str, keys: Sequence[BackupKey]) -> SignOfLife:
+    """Decrypt a sign, ignoring any fields that a later release has added.
+
+    Raises:
+        WrongKey: None of the keys sealed it.
+        Damaged: It was modified, or is not a sign of this cluster.
+    """
+    name = build_sign_name(cluster)
+    plaintext = decrypt_with_key(sealed, keys, _LABEL, name.encode(), name)
+    try:
+        value = unpack(plaintext)
+        voters = tuple(map(str, value["voters"]))
+        return SignOfLife(str(value["timeline"]), voters, int(value["time_ms"]))
+    except (KeyError, TypeError, ValueError) as error:
+        raise Damaged(f"{name} has an unknown format") from error

@@ -1,0 +1,250 @@
+"""`recover=True` on real nodes, with short waits. The simulation runs it with the real ones."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli import main
+from heroctl_core import Client, ControlPlane, connect, generate_key_file, restore
+from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.config.model import Api
+from heroctl_core.errors import ConfigError, NoLeader, NotApplied, UsageError
+from heroctl_core.node import automatic_recovery, confirmation, sign_writer
+from heroctl_core.node.opening import resolve_config
+from heroctl_core.raft.generations import lock_pause
+from heroctl_core.recovery.automatic import rules
+from heroctl_core.state.extensions import Extension
+from tests.harness.polling import DEADLINE_S, wait
+
+SIGN = "claims/heroctl-heroctl.alive"
+FLAGS = Extension("flags", lambda _rows, payload, _stamp: {"dark": payload})
+
+
+class Site:
+    """A key, a directory as the bucket, and the nodes that a test has opened."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.directory = directory
+        self.bucket = directory / "bucket"
+        self.key = directory / "cluster.key"
+        self.addresses = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
+        self._stack = stack
+        self.bucket.mkdir()
+        generate_key_file(self.key)
+
+    def open(self, name: str, **arguments: Any) -> ControlPlane:
+        defaults = {"key_file": self.key, "backup": self.bucket, "recover": True}
+        node = ControlPlane.open(data_dir=self.directory / name, **defaults | arguments)
+        return self._stack.enter_context(node)
+
+    def open_member(self, name: str, number: int, **arguments: Any) -> ControlPlane:
+        address = self.addresses[number]
+        return self.open(name, listen=address, peers=self.addresses, wait_s=0, **arguments)
+
+    def store_greeting(self, node: ControlPlane) -> None:
+        """Write a setting, and wait until the bucket has it."""
+        wait(lambda: node.settings.put("greeting", "hello"))
+        generation = node.status().raft.lineage[-1].number
+        wait(lambda: list(self.bucket.glob(f"*g{generation}*.tar.gz")))
+        wait(node.continuous_backup.flush)
+
+    def lose_standalone_node(self) -> None:
+        """Leave the backups and the sign of a node that no longer runs."""
+        with self.open("lost") as node:
+            node.acl.policies.put("all", [{"resource": "job", "name": "*", "actions": ["read"]}])
+            node.acl.tokens.put("deploy", ["all"])
+            self.store_greeting(node)
+            wait((self.bucket / SIGN).exists)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(rules, "SILENCE_S", 0.2)
+    monkeypatch.setattr(automatic_recovery, "_READ_INTERVAL_S", 0.05)
+    monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
+    monkeypatch.setattr(sign_writer, "_POLL_S", 0.05)
+    with ExitStack() as stack:
+        yield Site(tmp_path, stack)
+
+
+def wait_for_warning(node: ControlPlane, text: str) -> str:
+    return wait(lambda: next((each for each in node.status().warnings if text in each), None))
+
+
+def test_three_processes_recover_after_losing_all_disks(site: Site) -> None:
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(site.open_member(f"old-{n}", n)) for n in range(3)]
+        site.store_greeting(nodes[0])
+        wait((site.bucket / SIGN).exists)
+    program = Path(__file__).with_name("recovering_service.py")
+    with ExitStack() as stack:
+        processes = []
+        for address in site.addresses:
+            command = [sys.executable, str(program), str(site.directory), address, *site.addresses]
+            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            processes.append(process)
+        lines = [process.stdout and process.stdout.readline() for process in processes]
+    assert lines == [b"hello serving\n"] * 3
+    assert len(list(site.bucket.glob("claims/*.claim"))) == 1
+
+
+def test_standalone_node_recovers_claims_and_warns(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.lose_standalone_node()
+    with caplog.at_level(logging.WARNING):
+        node = site.open("new", wait_s=0.001)
+        assert node.status().raft.fencing == "serving"
+        wait(lambda: "recovered the cluster from" in caplog.text)
+    assert wait(lambda: node.settings.get("greeting")).value == "hello"
+    assert list(site.bucket.glob("claims/*.claim"))
+    assert (site.directory / "new" / "heroctl.sock").exists()
+    assert "ago, and any later writes are lost" in caplog.text
+    assert "deploy" in caplog.text
+
+
+def test_holding_node_refuses_every_read_with_the_reason(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.lose_standalone_node()
+    monkeypatch.setattr(rules, "SILENCE_S", 2 * DEADLINE_S)
+    config, _ = resolve_config(None, site.directory / "new", site.key, backup=site.bucket)
+    api = Api(listen=site.addresses[0])
+    config = replace(config, cluster=replace(config.cluster, recover=True), api=api)
+    config = replace(config, raft=replace(config.raft, listen=site.addresses[1]))
+    with ControlPlane.open(config, extensions=[FLAGS], wait_s=0) as node:
+        with pytest.raises(NoLeader):  # This is so before any destination has been read.
+            node.settings.list(consistency="stale")
+        wait_for_warning(node, "the backups are of other machines: a standalone node")
+        calls: list[Callable[[], object]] = [
+            lambda: node.settings.get("greeting"),
+            lambda: node.settings.get("greeting", consistency="stale"),
+            lambda: node.settings.put("greeting", "other"),
+            lambda: node.secrets.list(consistency="stale"),
+            lambda: node.acl.tokens.list(consistency="stale"),
+            lambda: node.acl.anonymous(),
+            lambda: node.extensions["flags"].get("dark", consistency="stale"),
+            lambda: node.watch("settings/"),
+            lambda: node.watches.rows("settings/"),
+            lambda: node.snapshot.save(site.directory / "empty.tar.gz"),
+        ]
+        for call in calls:
+            with pytest.raises(NotApplied, match="other machines") as refusal:
+                call()
+            assert "--latest --force-bootstrap" in str(refusal.value.hint)
+        with Client([f"http://{api.listen}"], fail_fast=True) as stranger:
+            with pytest.raises(NotApplied) as refusal:
+                stranger.within(0.5).settings.list(consistency="stale")
+            assert "other machines" not in str(refusal.value)
+
+
+def test_copy_stays_empty_until_it_has_its_own_destination(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sign_writer, "SIGN_INTERVAL_S", 0.05)
+    monkeypatch.setattr(rules, "SILENCE_S", 2 * DEADLINE_S)
+    with site.open("production") as production:
+        site.store_greeting(production)
+        with site.open("copy", wait_s=0) as copy:
+            wait_for_warning(copy, "another cluster was running")
+    monkeypatch.setattr(rules, "SILENCE_S", 0.0)
+    with site.open("copy", wait_s=0) as copy:
+        wait_for_warning(copy, "another cluster was running")
+    (site.directory / "other").mkdir()
+    copy = site.open("copy", backup=site.directory / "other")
+    assert copy.settings.list() == []
+    assert not (site.directory / "copy" / "copy.json").exists()
+
+
+def test_member_rejoins_although_the_destination_is_gone(site: Site) -> None:
+    nodes = [site.open_member(f"old-{n}", n) for n in range(3)]
+    site.store_greeting(nodes[0])
+    nodes[2].close()
+    site.bucket.rename(site.directory / "unmounted")
+    node = site.open("new", listen=site.addresses[2], peers=site.addresses, wait_s=0.001)
+    wait(lambda: node.status().raft.cluster_id == nodes[0].status().raft.cluster_id)
+
+
+def test_failure_to_store_the_sign_is_in_the_status(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sign_writer, "SIGN_INTERVAL_S", 0.05)
+    monkeypatch.setattr(sign_writer, "_RETRY_S", 0.05)
+    site.open("node").close()
+    (site.bucket / SIGN).unlink(missing_ok=True)
+    (site.bucket / SIGN).mkdir(parents=True)
+    node = site.open("node")
+    wait_for_warning(node, "the sign of life cannot be stored")
+    (site.bucket / SIGN).rmdir()
+    wait(lambda: not any("sign of life" in each for each in node.status().warnings))
+
+
+def test_printed_commands_recover_members_with_new_addresses(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    site.lose_standalone_node()
+    nodes = [site.open_member(f"new-{n}", n) for n in range(3)]
+    warning = wait_for_warning(nodes[1], "other machines")
+    force = "snapshot restore --latest --force-bootstrap"
+    resume = "cluster resume --others-destroyed"
+    assert f"heroctl {force}, then heroctl {resume}" in warning
+    monkeypatch.setenv("HEROCTL_DATA_DIR", str(site.directory / "new-1"))
+    main.run(["status"])
+    printed = "".join(capsys.readouterr())
+    assert warning in printed
+    assert "server.yaml" not in printed
+    config = site.directory / "restore.yaml"
+    config.write_text(
+        f"node: {{data_dir: {site.directory / 'new-1'}}}\n"
+        f"backup: {{encryption_key_file: {site.key}, "
+        f"storage: {{type: local, path: {site.bucket}}}}}"
+    )
+    monkeypatch.setenv("HEROCTL_CONFIG", str(config))
+    assert main.run([*force.split(), "--yes", "--confirm-cluster", "heroctl"]) == 0
+    assert main.run(resume.split()) == 0
+    for node in nodes:
+        assert wait(lambda node=node: node.settings.get("greeting")).value == "hello"  # type: ignore[misc]
+
+
+def test_turning_recover_on_keeps_a_restored_standalone_node_confirmed(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lock_pause, "SAVE_EVERY_S", 0.0)
+    archive = site.directory / "saved.tar.gz"
+    with site.open("old", backup=None, recover=False) as old:
+        old.snapshot.save(archive)
+    restore(archive, data_dir=site.directory / "new", key_file=site.key, confirm_cluster="heroctl")
+    site.open("new", backup=None, recover=False).close()
+    assert site.open("new").status().raft.fencing == "serving"
+
+
+@pytest.mark.parametrize("start", [ControlPlane.open, connect])
+@pytest.mark.parametrize(
+    "arguments", [{"recover": "no"}, {"recover": 1}, {"recover": None}, {"backup": None}]
+)
+def test_wrong_argument_changes_nothing(
+    site: Site, start: Callable[..., object], arguments: dict[str, object]
+) -> None:
+    defaults = {"key_file": site.key, "backup": site.bucket, "recover": True}
+    with pytest.raises(ConfigError, match=r"^recover: "):
+        start(data_dir=site.directory / "state", **defaults | arguments)
+    assert not (site.directory / "state").exists()
+
+
+def test_configuration_has_its_own_key(site: Site) -> None:
+    config, _ = resolve_config(None, site.directory / "state", site.key)
+    with pytest.raises(UsageError, match="recover"):
+        ControlPlane.open(config, recover=True)
+    with pytest.raises(ConfigError, match=r"^cluster\.recover: it needs continuous backup"):
+        replace(config, cluster=replace(config.cluster, recover=True))
