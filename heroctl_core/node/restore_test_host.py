@@ -27,7 +27,7 @@ from ..catalogue.record_types import HostingMember, ModeStart
 from ..catalogue.records import PAUSED, TEST_HOST
 from ..config.model import Config
 from ..crypto.keys import BackupKey
-from ..errors import ArchiveError, Busy, CommandRejected, RecoveryError
+from ..errors import ArchiveError, Busy, CommandRejected, FileFault, RecoveryError
 from ..raft.interface import Replicator
 from ..recovery.applying.target import RestoreTestResult
 from ..recovery.facts import RestoreOptions
@@ -84,6 +84,7 @@ class DrillHost(Service):
         Raises:
             Denied: This cluster may not be wiped, or the token is wrong.
             Busy: Another restore test is in progress.
+            FileFault: This node cannot read `drill.token_file`.
         """
         config = self._config()
         drill = config.drill
@@ -94,7 +95,15 @@ class DrillHost(Service):
                 hint="add to its server.yaml: drill: {may_be_wiped: true, token_file: FILE}, "
                 "and restart its nodes",
             )
-        expected = f"Bearer {extract_token(read_secret(drill.token_file, allow_any_text=True))}"
+        try:
+            token = extract_token(read_secret(drill.token_file, allow_any_text=True))
+        except FileFault as error:  # The caller reports this, and may have a file at the same path.
+            raise FileFault(
+                f"the staging cluster {config.cluster.name} cannot read its drill.token_file: "
+                f"{error.message}",
+                hint=error.hint and f"on the staging node, {error.hint}",
+            ) from error
+        expected = f"Bearer {token}"
         if not hmac.compare_digest(expected.encode(), authorization.encode(errors="replace")):
             raise CommandRejected(
                 "denied",

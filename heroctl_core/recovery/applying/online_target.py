@@ -38,6 +38,7 @@ from ...errors import (
     Busy,
     CommandRejected,
     ConfigError,
+    FileFault,
     NodeFault,
     NotApplied,
     OutcomeUnknown,
@@ -376,7 +377,14 @@ class StagingCluster:
                 f"clusters.{self.name} has no token_file",
                 hint="set it to a copy of that cluster's drill.token_file, and restart the server",
             )
-        token = extract_token(read_secret(self._cluster.token_file, allow_any_text=True))
+        try:
+            token = extract_token(read_secret(self._cluster.token_file, allow_any_text=True))
+        except FileFault as error:  # The staging cluster may have a file at the same path.
+            raise FileFault(
+                f"the cluster whose backup is tested cannot read clusters.{self.name}.token_file: "
+                f"{error.message}",
+                hint=error.hint,
+            ) from error
         one_time_key = secrets.token_bytes(KEY_BYTES)
         try:
             rewrap(archive, self._keys, [BackupKey(one_time_key)])
