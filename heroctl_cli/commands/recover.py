@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import click
 
 from heroctl_core.config import model
-from heroctl_core.config.destinations import parse_destination
+from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import UsageError
 from heroctl_core.node import offline
@@ -118,6 +119,8 @@ def recover_cluster(
     kits = node.read_keys()
     key = node.files.load_key(kits)
     storage = build_destination(url, bucket)
+    # The default name, such as s3-1, may be that of another destination of the lost cluster.
+    storage = replace(storage, name=format_destination(storage))
     # This configuration holds the bucket's credentials, and is not written to server.yaml.
     source = model.Config(
         model.Cluster(choose_cluster(storage, cluster, with_deleted=True)),

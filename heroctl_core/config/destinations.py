@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -67,10 +67,21 @@ def find_new_destinations(known: Sequence[Storage], named: Iterable[Storage]) ->
     """Return the destinations in `named` that are at another place than all `known` ones."""
     places, names = set(map(_identify_place, known)), {storage.name for storage in known}
     return [
-        replace(storage, name=format_destination(storage)) if storage.name in names else storage
+        replace(storage, name=_choose_unused_name(storage, names))
         for place, storage in {_identify_place(storage): storage for storage in named}.items()
         if place not in places
     ]
+
+
+def _choose_unused_name(storage: Storage, used: Container[str]) -> str:
+    if storage.name not in used:
+        return storage.name
+    url = format_destination(storage)
+    if url not in used:
+        return url
+    # Two providers may each have a bucket of this name.
+    endpoint = resolve_endpoint(storage.provider, storage.endpoint_url, storage.region)
+    return redact(f"{url} at {endpoint or 'AWS'}")
 
 
 def is_among(storage: Storage, others: Iterable[Storage]) -> bool:

@@ -12,6 +12,7 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Storage
+from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node import confirmation
 from heroctl_core.recovery.shared_config import apply_stored_shared_config
 from tests.e2e.test_e2e_new_machine import AS_PROD, DESTROYED, Cli, heroctl
@@ -82,3 +83,10 @@ def test_option_is_refused_where_it_would_have_no_effect(
     heroctl: Cli, tmp_path: Path, words: tuple[str, ...]
 ) -> None:
     assert KEEP in heroctl("recover", *words, KEEP, "--config", tmp_path / "server.yaml", code=2)
+
+
+def test_given_destination_is_called_by_its_url(heroctl: Cli, tmp_path: Path) -> None:
+    generate_key_file(tmp_path / "key")
+    second = tmp_path / "second"
+    options = ("--key-file", tmp_path / "key", "--config", tmp_path / "server.yaml")
+    assert f"error: {second}: " in heroctl("recover", second, *options, code=10)

@@ -69,6 +69,13 @@ def test_kit_names_other_destinations_and_credentials_stay_with_their_endpoint(
     ]
 
 
+def test_bucket_of_the_same_name_at_another_provider_does_not_replace_the_given_one() -> None:
+    given = Storage("s3", "s3://one/", bucket="one", endpoint_url="https://a.test")
+    lost = Storage("s3", "s3://one/", bucket="one", endpoint_url="https://b.test")
+    [found] = find_new_destinations([given], [lost])
+    assert found.name == "s3://one/ at https://b.test"
+
+
 @pytest.mark.parametrize("is_stored_end", [False, True])
 def test_flag_decides_whether_a_loss_precedes_the_result(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], *, is_stored_end: bool
