@@ -522,3 +522,9 @@ class WakeupChannel:
         os.close(self._write_fd)
         if self._read_fd is not None:
             os.close(self._read_fd)
+
+
+def raise_oom_score() -> None:
+    """Make this process the first that Linux kills when memory runs out. Elsewhere, do nothing."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")

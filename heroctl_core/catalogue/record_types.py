@@ -248,6 +248,15 @@ class FileReport(TypedDict):
     version: str
 
 
+class StartedTest(TypedDict):
+    """A scheduled restore test without a result, and the id and name of the member that runs it."""
+
+    member: str
+    node: str
+    started_ms: int
+    scheduled_ms: int
+
+
 class HostingMember(TypedDict):
     """The member that is hosting a restore test for another cluster."""
 

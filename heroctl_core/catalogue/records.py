@@ -129,6 +129,7 @@ class RecordFamily(Generic[T]):
 RUNS: Final = RecordFamily("run/", Run, parse_run)
 ARCHIVES: Final = RecordFamily("archive/", Archive, parse_archive)
 RESTORE_TESTS: Final = RecordFamily("test/", RestoreTest, parse_restore_test)
+STARTED_TEST: Final = Record("started-test", types.StartedTest)
 
 # The destinations. The key of each family is, or starts with, a destination's name.
 DESTINATIONS: Final = Record("destinations", types.DestinationUrls)

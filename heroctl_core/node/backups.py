@@ -12,7 +12,7 @@ from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL_PREFIX, RunState
 from ..catalogue.backups import Backups, read_damage
 from ..catalogue.record_types import ConfigDigest
-from ..catalogue.records import CONFIG_DIGESTS, HOLD, KEY_COPIES, ORIGIN, REHEARSAL
+from ..catalogue.records import CONFIG_DIGESTS, HOLD, KEY_COPIES, ORIGIN, REHEARSAL, STARTED_TEST
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
@@ -73,6 +73,8 @@ class NodeBackups:
         self._continuous: ContinuousBackupService | None = None
         self._restore_tests: RestoreTests | None = None
         self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
+        self._test_start_lock = threading.Lock()  # `close` waits for a test that is starting.
+        self._is_closed = False
         self.tested_ms: int | None = None  # Cached by `refresh_cache` for the node status.
         self._has_backup_failed = False  # This is cached in the same way.
         self._config = config
@@ -90,6 +92,7 @@ class NodeBackups:
 
     def start(self) -> None:
         """Start scheduled and continuous backup, if they are enabled."""
+        self._is_closed = False
         if not self._config.backup.enabled:
             return
         # Import the archive code and croniter only when backups are enabled.
@@ -199,7 +202,7 @@ class NodeBackups:
         return self.open_continuous_backup().locate(flush, _needs_all=needs_all)
 
     def begin_restore_test(self) -> None:
-        """Start a restore test if one is due. The leader calls this periodically."""
+        """Start a restore test if one is due. Every node calls this periodically."""
         block = self._config.backup
         if self._replicator.machine.is_rehearsal:  # A test would wipe the real staging cluster.
             return
@@ -211,8 +214,12 @@ class NodeBackups:
                 node = self._config.node.name
                 update_destination_records(self._replicator, self._backups, block.storage, node)
             return
-        if block.test_restore.enabled or (block.enabled and self._backups.restore_tests()):
-            self.restore_tests.begin_due()
+        may_be_due = block.test_restore.enabled or (block.enabled and self._backups.restore_tests())
+        if may_be_due or STARTED_TEST.read(self._backups) is not None:
+            with self._test_start_lock:
+                # A test that began during a shutdown would later count as having killed the node.
+                if not self._is_closed:
+                    self.restore_tests.begin_due()
 
     def get_retention_policy(self) -> RetentionPolicy | None:
         """Return the policy to store in a new snapshot, or None if no policy deletes backups."""
@@ -357,6 +364,8 @@ class NodeBackups:
 
     def close(self) -> None:
         """Stop scheduled backups, continuous backup and restore tests, and wait for them."""
+        with self._test_start_lock:
+            self._is_closed = True
         if self._continuous is not None:
             self._continuous.close()
             self._continuous = None

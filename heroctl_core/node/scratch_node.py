@@ -9,11 +9,13 @@ only the paths of key files, never the keys.
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, Final
 
 from ..base.hosts import find_interpreter
 from ..catalogue.backup_records import Check
@@ -22,12 +24,17 @@ from ..errors import NodeFault
 from ..recovery.applying.target import RestoreTestResult
 from ..snapshot.manifest import MadeOf
 
+_KILLED: Final = -9  # The status after SIGKILL, a name that Windows does not define.
+_STOPPED: Final = (-signal.SIGTERM, -signal.SIGINT)
+_SHUTDOWN_WAIT_S: Final = 30.0
+
 
 class ScratchProcess:
     """A runner of scratch tasks, one at a time, each in a child process."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
+        self._closed = threading.Event()
 
     def run(self, **task: object) -> Any:
         """Run one task in a child process and return its JSON result.
@@ -44,10 +51,16 @@ class ScratchProcess:
             text=True,
         )
         stdout, stderr = self._process.communicate(json.dumps(task, default=str))
+        if self._process.returncode in _STOPPED:
+            # systemd and Ctrl-C signal the node and its child together. The node must notice its
+            # own shutdown first, or a clean stop would be recorded as an inconclusive test.
+            self._closed.wait(_SHUTDOWN_WAIT_S)
         if self._process.returncode:
+            is_killed = self._process.returncode == _KILLED
             last_line = (stderr.strip().splitlines() or ["no error output"])[-1]
             raise NodeFault(
-                f"the scratch node exited with status {self._process.returncode}: {last_line}"
+                f"the scratch node exited with status {self._process.returncode}: {last_line}",
+                hint="it was killed; check whether memory ran out" if is_killed else None,
             )
         result = json.loads(stdout)
         if result and "reason" in result:
@@ -56,6 +69,7 @@ class ScratchProcess:
 
     def close(self) -> None:
         """Kill the child process. This is thread-safe."""
+        self._closed.set()
         if self._process is not None:
             self._process.kill()
 

@@ -21,6 +21,7 @@ from ...config.model import Backup
 from ...errors import Busy, HeroctlError
 from ...raft.interface import Replicator
 from .restore_test_runner import RestoreTestRunner, find_due_test_ms
+from .started_record import StartedTestRecord
 
 _CLOSE_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.1
@@ -45,6 +46,7 @@ class RestoreTests(Service):
         self._backups = backups
         self._block = block
         self._open_runner = open_drills
+        self._started_record = StartedTestRecord(replicator, backups)
         self._lock = threading.Lock()
         self._runner: RestoreTestRunner | None = None
         self._thread: threading.Thread | None = None
@@ -53,9 +55,12 @@ class RestoreTests(Service):
     def begin_due(self) -> None:
         """On the leader, start a test if the schedule or an earlier failure calls for one.
 
-        This returns without waiting for the test.
+        This returns without waiting for the test. On any node, it first records the result of a
+        test that was interrupted.
         """
-        if self._replicator.status().role != "leader" or self._is_busy:
+        if self._is_busy or not self._started_record.settle():
+            return
+        if self._replicator.status().role != "leader":
             return
         block, now_ms, scheduled_ms = self._block, self._replicator.clock_ms(), None
         tests, archives = self._backups.restore_tests(), self._backups.archives()
@@ -68,6 +73,7 @@ class RestoreTests(Service):
         if scheduled_ms is None and is_repeat_due(destinations, archives, tests, now_ms):
             scheduled_ms = now_ms
         if scheduled_ms is not None:
+            self._started_record.claim(now_ms, scheduled_ms)
             self._start_test_thread(now_ms, scheduled_ms=scheduled_ms)
 
     def look(self) -> None:
@@ -119,6 +125,8 @@ class RestoreTests(Service):
             # Repeat the call, because the work that it stops may only just be starting.
             runner.close()
             thread.join(_POLL_S)
+        if self._is_busy:  # Otherwise the thread has done this.
+            self._release_started_record()
 
     @property
     def _is_busy(self) -> bool:
@@ -141,15 +149,21 @@ class RestoreTests(Service):
             self._last_name = RestoreTest.name_of(started_ms)
             arguments = (self._runner, started_ms, scheduled_ms, by)
             self._thread = create_library_thread(
-                _run_test, args=arguments, name="heroctl-restore-test"
+                self._run_test, args=arguments, name="heroctl-restore-test"
             )
             self._thread.start()
 
+    def _run_test(
+        self, runner: RestoreTestRunner, started_ms: int, scheduled_ms: int | None, by: str | None
+    ) -> None:
+        try:
+            runner.run(started_ms, scheduled_ms, by)
+        except HeroctlError as error:  # The test is started again as long as it is due.
+            log.warning("the restore test could not be recorded: %s", error)
+        self._release_started_record()
 
-def _run_test(
-    runner: RestoreTestRunner, started_ms: int, scheduled_ms: int | None, by: str | None
-) -> None:
-    try:
-        runner.run(started_ms, scheduled_ms, by)
-    except HeroctlError as error:  # The test is started again as long as it is due.
-        log.warning("the restore test could not be recorded: %s", error)
+    def _release_started_record(self) -> None:
+        try:
+            self._started_record.release()
+        except HeroctlError as error:  # A later call of `begin_due` settles the record.
+            log.warning("could not record that the restore test has ended: %s", error)
