@@ -19,13 +19,13 @@ def advise_service_access(path: Path, *, through_group: bool = False) -> str:
     if visible != absolute or not os.access(absolute, os.F_OK):
         # The directory may be /root or /mnt, which must not be given away.
         return f"user {user} has no access to {visible}: grant it, or choose another path"
-    quoted = shell_quote(absolute)
     if absolute.stat().st_uid != os.geteuid():
         if through_group:
-            return f"run: sudo chown :{_get_group_name()} {quoted} && sudo chmod g+r {quoted}"
-        return f"run: sudo chown {user} {quoted}"
-    mode = "u+rwx" if absolute.is_dir() else "u+rw"
-    return f"run: sudo chmod {mode} {quoted}"
+            group = f":{_get_group_name()}"
+            chown = f"sudo chown {shell_quote(group)} {shell_quote(absolute)}"
+            return f"run: {chown} && sudo chmod g+r {shell_quote(absolute)}"
+        return f"run: sudo chown {shell_quote(user)} {shell_quote(absolute)}"
+    return f"run: sudo chmod u+rwX {shell_quote(absolute)}"
 
 
 def _get_user_name() -> str:
