@@ -352,6 +352,7 @@ class ChannelError(HeroctlError):
 
     reason, http_status = "channel", 502
     retry_after_s = 0
+    _is_refusal = False  # The service refused this message, and may accept a shorter or other one.
 
 
 class RecoveryError(HeroctlError):

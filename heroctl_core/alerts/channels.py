@@ -17,6 +17,7 @@ import re
 import smtplib
 import ssl
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -27,16 +28,25 @@ from email.policy import default
 from email.utils import format_datetime
 from typing import Any, Final
 
+from ..base.addresses import is_loopback
 from ..base.formatting import describe_error
 from ..config.model import split_address
 from ..errors import ChannelError
 from .message import CHANNEL_TIMEOUT_S, AlertMessage
 
 RETRY_AFTER_MAX_S: Final = 3_600  # A bad Retry-After must not silence a channel for days.
+CHAT_BYTES_MAX: Final = 4_000  # By default, Rocket.Chat refuses more than 5,000 characters.
+# These statuses may concern only one message. A firewall that dislikes its text responds with 403.
+_REFUSAL_STATUSES: Final = frozenset({400, 403, 406, 413, 422, 451})
+_URL_WITH_CREDENTIALS: Final = re.compile(r"(https?://)([^/?#]*)@(.*)", re.DOTALL)
 # Slack treats these characters as markup.
 _SLACK_ESCAPES: Final = (("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"))
 _SEVEN_BIT: Final = default.clone(cte_type="7bit")  # A server may not support 8BITMIME (RFC 6152).
 TLS_PORT: Final = 465  # This port uses implicit TLS (RFC 8314). Other ports use STARTTLS.
+_UNTRUSTED_MAIL_HINT: Final = (
+    "add the server's CA to the system's certificates; if the server runs on this machine, "
+    "use localhost without a user"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,20 +76,54 @@ class Webhook:
         url = self.url()
         if not url.startswith(("https://", "http://")):
             raise ChannelError("its url does not begin with https:// or http://")
-        status, retry_after = _send_http_post(url, content, headers)
+        url, authorization = _split_credentials(url)
+        status, retry_after = _send_http_post(url, content, headers | authorization)
         if not 200 <= status < 300:
             phrase = http.client.responses.get(status, "")
             error = ChannelError(f"the response was {status} {phrase}")
+            error._is_refusal = status in _REFUSAL_STATUSES
             error.retry_after_s = min(int(retry_after), RETRY_AFTER_MAX_S)
             raise error
 
 
 def build_slack_body(message: AlertMessage) -> Mapping[str, str]:
-    """Return the webhook body for Slack, Mattermost, Rocket.Chat and compatible services."""
+    """Return the webhook body for a chat service. A text that is too long is truncated."""
+    text = _encode_slack_text(message)
+    if len(text) > CHAT_BYTES_MAX:
+        text = text[: CHAT_BYTES_MAX - 3] + b"..."
+    return {"text": text.decode(errors="ignore")}  # The cut may have split a character.
+
+
+def _encode_slack_text(message: AlertMessage) -> bytes:
     text = f"*{message.title}*\n{message.text}"
     for character, escaped in _SLACK_ESCAPES:
         text = text.replace(character, escaped)
-    return {"text": text}
+    return text.encode(errors="replace")
+
+
+@dataclass(frozen=True, slots=True)
+class Chat(Webhook):
+    """A webhook of Slack, Mattermost, Rocket.Chat or a compatible service."""
+
+    body: Callable[[AlertMessage], Mapping[str, Any]] = build_slack_body
+
+    def is_too_long(self, message: AlertMessage) -> bool:
+        """Return whether the text of `message` would be truncated."""
+        return len(_encode_slack_text(message)) > CHAT_BYTES_MAX
+
+
+def _split_credentials(url: str) -> tuple[str, dict[str, str]]:
+    """Return the URL without `user:password@`, and the header that carries them (RFC 7617).
+
+    urllib would take the credentials for a part of the host name.
+    """
+    match = _URL_WITH_CREDENTIALS.fullmatch(url)
+    if match is None:
+        return url, {}
+    scheme, credentials, rest = match.groups()
+    user, _, password = credentials.partition(":")
+    decoded = urllib.parse.unquote_to_bytes(f"{user}:{password}".encode(errors="surrogateescape"))
+    return scheme + rest, {"Authorization": f"Basic {base64.b64encode(decoded).decode()}"}
 
 
 def build_signature_headers(
@@ -152,18 +196,19 @@ class Mail:
         except smtplib.SMTPRecipientsRefused as error:
             raise ChannelError(_describe_rejected_recipients(error.recipients)) from None
         except smtplib.SMTPResponseException as error:
-            raise ChannelError(
-                f"{error.smtp_code} {_decode_smtp_reply(error.smtp_error)}"
-            ) from None
+            failure = ChannelError(f"{error.smtp_code} {_decode_smtp_reply(error.smtp_error)}")
+            is_permanent = error.smtp_code >= 500
+            failure._is_refusal = is_permanent and isinstance(error, smtplib.SMTPDataError)
+            raise failure from None
+        except ssl.SSLCertVerificationError as error:
+            raise ChannelError(error.verify_message, hint=_UNTRUSTED_MAIL_HINT) from None
         except (smtplib.SMTPException, OSError, ValueError) as error:
-            raise ChannelError(
-                getattr(error, "verify_message", "") or describe_error(error)
-            ) from None
+            raise ChannelError(describe_error(error)) from None
         return _describe_rejected_recipients(refused) if refused else None
 
     def _connect_to_smtp_server(self) -> smtplib.SMTP:
         host, port = split_address(self.server)
-        tls_context = ssl.create_default_context()
+        tls_context = self._create_tls_context()
         if port == TLS_PORT:
             return smtplib.SMTP_SSL(host, port, timeout=CHANNEL_TIMEOUT_S, context=tls_context)
         server = smtplib.SMTP(host, port, timeout=CHANNEL_TIMEOUT_S)
@@ -173,6 +218,18 @@ class Mail:
             server.close()
             raise
         return server
+
+    def _create_tls_context(self) -> ssl.SSLContext:
+        """Return a context that verifies the server, unless it is local and gets no password.
+
+        As installed, Exim and Postfix offer STARTTLS with a self-signed certificate. Refusing it
+        would lose every alert, and protect nothing on the loopback interface.
+        """
+        context = ssl.create_default_context()
+        if self.user is None and is_loopback(self.server):
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context
 
     def _start_tls(self, server: smtplib.SMTP, tls_context: ssl.SSLContext) -> None:
         server.ehlo_or_helo_if_needed()
@@ -192,7 +249,8 @@ class Mail:
         mail["Message-ID"] = f"<{message.message_id}@{self.sender.rpartition('@')[2]}>"
         # This suppresses out-of-office replies (RFC 3834).
         mail["Auto-Submitted"] = "auto-generated"
-        mail.set_content(message.text + "\n")
+        # A file name that is not UTF-8 would otherwise keep the whole message from being sent.
+        mail.set_content(message.text.encode(errors="replace").decode() + "\n")
         return mail
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from ..base.clock import rfc3339
 from ..values.alerts import Alert, Severity
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _TEXT_MAX: Final = 500  # A destination's error may contain a whole web page.
 _TITLE_MAX: Final = 150
-_BREAKS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]+")
+_BREAKS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
 
 TEST_ALERT: Final = Alert(
     "test", "", Severity.WARNING, "this is a test, nothing is wrong", "nothing"
@@ -170,6 +170,13 @@ class AlertMessage:
         }
 
 
+def omit_details(notice: Notice) -> Notice:
+    """Return a notice that only names its alert, for a channel that has refused the full text."""
+    text = f"{notice.alert.name} (this channel refused the details)"
+    alert = replace(notice.alert, text=text, action="run heroctl alert list")
+    return replace(notice, alert=alert)
+
+
 def to_single_line(text: str, max_length: int = _TEXT_MAX) -> str:
     """Replace line breaks and control characters with spaces, and truncate to `max_length`."""
     plain = _BREAKS.sub(" ", text)
@@ -247,3 +254,11 @@ class NotificationChannel(Protocol):
         ChannelError if none was reached, in which case the message may be sent again. Neither
         contains the channel's URL, which may be secret.
         """
+
+
+@runtime_checkable
+class SizeLimitedChannel(Protocol):
+    """A channel whose service is known to refuse or truncate long messages."""
+
+    def is_too_long(self, message: AlertMessage) -> bool:
+        """Return whether the notices of `message` must be sent in several messages."""

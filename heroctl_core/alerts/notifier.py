@@ -12,6 +12,7 @@ import json
 import logging
 import math
 import threading
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,6 +21,7 @@ from typing import Any, Final
 from ..base.files import read_private_file, wrap_os_errors, write_atomic
 from ..errors import FileFault, HeroctlError
 from ..values.alerts import Alert, Severity
+from .batches import Batch, SendResult, allows_other_message, group_by_failures, send_batches
 from .message import (
     TEST_ALERT,
     AlertMessage,
@@ -28,6 +30,7 @@ from .message import (
     Event,
     Notice,
     NotificationChannel,
+    SizeLimitedChannel,
     find_due_notices,
     mark_delivered,
     to_single_line,
@@ -98,6 +101,8 @@ class Notifier:
         self._is_closed = False
         self._to_skip = self._skipped = 0
         self._pause_ms = range(0)  # The period that the channel's Retry-After covers.
+        self._failures: Counter[tuple[str, str]] = Counter()  # The failed attempts by due alert.
+        self._was_refused = False  # Whether the last attempt ended with a refusal, not an outage.
 
     def close(self) -> None:
         """Stop saving delivery state, even if a delivery is still in progress."""
@@ -127,15 +132,9 @@ class Notifier:
         episodes = mark_delivered(
             episodes, delivered_by_peers, evaluation.now_ms, evaluation.sender_id or ""
         )
-        is_sent = (
-            bool(own_notices)
-            and self._should_attempt_delivery(evaluation.now_ms)
-            and self.send(own_notices, evaluation.now_ms)
-        )
-        self._episodes = mark_delivered(
-            episodes, own_notices if is_sent else (), evaluation.now_ms, evaluation.own_id
-        )
-        if delivered_by_peers or is_sent:
+        delivered = self._deliver(own_notices, evaluation.now_ms)
+        self._episodes = mark_delivered(episodes, delivered, evaluation.now_ms, evaluation.own_id)
+        if delivered_by_peers or delivered:
             self._save_delivery_state()
 
     @property
@@ -152,29 +151,63 @@ class Notifier:
 
     def test(self, now_ms: int) -> bool:
         """Send a test notification, and return whether the channel accepted it."""
-        return self.send((Notice(Event.TEST, TEST_ALERT, now_ms),), now_ms)
+        result = SendResult()
+        try:
+            result.partial_problem = self._send((Notice(Event.TEST, TEST_ALERT, now_ms),), now_ms)
+        except HeroctlError as error:
+            result.error = error
+        self._record_attempt(result, now_ms)
+        return result.error is None
 
-    def send(self, notices: tuple[Notice, ...], now_ms: int) -> bool:
-        """Send `notices` and return whether they were accepted. `delivery` records any error."""
+    def _deliver(self, notices: Batch, now_ms: int) -> list[Notice]:
+        """Send the due notices unless the backoff forbids it, and return the accepted ones."""
+        keys = [notice.alert.key for notice in notices]
+        self._failures = Counter({key: self._failures[key] for key in keys})
+        if not notices or not self._should_attempt_delivery(now_ms):
+            return []
+        result = send_batches(
+            group_by_failures(notices, self._failures),
+            lambda batch: self._send(batch, now_ms),
+            self._is_too_long,
+        )
+        self._failures.update(notice.alert.key for notice in result.failed)
+        for notice in result.shortened:
+            name = self.channel.name
+            log.warning("alert channel %s refused the details of %s", name, notice.alert.name)
+        self._record_attempt(result, now_ms)
+        return result.delivered
+
+    def _is_too_long(self, notices: Batch) -> bool:
+        if not isinstance(self.channel, SizeLimitedChannel):
+            return False
+        return self.channel.is_too_long(AlertMessage(*self._origin, 0, notices))
+
+    def _send(self, notices: Batch, now_ms: int) -> str | None:
         self.sending_ms = now_ms
         try:
-            problem = self.channel.send(AlertMessage(*self._origin, now_ms, notices))
-            is_accepted = True
-        except HeroctlError as error:
-            problem, is_accepted = _format_error_with_hint(error), False
-            if wait_s := getattr(error, "retry_after_s", 0):
-                self._pause_ms = range(now_ms, now_ms + 1_000 * wait_s)
+            return self.channel.send(AlertMessage(*self._origin, now_ms, notices))
         finally:
             self.sending_ms = math.inf
-        self._to_skip = 0 if is_accepted else min(2 * self._to_skip + 1, SKIPPED_MAX)
+
+    def _record_attempt(self, result: SendResult, now_ms: int) -> None:
+        """Update the backoff and `delivery` with the result of an attempt."""
+        error = result.error
+        if wait_s := getattr(error, "retry_after_s", 0):
+            self._pause_ms = range(now_ms, now_ms + 1_000 * wait_s)
+        self._was_refused = allows_other_message(error)
+        self._to_skip = 0 if error is None else min(2 * self._to_skip + 1, SKIPPED_MAX)
+        if error is not None and result.delivered:
+            self._to_skip = 1  # A channel that limits its rate must not get ever longer pauses.
+        problem = result.partial_problem if error is None else _format_error_with_hint(error)
         self._record_delivery_result(None if problem is None else to_single_line(problem), now_ms)
-        return is_accepted
 
     def _should_attempt_delivery(self, now_ms: int) -> bool:
         """Advance the backoff counter and return whether a delivery may be attempted now."""
         # The pause also ends if the clock is set back before its start.
         if now_ms in self._pause_ms:
             return False
+        if self._was_refused and 0 in self._failures.values():
+            return True  # The backoff of a refused notice must not delay a new one.
         self._skipped = self._skipped + 1 if self._skipped < self._to_skip else 0
         return self._skipped == 0
 

@@ -85,12 +85,7 @@ def open_channel(entry: AlertChannel) -> NotificationChannel:
     The channel reads its files for each message. A new password therefore applies immediately, and
     a missing file causes a visible delivery failure instead of preventing the server from starting.
     """
-    from ..alerts.channels import (  # Import only when needed.
-        Apprise,
-        Mail,
-        Webhook,
-        build_slack_body,
-    )
+    from ..alerts.channels import Apprise, Chat, Mail, Webhook  # Import only when needed.
 
     if entry.type == "smtp":
         server, sender = entry.server or "", entry.sender or ""
@@ -101,7 +96,7 @@ def open_channel(entry: AlertChannel) -> NotificationChannel:
     if entry.type == "apprise":
         return Apprise(entry.name, url)
     if entry.type == "slack":
-        return Webhook(entry.name, url, build_slack_body)
+        return Chat(entry.name, url)
     key_file = entry.signing_key_file
     return Webhook(
         entry.name, url, key=None if key_file is None else lambda: _read_signing_key(key_file)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -13,10 +13,15 @@ from typing import Any
 
 @dataclass
 class WebhookReceiver:
-    """A webhook receiver. It responds with `status`, or hangs until the test ends if None."""
+    """A webhook receiver. It responds with `status`, or hangs until the test ends if None.
+
+    It responds with 400 to a body for which `refuses` is true, and keeps that in `refused`.
+    """
 
     url: str = ""
     status: int | None = 200
+    refuses: Callable[[bytes], bool] = lambda _: False
+    refused: list[bytes] = field(default_factory=list)
     headers: list[dict[str, str]] = field(default_factory=list)
     bodies: list[bytes] = field(default_factory=list)
 
@@ -38,8 +43,13 @@ def run_webhook_receiver(
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            if receiver.refuses(body):
+                receiver.refused.append(body)
+                self.send_error(400)
+                return
             receiver.headers.append({name.lower(): value for name, value in self.headers.items()})
-            receiver.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
+            receiver.bodies.append(body)
             if receiver.status is None:
                 finished.wait()
                 return

@@ -16,7 +16,7 @@ from heroctl_core.base.local_ports import find_free_ports
 
 
 class Mailbox(MailHandler):
-    """An SMTP handler that keeps each mail and rejects recipients named `nobody`."""
+    """An SMTP handler that keeps each mail and rejects recipients named `nobody`, and spam."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,6 +26,11 @@ class Mailbox(MailHandler):
 
     def handle_message(self, message: Message) -> None:
         self.mails.append(message)
+
+    async def handle_DATA(self, server: SMTP, session: Session, envelope: Envelope) -> str:
+        if b"lottery" in (envelope.original_content or b""):
+            return "554 this looks like spam"
+        return await super().handle_DATA(server, session, envelope)
 
     async def handle_RCPT(
         self, server: SMTP, session: Session, envelope: Envelope, address: str, _: list[str]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hmac
 import logging
+import socket
 import ssl
 import sys
 from dataclasses import replace
@@ -165,6 +166,38 @@ def test_url_never_appears_in_errors_or_logs(
     assert "s3cret" not in caplog.text + repr(channel)
 
 
+@pytest.mark.parametrize("kind", ["webhook", "slack"])
+@pytest.mark.parametrize(
+    ("written", "sent"),
+    [
+        ("ops:s3cret", "ops:s3cret"),
+        ("ops%40example.org:s3cret%2F%23%C3%A9", "ops@example.org:s3cret/#é"),
+        ("ops:[s3cret]:a@b", "ops:[s3cret]:a@b"),
+        ("s3cret", "s3cret:"),
+    ],
+)
+def test_credentials_in_url_are_sent_as_basic_authentication(
+    kind: str, written: str, sent: str
+) -> None:
+    with run_webhook_receiver() as receiver:
+        channel = web(receiver.url.replace("://", f"://{written}@"), kind)
+        channel.send(MESSAGE)
+        receiver.status = 401
+        with pytest.raises(ChannelError, match=r"^the response was 401 Unauthorized$"):
+            channel.send(MESSAGE)
+    with pytest.raises(ChannelError, match=r"^connection refused$"):
+        channel.send(MESSAGE)
+    headers = receiver.headers[0]
+    assert headers["authorization"] == f"Basic {base64.b64encode(sent.encode()).decode()}"
+    assert "s3cret" not in str(headers) + repr(channel)
+
+
+def test_at_sign_in_the_path_is_not_taken_for_credentials() -> None:
+    with run_webhook_receiver() as receiver:
+        web(f"{receiver.url}/a@b").send(MESSAGE)
+    assert "authorization" not in receiver.headers[0]
+
+
 def test_url_file_is_reread_and_must_be_private(tmp_path: Path) -> None:
     path = tmp_path / "hook.url"
     channel = open_channel(AlertChannel("webhook", "chat", url_file=path))
@@ -256,12 +289,24 @@ def test_password_is_sent_only_over_tls(tmp_path: Path) -> None:
         assert mail(box, "ops@example.org").send(MESSAGE) is None
 
 
-def test_untrusted_certificate_is_refused(
-    tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+def test_untrusted_certificate_is_accepted_only_on_loopback_without_a_password(
+    tls: ssl.SSLContext, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("SSL_CERT_FILE")
-    with mailbox(tls) as box, pytest.raises(ChannelError, match="certificate"):
-        mail(box, "ops@example.org").send(MESSAGE)
+    password_file = private(tmp_path / "mail.password", "s3cret")
+    resolve = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *a, **k: resolve("127.0.0.1", *a, **k))
+    with mailbox(tls) as box:
+        with pytest.raises(ChannelError, match="certificate"):
+            mail(box, "ops@example.org", password_file=password_file).send(MESSAGE)
+        port = box.address.rpartition(":")[2]
+        for host in ("127.0.0.1", "localhost"):
+            box.address = f"{host}:{port}"
+            assert mail(box, "ops@example.org").send(MESSAGE) is None
+        box.address = f"mail.example.org:{port}"
+        with pytest.raises(ChannelError, match="certificate"):
+            mail(box, "ops@example.org").send(MESSAGE)
+    assert box.had_tls == [True, True]
 
 
 def test_refused_recipient_is_reported_and_others_get_the_mail() -> None:
