@@ -38,12 +38,6 @@ groups:
         annotations:
           summary: Tokens expire early, because a clock was wrong
           description: See "A clock was wrong" in docs/reference/errors.md
-      - alert: HeroCtlCertificateExpires
-        expr: heroctl_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
-        labels: {severity: warning}
-        annotations:
-          summary: The {{ $labels.kind }} certificate of {{ $labels.instance }} expires in less than 14 days
-          description: Create a new certificate with heroctl tls issue, and replace the old one
 
   # These rules detect the absence of success, so they also fire when no node is left to report a failure.
   # A destination that never had a copy reports the time 0. Node directories (local@NODE) count only
@@ -71,23 +65,18 @@ groups:
         annotations:
           summary: Destination {{ $labels.dest }} has no snapshot from the last two days
           description: Find the cause with heroctl backup doctor, then run heroctl backup run
-      - alert: HeroCtlRestoreTestOverdue  # two months, assuming monthly tests
-        expr: >
-          time() - max by (cluster) (heroctl_restore_test_last_success_timestamp_seconds) > 62 * 86400
-          or count by (cluster) (up{job="heroctl"})
-            unless on (cluster) heroctl_restore_test_last_success_timestamp_seconds
-          or absent(heroctl_restore_test_last_success_timestamp_seconds)
-        for: 1h
-        labels: {severity: critical}
-        annotations:
-          summary: No restore test has passed for two months, so the backups may not be restorable
-          description: Run heroctl backup test --run, and read its failed checks
 
   # Alerts that HeroCtl also sends to its own channels. docs/reference/alerts-and-metrics.md explains each one.
+  # They include expiring certificates and overdue restore tests, for which only HeroCtl knows what is normal.
+  # Members are expected to join a new cluster, so member_joined counts only from the second day.
   - name: heroctl-own
     rules:
       - alert: HeroCtlAlert  # keeps the severity that HeroCtl assigns
-        expr: max by (cluster, name, severity) (heroctl_alerts) > 0
+        expr: >
+          max by (cluster, name, severity) (
+            heroctl_alerts{name!="member_joined"}
+            or heroctl_alerts and on (cluster) up{job="heroctl"} offset 1d
+          ) > 0
         for: 1m
         annotations:
           summary: The HeroCtl alert {{ $labels.name }} is firing

@@ -1,14 +1,20 @@
-"""The example Prometheus rules and dashboard, checked with promtool over ten simulated days."""
+"""The example Prometheus rules and dashboard, checked with promtool."""
 
 from __future__ import annotations
 
 import json
+import math
+import re
+import ssl
 import subprocess
+import time
+import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import pytest
 
+from heroctl_cli.main import run
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Copy,
@@ -17,6 +23,8 @@ from heroctl_core.catalogue.backup_records import (
     list_active_locations,
 )
 from heroctl_core.server.metrics import collect_backup_metrics
+from tests.harness.polling import wait
+from tests.harness.site import Machine, Site, find_loopback_addresses
 
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
 DAY_MS = 86_400_000
@@ -25,6 +33,8 @@ A_DAY = 24 * 12  # Five-minute samples.
 NOTHING = f"stale _x{A_DAY - 2}"  # A day without samples.
 NO_BACKUP = ("HeroCtlBackupOverdue", "")
 SUCCESS = "heroctl_backup_last_success_timestamp_seconds"
+# These alerts describe the machine that runs the test, which may be busy or full.
+MACHINE_ALERTS = ('name="disk_nearly_full"', 'name="disk_slow"', 'name="link_slow"')
 
 pytestmark = pytest.mark.system
 
@@ -155,6 +165,83 @@ def test_cluster_without_backup_metrics_alerts_beside_healthy_one(tmp_path: Path
     promtool("test", "rules", path)
 
 
+def test_rules_are_silent_on_the_real_metrics_of_a_new_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """Its first restore test is not due yet, and a member has just joined."""
+    with Site(tmp_path, find_loopback_addresses("n1", "n2")) as site:
+        first, second = site.machines
+        monkeypatch.setenv("HEROCTL_CONFIG", str(first.config_file))
+        (tmp_path / "store").mkdir()
+        backup = ("--backup", str(tmp_path / "store"))
+        assert run(["init", "--address", first.raft, "--cluster", "prod", *backup]) == 0
+        site.start(first.name)
+        site.wait_ready(first.name)
+        kit = str(first.kit_file.rename(tmp_path / "kit-in-vault.txt"))
+        assert run(["key", "confirm", kit]) == 0
+        own = ("--config", str(second.config_file), "--address", second.raft)
+        assert run(["join", first.raft, *own, "--key-file", kit]) == 0
+        site.start(second.name)
+        site.wait_ready()
+        capfd.readouterr()
+        assert run(["tls", "ca"]) == 0
+        context = ssl.create_default_context(cadata=capfd.readouterr().out)
+        series = [
+            each
+            for machine in site.machines
+            for each in _repeat_metrics(_scrape_when_settled(machine, context), machine.name)
+        ]
+    _check_firing_rules(tmp_path, series, "2h", [])
+
+
+@pytest.mark.parametrize(
+    ("name", "eval_time"),
+    [("restore_test_overdue", "10m"), ("certificate_expires", "10m"), ("member_joined", "25h")],
+)
+def test_own_alerts_are_forwarded(tmp_path: Path, name: str, eval_time: str) -> None:
+    metrics = f'heroctl_alerts{{name="{name}",severity="warning"}} 1\n{SUCCESS} {time.time()}'
+    labels = _format_series_name("", alertname="HeroCtlAlert", name=name)
+    series = [*_repeat_metrics(metrics, "n1")]
+    _check_firing_rules(tmp_path, series, eval_time, [{"labels": labels, "value": 1}])
+
+
+def _scrape_when_settled(machine: Machine, context: ssl.SSLContext) -> str:
+    """Return a node's metrics once it knows of the first backup, the join and the key's copy."""
+
+    def scrape() -> str | None:
+        with urllib.request.urlopen(f"https://{machine.api}/metrics", context=context) as response:
+            text: str = response.read().decode()
+        has_backup = re.search(rf'^{SUCCESS}{{dest="(?!local@).*}} [1-9]', text, re.MULTILINE)
+        is_settled = has_backup and "member_joined" in text and "key_not_copied" not in text
+        return text if is_settled else None
+
+    return wait(scrape, every_s=0.2)
+
+
+def _repeat_metrics(text: str, instance: str) -> Iterator[dict[str, str]]:
+    """Yield series for promtool that keep the values of one scrape for more than a day."""
+    target = f'job="heroctl",cluster="prod",instance="{instance}"'
+    for name, labels, number in re.findall(r"(?m)^(\w+)(?:{(.*)})? (\S+)$", f"up 1\n{text}"):
+        value = float(number)
+        if "_timestamp_" in name and value:
+            value -= time.time()  # The clock of promtool starts at 0.
+        if math.isfinite(value) and not labels.startswith(MACHINE_ALERTS):
+            yield {"series": f"{name}{{{target},{labels}}}", "values": f"{value:f}+0x400"}
+
+
+def _check_firing_rules(
+    directory: Path, series: list[dict[str, str]], until: str, expected: list[dict[str, object]]
+) -> None:
+    """Compare the rules that fire at any time up to `until` with the expected samples."""
+    firing = f'max by (alertname, name) (max_over_time(ALERTS{{alertstate="firing"}}[{until}]))'
+    check = {"expr": firing, "eval_time": until, "exp_samples": expected}
+    test = {"interval": "4m", "input_series": series, "promql_expr_test": [check]}
+    rules = {"rule_files": [str(DEPLOY / "alerts.yaml")], "evaluation_interval": "4m"}
+    path = directory / "test.yaml"
+    path.write_text(json.dumps({**rules, "tests": [test]}))
+    promtool("test", "rules", path)
+
+
 def _build_series(
     cluster: str, days: Iterable[tuple[list[Archive], list[str]]]
 ) -> Iterator[dict[str, str]]:
@@ -176,6 +263,6 @@ def _build_series(
         }
 
 
-def _format_series_name(name: str, **labels: str) -> str:
+def _format_series_name(name: str, /, **labels: str) -> str:
     output = ", ".join(f'{label}="{text}"' for label, text in labels.items() if text)
     return f"{name}{{{output}}}"
