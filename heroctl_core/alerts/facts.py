@@ -124,6 +124,7 @@ class AlertFacts:
     clocks: Mapping[str, float] = field(default_factory=dict)
     # The number of seconds since each voter last responded.
     silent: Mapping[str, float] = field(default_factory=dict)
+    voter_count: int = 0  # This includes the silent voters. It is 0 if the members are unknown.
     # The latest sync or round-trip time of each member whose disk or link has stayed slow.
     slow_disks: Mapping[str, float | None] = field(default_factory=dict)
     slow_links: Mapping[str, float | None] = field(default_factory=dict)

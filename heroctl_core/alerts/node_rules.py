@@ -8,7 +8,7 @@ from typing import Final
 from .. import limits
 from ..base.clock import rfc3339
 from ..base.files import is_nearly_full
-from ..base.formatting import format_age, format_latency, format_size
+from ..base.formatting import format_age, format_count, format_latency, format_size
 from ..catalogue.backups import NEW_MEMBER_MS
 from ..values.alerts import AlertProblem, ProblemsBySubject
 from .facts import AlertFacts
@@ -51,17 +51,31 @@ def check_read_only(facts: AlertFacts) -> ProblemsBySubject:
 def find_unresponsive_members(facts: AlertFacts) -> ProblemsBySubject:
     """Report voters that have not responded for at least SILENT_S."""
     return {
-        name: _describe_unresponsive_member(name, facts.now_ms, seconds)
+        name: _describe_unresponsive_member(name, seconds, facts)
         for name, seconds in facts.silent.items()
         if seconds >= SILENT_S
     }
 
 
-def _describe_unresponsive_member(name: str, now_ms: int, seconds: float) -> AlertProblem:
+def _describe_unresponsive_member(name: str, seconds: float, facts: AlertFacts) -> AlertProblem:
+    tolerance = _describe_failure_tolerance(facts)
     if math.isinf(seconds):
-        return AlertProblem(f"{name} has not responded")
+        return AlertProblem(f"{name} has not responded", tolerance)
     message = f"{name} has not responded for {format_age(int(seconds))}"
-    return AlertProblem(message, since_ms=now_ms - int(seconds * 1000))
+    return AlertProblem(message, tolerance, since_ms=facts.now_ms - int(seconds * 1000))
+
+
+def _describe_failure_tolerance(facts: AlertFacts) -> str:
+    """Say how many more voters can fail. A voter counts as failed as soon as it is silent."""
+    if not facts.voter_count:
+        return ""
+    quorum = facts.voter_count // 2 + 1
+    spare_count = facts.voter_count - len(facts.silent) - quorum
+    if spare_count < 0:
+        return "too few voters respond for a quorum"
+    if spare_count == 0:
+        return "the cluster can survive no further failure"
+    return f"the cluster can survive {format_count(spare_count, 'more failure')}"
 
 
 def find_new_members(facts: AlertFacts) -> ProblemsBySubject:

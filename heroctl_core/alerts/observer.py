@@ -115,6 +115,7 @@ class Observer:
             state_ahead_s=status.state_ahead_s,
             clocks={m.name: m.clock_ahead_s for m in status.members if m.clock_ahead_s is not None},
             silent=status.silent_s(now_ms),
+            voter_count=sum(member.voter for member in status.members),
             slow_disks={m.name: m.sync_s for m in status.members if m.name in slow.disks},
             slow_links={m.name: m.rtt_s for m in status.members if m.name in slow.links},
             stalling_links=slow.stalling_links,

@@ -43,7 +43,7 @@ from .reads import (
 )
 from .resources.selectors import parse_selector
 from .values import invalid_input, validate_text_map
-from .writes import CommandWriter, document_write
+from .writes import SERIES_HINT, CommandWriter, document_write
 
 if TYPE_CHECKING:
     from ..state.machine import View
@@ -469,5 +469,5 @@ class SeriesShares:
                 "too_large",
                 f"{actor.name} has {own} of {limits.METRIC_SERIES} metric series, and {free} are "
                 f"free: {new_count} more would leave too few for others",
-                hint="each new label value creates a new series; check with heroctl metrics list",
+                hint=SERIES_HINT,
             )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -66,6 +67,11 @@ NotApplied, or its subclass NoLeader, ReadOnly or Overloaded, if the write certa
 retry it. It raises OutcomeUnknown if the write may have been applied; retry it with the same
 `request_id`, and it takes effect only once.
 A `request_id` is 16 bytes, or text of up to 255 ASCII characters such as `str(uuid.uuid4())`."""
+SERIES_HINT: Final = (
+    "each new label value creates a new series; list them with heroctl metrics list, and delete "
+    "unused ones with heroctl metrics delete NAME"
+)
+_SERIES_LIMIT: Final = re.compile(r"\d+ metric series, the limit is \d+")
 
 
 def document_write(function: F) -> F:
@@ -85,8 +91,15 @@ def new_request_id() -> bytes:
 def unwrap_outcome(outcome: Outcome) -> Written:
     """Convert an outcome to Written, or raise CommandRejected if the command was rejected."""
     if isinstance(outcome, Rejected):
-        raise CommandRejected(outcome.reason, outcome.message)
+        raise build_rejection_error(outcome)
     return Written(outcome.revision)
+
+
+def build_rejection_error(outcome: Rejected) -> CommandRejected:
+    """Return the error for a rejected command. An outcome has no hint, so it is added here."""
+    is_series_limit = outcome.reason == "too_large" and _SERIES_LIMIT.fullmatch(outcome.message)
+    hint = SERIES_HINT if is_series_limit else None
+    return CommandRejected(outcome.reason, outcome.message, hint=hint)
 
 
 class PreparedWrite(NamedTuple):

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL_PREFIX, RunState
@@ -19,7 +19,8 @@ from ..config.retention_policy import RetentionPolicy
 from ..config.values import compute_config_digest
 from ..errors import NotApplied
 from ..raft.datadir.directory import DataDirectory
-from ..raft.interface import Replicator
+from ..raft.interface import Mode, Replicator
+from ..state.extensions import SHARED_CONFIG
 from ..state.rows import BACKUPS
 from .key_warnings import list_key_warnings
 from .keys import NodeKeys
@@ -36,6 +37,11 @@ if TYPE_CHECKING:
     from ..backup.runs.scheduler import Scheduler
     from ..recovery.selftest.restore_tests import RestoreTests
     from ..values.backups import ClusterPosition
+
+_SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"
+_LOCAL_ENABLE_HINT: Final = (
+    "to turn them on, set backup.enabled and backup.storage in server.yaml, and reload the node"
+)
 
 
 class NodeBackups:
@@ -308,7 +314,18 @@ class NodeBackups:
         It is available with or without continuous backup.
         """
         point = self._derive_safety().recovery_point
-        return point if self._is_known(point) else None
+        if self._config.backup.enabled or self._replicator.machine.is_rehearsal:
+            return point if self._is_known(point) else None
+        if not (self._is_known(point) or self._has_no_destination()):
+            return None
+        hint = _SHARED_ENABLE_HINT if self._config.cluster.shared else _LOCAL_ENABLE_HINT
+        return replace(point, enable_hint=hint)
+
+    def _has_no_destination(self) -> bool:
+        """Return whether no destination is set, and no shared configuration may add one."""
+        if self._config.backup.storage or self._replicator.status().mode is Mode.STARTING:
+            return False
+        return not (self._config.cluster.shared and self._replicator.machine.count(SHARED_CONFIG))
 
     @property
     def lag_summary(self) -> LagSummary | None:

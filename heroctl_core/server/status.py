@@ -182,12 +182,12 @@ class Status:
 
     def _serialize_recovery_status(self) -> OptionalStatusJson:
         """Return the recovery point and last restore test, as far as they are known."""
-        if self.tested_ms is None:
-            return {}
-        tested_at = rfc3339(self.tested_ms) if self.tested_ms else None
-        if self.recovery_point is None:
-            return {"restore_tested_at": tested_at}
-        return {"recovery_point": self.recovery_point.to_json(), "restore_tested_at": tested_at}
+        known: OptionalStatusJson = {}
+        if self.recovery_point is not None:
+            known["recovery_point"] = self.recovery_point.to_json()
+        if self.tested_ms is not None:
+            known["restore_tested_at"] = rfc3339(self.tested_ms) if self.tested_ms else None
+        return known
 
     def to_json(self, actor: Actor = OPERATOR) -> StatusJson:
         """Return the status in the form that the API and the CLI use.

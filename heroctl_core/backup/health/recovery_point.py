@@ -38,6 +38,7 @@ class RecoveryPoint:
         at_most: Whether this is an upper bound, because only the leader knows the exact value.
         condition: An assumption that the value depends on and that cannot be verified.
         is_lowered: Whether newer backups were stored, but have been found unusable.
+        enable_hint: How to turn backups on, if they are off.
     """
 
     seconds: int | None
@@ -45,10 +46,18 @@ class RecoveryPoint:
     at_most: bool = False
     condition: str | None = None
     is_lowered: bool = False
+    enable_hint: str | None = None
 
     @property
     def text(self) -> str:
         """The recovery point as a sentence."""
+        if self.enable_hint is None:
+            return self._describe_scenario()
+        if self.seconds is None:
+            return f"none: backups are off; {self.enable_hint}"
+        return f"{self._describe_scenario()}; backups are off; {self.enable_hint}"
+
+    def _describe_scenario(self) -> str:
         scenario = "the site were lost" if self.is_offsite else "every node were lost"
         note = "" if self.is_offsite or self.seconds is None else " (no destination is offsite)"
         condition = f", provided that {self.condition}" if self.condition else ""

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple, cast
 
 from ... import limits
 from ...catalogue.access_control.conflict_redaction import redact_outcome
-from ...catalogue.writes import PreparedWrite
-from ...errors import CommandRejected, HeroctlError, NotApplied, Overloaded, UsageError
+from ...catalogue.writes import PreparedWrite, build_rejection_error
+from ...errors import HeroctlError, NotApplied, Overloaded, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome, Rejected
 from .. import wire
@@ -144,7 +144,7 @@ class BatchExecution:
         # A reused key returns the outcome of an earlier command, which may be of any kind.
         outcome = redact_outcome(outcome, self._exchange.actor)
         if isinstance(outcome, Rejected):
-            self._fail(index, CommandRejected(outcome.reason, outcome.message))
+            self._fail(index, build_rejection_error(outcome))
         else:
             self._results[index] = b'{"revision":%d}' % outcome.revision
             self._count_down()

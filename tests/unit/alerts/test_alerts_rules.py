@@ -297,6 +297,25 @@ def test_alert_has_cause_start_time_and_quoted_commands() -> None:
     assert away.action == f"{away.advice}: {'; or: '.join(away.commands)}"
 
 
+@pytest.mark.parametrize(
+    ("voter_count", "other_silent", "tolerance"),
+    [
+        (7, {}, "the cluster can survive 2 more failures"),
+        (5, {}, "the cluster can survive 1 more failure"),
+        (5, {"n3": 1.0}, "the cluster can survive no further failure"),
+        (4, {}, "the cluster can survive no further failure"),
+        (3, {}, "the cluster can survive no further failure"),
+        (3, {"n3": 1.0}, "too few voters respond for a quorum"),
+    ],
+)
+def test_missing_member_says_how_many_more_may_fail(
+    voter_count: int, other_silent: dict[str, float], tolerance: str
+) -> None:
+    facts = replace(CALM, voter_count=voter_count, silent={"n2": 300.0, **other_silent})
+    (alert,) = evaluate_rules(facts)
+    assert alert.text == f"n2 has not responded for 5 minutes: {tolerance}"
+
+
 def test_command_avoids_systemctl_without_a_unit() -> None:
     (away,) = evaluate_rules(replace(CALM, silent={"n3": 10_800.0}, has_unit=False))
     assert away.commands == ("heroctl server --config FILE", "heroctl cluster remove n3")

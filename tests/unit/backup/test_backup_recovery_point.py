@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary, compute_recovery_point
-from heroctl_core.backup.health.recovery_point import find_restore_conditions
+from heroctl_core.backup.health.recovery_point import RecoveryPoint, find_restore_conditions
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
 
@@ -93,3 +93,9 @@ def test_recovery_point_names_its_condition(
     found = compute_recovery_point(outlook, archives, names, offsite, NOW_MS, conditions)
     assert found.to_json()["condition"] == condition
     assert (f", provided that {condition}" in (outlook or found).text) == (condition is not None)
+
+
+def test_earlier_backups_still_count_after_backups_are_turned_off() -> None:
+    assert RecoveryPoint(7_200, is_offsite=True, enable_hint="turn them on").text == (
+        "if the site were lost now, you would lose 2 hours; backups are off; turn them on"
+    )

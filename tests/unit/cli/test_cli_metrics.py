@@ -7,6 +7,9 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
+from heroctl_core import limits
 from tests.harness.memory_node import ServedNode
 
 
@@ -82,3 +85,16 @@ def test_metrics_are_deleted_by_name_and_labels(
     result = json.loads(cli("metrics", "delete", "cpu", "--yes", "-o", "json").out)
     assert result == {"kind": "metrics", "name": "cpu", "revision": 5}
     assert served.node.metrics.list() == []
+
+
+def test_series_limit_names_the_command_that_makes_room(
+    cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "METRIC_SERIES", 1)
+    now_ms = served.node.replicator.status().mode_since_ms
+    served.node.metrics.append("old", [(now_ms, 1.0)])
+    document = json.dumps({"series": "new", "start": now_ms, "step_s": 60, "values": [1]})
+    refused = cli("metrics", "put", "-f", "-", stdin=document)
+    assert refused.code == 2 and "heroctl metrics delete NAME" in refused.err
+    assert cli("metrics", "delete", "old", "--yes").code == 0
+    assert cli("metrics", "put", "-f", "-", stdin=document).code == 0

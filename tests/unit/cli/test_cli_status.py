@@ -7,13 +7,17 @@ import math
 import re
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from heroctl_core import ControlPlane
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.raft.interface import Mode
 from tests.harness.memory_node import ServedNode
+from tests.harness.polling import wait
+from tests.harness.site import Site, find_loopback_addresses
 
 Cli = Callable[..., Any]
 NOW_MS = 1_790_000_000_000
@@ -129,3 +133,15 @@ def test_disconnected_members_are_named(
     status = replace(status, members=(*status.members, missing))
     monkeypatch.setattr(served.node.replicator, "status", lambda: status)
     assert parse_fields(cli("status").out)["members"] == "1 of 2 connected (missing: n2)"
+
+
+@pytest.mark.process
+def test_new_cluster_without_backups_says_how_to_turn_them_on(cli: Cli, tmp_path: Path) -> None:
+    (machine,) = Site(tmp_path, find_loopback_addresses("n1")).machines
+    own = ("--config", machine.config_file, "--address", machine.raft)
+    assert cli("init", "--cluster", "prod", *own).code == 0
+    with ControlPlane.open(machine.config_file) as plane:
+        wait(lambda: plane.status().is_ready)
+        point = plane.status().to_json()["recovery_point"]
+    assert point["text"] == "none: backups are off; to turn them on: heroctl config share FILE"
+    assert point["seconds"] is None
