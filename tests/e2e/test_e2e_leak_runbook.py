@@ -21,6 +21,15 @@ from tests.harness.operated_site import OperatedSite
 from tests.harness.polling import wait
 
 REVOCATION = re.compile(r"^ +(\w+)(?: \(.*\))?: heroctl (acl token .*)", re.MULTILINE)
+SUMMARY = re.compile(r"after the backup: (.*); to revoke (?:it|one): heroctl (acl token .*)")
+
+
+def find_revocations(output: str) -> dict[str, str]:
+    """Return the printed command for each token, whether it has its own line or shares one."""
+    revocations = dict(REVOCATION.findall(output))
+    for names, command in SUMMARY.findall(output):
+        revocations |= {name: command.replace("NAME", name) for name in names.split(", ")}
+    return revocations
 
 
 class Leak:
@@ -59,9 +68,9 @@ class Leak:
         plan = node.must(*command, "--dry-run")
         result = node.must(*command, "--yes", "--confirm-cluster", cluster.name)
         print(result)
-        revocations = dict(REVOCATION.findall(result.partition("restored:")[2]))
+        revocations = find_revocations(result.partition("restored:")[2])
         assert revocations.keys() == self.tokens.keys()
-        assert dict(REVOCATION.findall(plan)) == revocations
+        assert find_revocations(plan) == revocations
         cluster.start()
         assert all(self.cluster.accepts(token, node) for token in self.tokens.values())
         node.must(*shlex.split(revocations["bob"]))
