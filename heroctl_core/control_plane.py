@@ -94,7 +94,7 @@ class ControlPlane(NodeCoordination):
         from .node.key_change import KeyChange
         from .node.key_files import KeyFileMonitor
         from .node.key_follower import KeyFollower
-        from .node.keys import derive_proof_key, read_node_keys
+        from .node.keys import CLUSTER_KEY, derive_proof_key, discard_unused_key, read_node_keys
         from .node.lifecycle import Lifecycle
         from .node.new_members import NewMemberRecorder
         from .node.opening import build_raft_settings, validate_extensions
@@ -119,6 +119,7 @@ class ControlPlane(NodeCoordination):
         self._data_dir = DataDirectory.open(
             config.node.data_dir, node_name=config.node.name, cluster_name=config.cluster.name
         )
+        had_key = os.path.lexists(self._data_dir.path / CLUSTER_KEY)
         try:
             self._keys = read_node_keys(config, self._data_dir)
             backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
@@ -137,6 +138,8 @@ class ControlPlane(NodeCoordination):
             self._runtime = Runtime(self._data_dir, settings, clock, trust)
             follower.attach(self._runtime)
         except BaseException:
+            if not had_key:
+                discard_unused_key(self._data_dir)
             self._data_dir.close()
             raise
         catalogue = Catalogue(

@@ -68,8 +68,10 @@ class LocalMachine:
 
     @property
     def has_node(self) -> bool:
-        """Whether the data directory contains a node."""
-        return (self.data_dir / "node.json").exists()
+        """Whether the data directory has a node that belongs to a cluster, or is joining one."""
+        from heroctl_core.raft.datadir.checks import is_claimed  # This import is slow.
+
+        return is_claimed(self.data_dir)
 
     @property
     def knows_no_backups(self) -> bool:

@@ -7,8 +7,8 @@ import os
 import signal
 import socket
 import time
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
@@ -18,15 +18,18 @@ import click
 from heroctl_core.base import portable
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.config.load import load_with_origins
+from heroctl_core.config.model import Config
 from heroctl_core.config.values import diff_configs, merge_reloadable
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.errors import HeroctlError, NodeFault, RecoveryError, UsageError
 from heroctl_core.interpreter import dedicate_process, freeze_gc, suspend_gc
 from heroctl_core.limits import RESERVED_FILES
 from heroctl_core.node.key_files import find_missing_key
+from heroctl_core.raft.datadir.identity import IDENTITY_FILE
 from heroctl_core.version import __version__
 
 from ..cluster.local import config_option
+from ..cluster.local_addresses import wait_for_addresses
 from ..terminal import logs, output, signals
 
 _NOTIFY_TIMEOUT_S: Final = 2.0  # An unresponsive service manager must not delay shutdown.
@@ -61,8 +64,14 @@ def _run_node(
     """Run the node until a signal in `signal_queue` stops it."""
     with ExitStack() as stack:
         with suspend_gc():
-            plane = stack.enter_context(_open_node(path, settings, bootstrap=bootstrap))
+            config = _prepare_process(path, settings)
+            if not wait_for_addresses(config, signal_queue, _show_unit_status):
+                return
+            plane = ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0)
+            stack.enter_context(plane)
             plane._config_file = path.absolute()
+            if _could_found_cluster(config, bootstrap=bootstrap):
+                stack.enter_context(_prevent_restart_if_lost(config.node.data_dir))
             plane.serve()  # The socket may already report that the node is ready.
             # The scheduler is loaded while the node is already contacting its peers.
             from heroctl_core.orchestration import Scheduler
@@ -85,8 +94,8 @@ def _run_node(
         _log.info("stopping")
 
 
-def _open_node(path: Path, settings: output.CliSettings, *, bootstrap: bool) -> ControlPlane:
-    """Load server.yaml, set up the process, and open the node."""
+def _prepare_process(path: Path, settings: output.CliSettings) -> Config:
+    """Load server.yaml, set up the process for it, and return the configuration."""
     loaded = load_with_origins(path)
     config = loaded.config
     logs.apply_log_config(config.log, node=config.node.name)
@@ -96,7 +105,37 @@ def _open_node(path: Path, settings: output.CliSettings, *, bootstrap: bool) -> 
         _log.warning("%s: %s", path, warning)
     _raise_open_file_limit(config.limits.api_connections)
     _reject_root_on_other_users_directory(config.node.data_dir)
-    return ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0)
+    return config
+
+
+def _could_found_cluster(config: Config, *, bootstrap: bool) -> bool:
+    """Check whether this server could create a cluster if it started with an empty directory."""
+    return config.expected_voters > 1 or (config.expected_voters == 1 and bootstrap)
+
+
+@contextmanager
+def _prevent_restart_if_lost(data_dir: Path) -> Iterator[None]:
+    """Turn a failure into a refusal, which systemd does not restart, if `data_dir` is lost.
+
+    If the directories of all nodes were deleted, the restarted nodes would form an empty cluster.
+    Any error counts, because a write may fail before the node notices the loss.
+    """
+    original = data_dir.stat()
+    try:
+        yield
+    except HeroctlError as error:
+        if error.exit_code == NodeFault.exit_code and _is_lost(data_dir, original):
+            error.exit_code = RecoveryError.exit_code
+        raise
+
+
+def _is_lost(data_dir: Path, original: os.stat_result) -> bool:
+    """Check whether the data directory was deleted, moved, replaced or emptied."""
+    try:
+        is_same = os.path.samestat(data_dir.stat(), original)
+        return not (is_same and (data_dir / IDENTITY_FILE).exists())
+    except OSError:
+        return True
 
 
 def _raise_open_file_limit(count: int) -> None:
@@ -173,6 +212,11 @@ def _apply_config_file(path: Path, plane: ControlPlane) -> None:
     )
     if missing := find_missing_key(loaded.config):
         _log.error("%s: %s", missing.message, missing.hint)
+
+
+def _show_unit_status(text: str) -> None:
+    """Show `text` in the output of `systemctl status`."""
+    notify_systemd(f"STATUS={text}")
 
 
 def notify_systemd(state: str) -> bool:

@@ -38,8 +38,8 @@ def check_service_can_back_up(config: Config) -> None:
     if failed and all(each["subject"] in failed for each in findings):
         raise StorageError(
             f"the node is running, but cannot store backups: {problems}",
-            hint="give the service access (for a directory, ReadWritePaths= in systemctl edit "
-            "heroctl-server), restart it, and run heroctl backup doctor",
+            hint="give the service access (for a directory, ReadWritePaths=-PATH in systemctl "
+            "edit heroctl-server), restart it, and run heroctl backup doctor",
         )
     if failed:
         output.warn(f"the node cannot store backups at every destination: {problems}")

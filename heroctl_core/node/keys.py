@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
@@ -194,6 +195,16 @@ def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
     if (missing := find_missing_key(config)) and _needs_other_key(config, data_dir, keys):
         raise missing
     return keys
+
+
+def discard_unused_key(data_dir: DataDirectory) -> None:
+    """Delete the key that a failed start has just generated, unless it created a cluster.
+
+    A later restore would otherwise seal the secrets with it, instead of with the operator's key.
+    """
+    if data_dir.header is None:
+        with suppress(OSError):  # The error that stopped the start matters more.
+            (data_dir.path / CLUSTER_KEY).unlink()
 
 
 def _needs_other_key(config: Config, data_dir: DataDirectory, keys: NodeKeys) -> bool:

@@ -24,7 +24,7 @@ from ..config.model import Config, Storage
 from ..crypto.keys import BackupKey, expand_keys, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import Busy, ConfigError, Damaged, NoKey, RecoveryError, UsageError, WrongKey
-from ..raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
+from ..raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files, is_claimed
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.identity import IDENTITY_FILE, read_identity
 from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
@@ -90,7 +90,9 @@ class LocalSettings:
         if self.cluster_name is not None:
             return self.cluster_name
         identity = read_identity(self.data_dir)
-        return "" if identity is None else identity.cluster_name
+        if identity is None or not is_claimed(self.data_dir):
+            return ""
+        return identity.cluster_name
 
     def load_all_keys(self) -> list[BackupKey]:
         """Return every key that may decrypt the keyring in the data directory."""
@@ -254,16 +256,12 @@ def open_restore(
 ) -> Iterator[PreparedRestore]:
     """Prepare a restore of an archive into a stopped or new data directory.
 
-    The directory stays locked for the duration of the block. Nothing changes unless the caller
-    calls `execute`. See `recovery.restore.prepare_restore` for `thorough` and `newest`.
+    A claimed directory stays locked for the duration of the block. Nothing changes unless the
+    caller calls `execute`. See `recovery.restore.prepare_restore` for `thorough` and `newest`.
     """
     keys = local.load_all_keys()
     with ExitStack() as stack:
-        data_dir = None
-        if (local.data_dir / IDENTITY_FILE).exists():
-            data_dir = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
-        else:
-            check_no_foreign_files(local.data_dir)
+        data_dir = _open_if_claimed(local.data_dir, stack)
         archive = stack.enter_context(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
@@ -285,6 +283,21 @@ def open_restore(
             newest=newest,
         )
         yield replace(prepared, plan=warn_if_settings_may_be_outdated(prepared.plan, settings))
+
+
+def _open_if_claimed(path: Path, stack: ExitStack) -> DataDirectory | None:
+    """Open a data directory until `stack` closes, or return None if it counts as new.
+
+    Raises Busy while a node runs in it, even one that has no cluster yet.
+    """
+    check_no_foreign_files(path)
+    if not (path / IDENTITY_FILE).exists():
+        return None
+    data_dir = stack.enter_context(closing(DataDirectory.open_existing(path)))
+    if is_claimed(path):
+        return data_dir
+    data_dir.close()
+    return None
 
 
 def _list_ca_warnings(local: LocalSettings, options: RestoreOptions) -> tuple[str, ...]:
@@ -333,7 +346,9 @@ def open_undo(
     from ..recovery.applying.restore import make_undo_source
 
     with ExitStack() as stack:
-        data_dir = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
+        data_dir = _open_if_claimed(local.data_dir, stack)
+        if data_dir is None:
+            raise UsageError(f"{local.data_dir} holds no state yet", hint="check --data-dir")
         keys, identity = local.load_all_keys(), data_dir.identity
         names = identity.node_name, identity.cluster_name
         target = _build_restore_target(local, data_dir, names, keys, stack)

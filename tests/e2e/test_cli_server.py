@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import socket
@@ -106,6 +107,36 @@ def test_directory_in_use_exits_13_and_names_the_process(lone: LocalCluster) -> 
     done = run_failing_server(node)
     assert done.returncode == 13, done.stderr
     assert node.process is not None and str(node.process.pid) in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("expect", "peers", "flag", "code"),
+    [
+        (None, {"other": "127.0.0.1:1"}, False, 9),
+        (0, {"other": "127.0.0.1:1"}, False, 1),
+        (None, {}, True, 9),
+        (None, {}, False, 1),
+    ],
+)
+def test_lost_directory_exits_9_if_a_restart_could_create_a_cluster(
+    lone: LocalCluster, *, expect: int | None, peers: dict[str, str], flag: bool, code: int
+) -> None:
+    """systemd restarts a server after code 1, with an empty directory."""
+    node = lone.nodes["node-1"]
+    assert heroctl("cluster", "bootstrap", "--config", node.config_file).returncode == 0
+    config = node.read_config()
+    config["cluster"] = {"name": "local"}
+    if expect is not None:
+        config["cluster"]["bootstrap_expect"] = expect
+    config["raft"]["peers"] = peers
+    config["log"] = {"format": "json"}
+    node.write_config(config)
+    lone.start(bootstrap=flag)
+    lone.wait(lambda: ", data " in node.log_file.read_text(), "the server has started")
+    node.data_dir.rename(node.directory / "moved")
+    assert node.process is not None and node.process.wait(WAIT_S) == code
+    error = json.loads(node.log_file.read_text().splitlines()[-1])
+    assert (error["code"], error["reason"]) == (code, "node_fault")
 
 
 def test_invalid_configuration_exits_2_with_every_error(lone: LocalCluster) -> None:

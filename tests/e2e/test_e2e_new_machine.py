@@ -18,6 +18,7 @@ from heroctl_core import ControlPlane, outline
 from heroctl_core.config.load import load
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node import confirmation
+from heroctl_core.raft.datadir.directory import DataDirectory
 from tests.e2e.test_e2e_confirmation import answer_on_terminal
 from tests.harness.polling import wait
 from tests.harness.s3_server import s3_server
@@ -98,6 +99,16 @@ def test_file_restore_sets_up_a_freshly_installed_machine(
     with ControlPlane.open(new.config_file) as plane:
         assert plane.config.tls.auto and [each.name for each in plane.settings.list()] == ["early"]
         wait(lambda: [*lost.backups.glob("*prod-*-g[23]-*.tar.gz")])
+
+
+def test_file_restore_sets_up_a_machine_that_has_booted(lost: Lost, heroctl: Cli) -> None:
+    """The enabled unit has started a server with the installer's names, which then failed."""
+    new = lost.new
+    DataDirectory.open(new.data_dir, node_name="node-1", cluster_name="heroctl").close()
+    heroctl("snapshot", "restore", lost.file, "--address", new.raft, *AS_PROD, DESTROYED)
+    with ControlPlane.open(new.config_file) as plane:
+        assert plane.config.cluster.name == "prod"
+        assert [each.name for each in plane.settings.list()] == ["early"]
 
 
 def test_question_at_the_terminal_comes_before_the_plan(lost: Lost) -> None:

@@ -76,7 +76,7 @@ def _create_cluster(machine: Machine) -> None:
     machine.must("mkdir /etc/systemd/system/heroctl-server.service.d")
     writable = "/etc/systemd/system/heroctl-server.service.d/store.conf"
     machine.must(
-        f"printf '[Service]\nReadWritePaths=/srv/store' > {writable}; systemctl daemon-reload"
+        f"printf '[Service]\nReadWritePaths=-/srv/store' > {writable}; systemctl daemon-reload"
     )
     machine.must(
         "heroctl init --cluster prod --address 127.0.0.1 --backup /srv/store --kit old.txt --start"

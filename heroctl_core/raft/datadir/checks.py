@@ -13,7 +13,7 @@ from ...errors import Damaged, RecoveryError, UnsupportedVersion, UsageError
 from ..network.handshake import is_restore_id
 from . import header as headers
 from .header import Header, parse_header
-from .identity import IDENTITY_FILE, read_json
+from .identity import IDENTITY_FILE, read_identity, read_json
 
 CLUSTER_KEY: Final = "cluster.key"
 KEY_STATE_FILE: Final = "keys.json"
@@ -23,6 +23,7 @@ _MARKERS: Final = (
     *("left", "frozen", "suspect", "contested", "confirmed", "parent_left"),
     *("join", "removed", "capabilities", "locks", "copy"),
 )
+_CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")
 _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found", "workers", "hooks"),
@@ -42,6 +43,24 @@ def create_data_directory(path: Path) -> None:
         missing = missing.parent
         if os.access(missing, os.R_OK):
             files.fsync_dir(missing)
+
+
+def is_claimed(path: Path) -> bool:
+    """Check whether a data directory's node belongs to a cluster, or is about to join one.
+
+    Any other directory counts as empty, and the names in its node.json are not binding. A server
+    writes that file even if it then fails, as when a machine boots before it is set up.
+
+    Raises:
+        Damaged: node.json is invalid.
+        FileFault: The directory cannot be read.
+    """
+    with files.wrap_os_errors(path):
+        identity = read_identity(path)
+        if identity is None:
+            return False
+        has_claim_file = any((path / name).exists() for name in _CLAIM_FILES)
+    return has_claim_file or identity.cluster_id is not None
 
 
 def check_no_foreign_files(path: Path) -> None:

@@ -32,6 +32,7 @@ from .checks import (
     check_no_orphaned_data,
     check_not_removed,
     create_data_directory,
+    is_claimed,
     read_current_generation_name,
     read_header,
     read_receipt,
@@ -82,13 +83,13 @@ class DataDirectory:
                 check_no_orphaned_data(path)
                 identity = Identity(node_name, cls.new_id(), cluster_name)
                 write_identity(path, identity)
-            if identity.cluster_name != cluster_name:
+            if identity.cluster_name != cluster_name and is_claimed(path):
                 raise UsageError(
                     f"{path} belongs to cluster {identity.cluster_name!r}, not {cluster_name!r}",
                     hint="set cluster.name to that cluster's name, or use another data directory",
                 )
-            if identity.node_name != node_name:
-                identity = replace(identity, node_name=node_name)
+            if (identity.node_name, identity.cluster_name) != (node_name, cluster_name):
+                identity = replace(identity, node_name=node_name, cluster_name=cluster_name)
                 write_identity(path, identity)
             directory = cls(path, lock, identity)
             directory.recover_and_clean_up()

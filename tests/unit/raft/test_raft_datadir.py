@@ -58,6 +58,24 @@ def test_node_can_be_renamed_but_not_moved_to_another_cluster(tmp_path: Path) ->
         opened(folder.path, cluster="staging")
 
 
+def test_unclaimed_directory_takes_the_configured_cluster_name(tmp_path: Path) -> None:
+    first = opened(tmp_path / "data", cluster="heroctl")
+    first.close()
+    second = opened(first.path, cluster="prod")
+    second.close()
+    assert read_json(first.path / "node.json")["cluster_name"] == "prod"
+    assert second.member_id == first.member_id  # A founder may already have listed this id.
+
+
+@pytest.mark.parametrize("marker", ["join", "left"])
+def test_marker_binds_the_cluster_name_without_a_generation(tmp_path: Path, marker: str) -> None:
+    folder = opened(tmp_path / "data")
+    folder.write_marker(marker, {"member_id": "b" * 32})
+    folder.close()
+    with pytest.raises(UsageError, match="belongs to cluster 'prod', not 'staging'"):
+        opened(folder.path, cluster="staging")
+
+
 def test_open_directory_is_locked(tmp_path: Path) -> None:
     folder = opened(tmp_path / "data")
     with pytest.raises(Busy, match="is in use by"):
