@@ -193,3 +193,7 @@ DOCUMENT_KINDS: Final = {kind.name: kind for kind in _DECLARED if kind.example}
 TRANSACTIONAL_KINDS: Final = {kind.name: kind for kind in _DECLARED if kind.is_transactional}
 # The kinds that are archived beyond the standard sections, by table.
 EXTRA_SECTIONS: Final = {kind.table: kind for kind in _DECLARED if kind.table.startswith("ext-")}
+# The resource types that a policy's rule can name.
+RESOURCES: Final = frozenset(
+    {"*", "backup", "extension", "operator", "snapshot", *(k.resource for k in KINDS.values())}
+)

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from ..kinds import KINDS
+from ..kinds import RESOURCES as RESOURCES
 from .compatibility import UNKNOWN_IN_VERSION, VERSION
 from .rows import RuleViolation, StateRows, decode_row, quote_field, require_text
 
@@ -23,9 +23,6 @@ POLICY_PREFIX: Final = "policy/"
 ROLE_PREFIX: Final = "role/"
 TOKEN_PREFIX: Final = "token/"  # noqa: S105 – a key prefix, not a password
 
-RESOURCES: Final = frozenset(
-    {"*", "backup", "extension", "operator", "snapshot", *(k.resource for k in KINDS.values())}
-)
 ACTIONS: Final = frozenset(
     {"*", "delete", "list", "read", "restore", "run", "save", "status", "write"}
 )

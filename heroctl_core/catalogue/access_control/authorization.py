@@ -16,7 +16,7 @@ from ...base.clock import rfc3339
 from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import quote
 from ...errors import CommandRejected, UsageError
-from ...state.permissions import RESOURCES
+from ...kinds import RESOURCES
 from ...values.permissions import Decision as Decision
 from ...values.permissions import Policy as Policy
 from ...values.permissions import Rule as Rule
