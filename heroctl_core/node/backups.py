@@ -20,6 +20,7 @@ from ..config.values import compute_config_digest
 from ..errors import NotApplied
 from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Mode, Replicator
+from ..state.extensions import SHARED_CONFIG
 from ..state.rows import BACKUPS
 from .key_warnings import list_key_warnings
 from .keys import NodeKeys
@@ -322,8 +323,6 @@ class NodeBackups:
 
     def _has_no_destination(self) -> bool:
         """Return whether no destination is set, and no shared configuration may add one."""
-        from ..state.extensions import SHARED_CONFIG  # This import is slow.
-
         if self._config.backup.storage or self._replicator.status().mode is Mode.STARTING:
             return False
         return not (self._config.cluster.shared and self._replicator.machine.count(SHARED_CONFIG))
