@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from .base.clock import Clock, SystemClock
 from .base.deadlines import check_timeout
@@ -49,6 +50,8 @@ if TYPE_CHECKING:
     from .responses.cluster import ConfigCheckJson
     from .server.status import Status
     from .state.extensions import Extension
+
+_WAIT_POLL_S: Final = 0.1
 
 
 class ControlPlane(NodeCoordination):
@@ -111,9 +114,10 @@ class ControlPlane(NodeCoordination):
         self._reload_lock = threading.Lock()
         self._config_file: Path | None = None  # `heroctl server` reloads it.
         self._pid = os.getpid()
-        self._serving = ApiListeners(self)
+        self._serving = ApiListeners(self, config.socket_path())
         self._close_lock = threading.RLock()
         self._closing_thread: threading.Thread | None = None
+        self._is_closed = False
         clock = _clock or SystemClock()
         reset_data_directory_modes(config.node.data_dir)
         self._data_dir = DataDirectory.open(
@@ -391,6 +395,22 @@ class ControlPlane(NodeCoordination):
         self._runtime.generations.serves_api = True
         self._serving.listen(self.config, on_socket=False, on_network=True)
 
+    @property
+    def address(self) -> str:
+        """The address of this node for a client on this machine, as in `AsyncClient(cp.address)`.
+
+        It names the node's Unix socket, which needs no token and accepts only the node's own user
+        and root. If that socket is not open yet, reading this property opens it.
+
+        Raises:
+            FileFault: The socket cannot be created.
+            UsageError: This process is a fork, and its parent had not opened the socket.
+        """
+        if not self._serving.has_socket:
+            self._runtime.check_not_forked()
+            self._serving.listen(self.config, on_socket=True, on_network=False)
+        return f"unix:{self._serving.socket_path}"
+
     @atomic_cached_property
     def snapshot(self) -> Snapshots:
         """The service that saves the state to an archive and restores it."""
@@ -644,6 +664,28 @@ class ControlPlane(NodeCoordination):
 
     # -- Shutdown
 
+    def wait(self) -> None:
+        """Block until another thread or a signal handler closes the node, or it stops itself.
+
+        Ctrl-C and signal handlers work during the call. A node that has stopped itself is closed
+        before its fault is raised, so its directory can be opened again.
+
+        Raises:
+            HeroctlError: The node stopped itself. This is the error in `fault`.
+            UsageError: The caller is a forked child, or a callback on the Raft thread.
+        """
+        self._runtime.check_not_forked()
+        self._runtime.check_not_engine_thread()
+        # `close` waits for tasks and hooks, so they must not wait until it has finished.
+        is_own_thread = is_library_thread(threading.current_thread())
+        # This polls, because a signal handler that sets an Event can deadlock with the thread that
+        # waits for it, and because a signal that reaches another thread does not end such a wait.
+        while self.fault is None and not (self._is_closing if is_own_thread else self._is_closed):
+            time.sleep(_WAIT_POLL_S)
+        if self.fault is not None:
+            self.close()
+            raise self.fault
+
     def close(self) -> None:
         """Hand over leadership, fail pending calls, and close the sockets, log and directory.
 
@@ -667,6 +709,7 @@ class ControlPlane(NodeCoordination):
             self._close()
         finally:
             self._closing_thread = None
+            self._is_closed = True
             self._close_lock.release()
 
     def _close(self) -> None:
