@@ -239,9 +239,12 @@ class ControlPlane(NodeCoordination):
             )
 
     def _start(self) -> None:
+        from .node.recorded_arguments import record_arguments
+
         self._runtime.start(self._keyring.get_stored_keyring, self._key_follower)
         # Alerts are loaded only now, so that the node contacts its peers in the meantime.
         self.alerts = attach_service(self._build_alerts(), self)
+        record_arguments(self.local_config, self._data_dir.path, self._keys.wrapping)
         self._periodic_tasks.start()
         self._reseal_task.start()
         self.alerts.start()
@@ -522,6 +525,7 @@ class ControlPlane(NodeCoordination):
             node=self.config.node.name,
             local=lambda: open_local_storage(self.config, self._data_dir),
             sent=self._node_backups.uploaded_bytes,
+            _is_from_arguments=self.config._is_from_arguments,
         )
         return attach_service(planned, self)
 

@@ -49,13 +49,15 @@ def reject_path_in_data_directory(file: str) -> None:
             )
 
 
-def _parse_stored_object_location(file: str) -> ObjectLocation | None:
+def _parse_stored_object_location(
+    file: str, embedded: local.LocalMachine | None = None
+) -> ObjectLocation | None:
     """Parse `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. An existing file is always a path."""
     if "/" not in file or os.path.lexists(file):
         return None
     from heroctl_core.backup.storage import sources
 
-    machine = local.resolve_local_machine(None)
+    machine = embedded or local.resolve_local_machine(None)
     storages = []
     if (config := machine.config) is not None:
         own = sources.local_backup_destination(config.node.name, machine.data_dir)
@@ -98,11 +100,11 @@ def _suggest_recover_on_new_machine() -> str | None:
     return f"{suggest_recover(machine, format_recover_flags())}; or check the path"
 
 
-def get_archive_name(file: str) -> str:
+def get_archive_name(file: str, embedded: local.LocalMachine | None = None) -> str:
     """Return the archive's name for restore reports, as valid Unicode of limited length."""
     if file == "-":
         return "stdin"
-    if _parse_stored_object_location(file) is not None:
+    if _parse_stored_object_location(file, embedded) is not None:
         return file[-_NAME_MAX:]
     return os.fsencode(Path(file).absolute()).decode(errors="replace")[-_NAME_MAX:]
 
@@ -132,14 +134,17 @@ def _download_stored_object(
 
 
 @contextmanager
-def provide_archive_file(file: str, connect: running.Connect | None = None) -> Iterator[Path]:
+def provide_archive_file(
+    file: str, connect: running.Connect | None = None, embedded: local.LocalMachine | None = None
+) -> Iterator[Path]:
     """Yield the path of a local file that contains the archive.
 
     An archive from stdin or from a destination is copied to a temporary file for the duration of
     the block. With `connect`, the running cluster is notified of a damaged or lost stored snapshot.
+    `embedded` is the embedded node whose destinations `file` may name.
     """
     if file != "-":
-        if (source := _parse_stored_object_location(file)) is not None:
+        if (source := _parse_stored_object_location(file, embedded)) is not None:
             with _download_stored_object(source, file, connect) as path:
                 yield path
             return

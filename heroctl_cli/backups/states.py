@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -249,8 +250,9 @@ def provide_archive(
     node that is stopped or has no quorum.
     """
     if isinstance(wanted, str):
-        with archives.provide_archive_file(wanted, connect) as path:
-            yield SelectedArchive(archives.get_archive_name(wanted), path)
+        embedded = machine if machine.is_embedded else None
+        with archives.provide_archive_file(wanted, connect, embedded) as path:
+            yield SelectedArchive(archives.get_archive_name(wanted, embedded), path)
     elif machine.config is not None:
         from heroctl_core.recovery.source.repository import BackupRepository
 
@@ -323,15 +325,26 @@ def connect_to_backup_reader(connect: running.Connect | None) -> Client:
     Raise UsageError if `connect` is None, or if no cluster address was given and no local node is
     running.
     """
-    error = UsageError(
-        "no local server.yaml defines a backup destination",
-        hint=f"{RECOVER_HINT}; or set HEROCTL_CONFIG to the path of server.yaml",
-    )
     if connect is None:
-        raise error
+        raise _build_unknown_destination_error()
     try:
         return connect()
     except Unreachable as unreachable:
         if connection.is_cluster_specified(click.get_current_context().params.get("addr")):
             raise
-        raise error from unreachable
+        raise _build_unknown_destination_error() from unreachable
+
+
+def _build_unknown_destination_error() -> UsageError:
+    data_dir = click.get_current_context().params.get("data_dir")
+    data_dir = data_dir or os.environ.get("HEROCTL_DATA_DIR")
+    if data_dir and local.resolve_local_machine(Path(data_dir)).is_embedded:
+        return UsageError(
+            f"no running node in {data_dir} knows a backup destination",
+            hint="start its program with backup= and, if it has no peers, socket=True",
+        )
+    embedded = f", for an embedded node with --data-dir {shell_quote(data_dir)}" if data_dir else ""
+    return UsageError(
+        "no local server.yaml defines a backup destination",
+        hint=f"{RECOVER_HINT}{embedded}; or set HEROCTL_CONFIG to the path of server.yaml",
+    )

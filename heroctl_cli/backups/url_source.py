@@ -17,6 +17,7 @@ from heroctl_core.config.destinations import format_destination
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import UsageError
 
+from ..cluster import local
 from ..setup import destination
 from ..setup.keys import read_key_option
 from ..terminal import output
@@ -59,8 +60,11 @@ class UrlSource:
 
 
 def read_keys(files: tuple[Path, ...]) -> list[BackupKey]:
-    """Read the kits or key files of --key-file or HEROCTL_KEY_FILE as `heroctl recover` does."""
-    names = [*map(str, files)] or filter(None, [os.environ.get("HEROCTL_KEY_FILE")])
+    """Read the kits of --key-file or HEROCTL_KEY_FILE, or else the key of an embedded node."""
+    names = [*map(str, files)] or [*filter(None, [os.environ.get("HEROCTL_KEY_FILE")])]
+    if not names and os.environ.get("HEROCTL_DATA_DIR") and not os.environ.get("HEROCTL_CONFIG"):
+        machine = local.resolve_local_machine(None)
+        return machine.load_keys() if machine.is_embedded else []
     return [read_key_option(name) for name in names]
 
 

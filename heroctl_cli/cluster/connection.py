@@ -118,9 +118,16 @@ def connect(
     try:
         return connect_to_local_node(data_dir, timeout_s)
     except Unreachable as error:
-        if error.hint == _NO_NODE_HINT and data_dir is None:
+        if error.hint == _NO_NODE_HINT and _is_embedded_node_selected(data_dir):
+            error.hint = "start the program that embeds the node; without peers, with socket=True"
+        elif error.hint == _NO_NODE_HINT and data_dir is None:
             error.hint = _suggest_contexts() or error.hint
         raise
+
+
+def _is_embedded_node_selected(data_dir: Path | None) -> bool:
+    directory = data_dir or os.environ.get("HEROCTL_DATA_DIR")
+    return bool(directory) and os.access(f"{directory}/arguments.json", os.F_OK)
 
 
 def _suggest_contexts() -> str | None:

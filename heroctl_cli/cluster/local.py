@@ -1,6 +1,7 @@
 """Find the local data directory and key files, for commands that need no running node.
 
-The order of precedence is flag, environment variable, configuration file, default.
+The order of precedence is flag, environment variable, configuration file, the recorded arguments of
+an embedded node, default.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from heroctl_core.crypto.recipients import Recipient
 from heroctl_core.errors import ConfigError, NoKey
 
 from ..terminal import output
+from .local_arguments import find_embedded_node
 
 if TYPE_CHECKING:
     from heroctl_core.node.offline import LocalSettings
@@ -59,12 +61,14 @@ config_option = click.option(
 class LocalMachine:
     """The local node's data directory, key files and configuration.
 
-    `config` is None if there is no configuration file.
+    `config` is None if there is no configuration file, unless a restore has taken it from the
+    arguments of an embedded node. `is_embedded` means that the node has recorded such arguments.
     """
 
     data_dir: Path
     key_files: tuple[Path, ...]
     config: Config | None
+    is_embedded: bool = False
 
     @property
     def has_node(self) -> bool:
@@ -137,6 +141,7 @@ class LocalMachine:
             else None
         )
         wrapping = config.secrets.key_file or node_key_file
+        is_standalone = self.is_embedded and not config.has_tls
         return LocalSettings(
             self.data_dir,
             self.load_keys(),
@@ -144,7 +149,7 @@ class LocalMachine:
             wrapping=None if wrapping is None else load_key_file(wrapping),
             node_name=config.node.name,
             cluster_name=config.cluster.name,
-            address=config.raft.advertised,
+            address=None if is_standalone else config.raft.advertised,
             peers=config.raft.peers,
             find_ends=lambda: find_stored_ends(config, self.load_keys(), output.print_notice),
             config=config,
@@ -157,17 +162,32 @@ class LocalMachine:
         from heroctl_core.node.probing import probe_peers
 
         name, keys = stopped.find_cluster_name(), stopped.load_all_keys()
-        return lambda peers: probe_peers(peers, name, keys, self.config, SystemClock())
+        return lambda peers: probe_peers(
+            peers, name, keys, self.config, SystemClock(), with_empty=True
+        )
 
 
 def resolve_local_machine(
-    data_dir: Path | None, key_files: tuple[Path, ...] = (), config_file: Path | None = None
+    data_dir: Path | None,
+    key_files: tuple[Path, ...] = (),
+    config_file: Path | None = None,
+    *,
+    for_restore: bool = False,
 ) -> LocalMachine:
-    """Resolve the local node's data directory, key files and configuration."""
+    """Resolve the local node's data directory, key files and configuration.
+
+    Only a restore without a quorum passes `for_restore`, which gives it the destinations of an
+    embedded node. Other commands must ask that node, because only it may have the credentials.
+    """
     config = _load_config(config_file)
     env_key_file = os.environ.get("HEROCTL_KEY_FILE")
     if not key_files and env_key_file:
         key_files = (Path(env_key_file),)
+    is_config_named = bool(config_file or os.environ.get("HEROCTL_CONFIG"))
+    if not is_config_named and (directory := _find_unconfigured_data_dir(data_dir, config)):
+        reset_data_directory_modes(directory)  # The key may be in there.
+        if node := find_embedded_node(directory, key_files, for_restore=for_restore):
+            return LocalMachine(directory, node.key_files, node.config, is_embedded=True)
     if not key_files and config is not None:
         key_files = config.backup.encryption_key_file
     if data_dir is None:
@@ -176,6 +196,16 @@ def resolve_local_machine(
     if config is not None:
         config = add_shared_config(config, data_dir, key_files)
     return LocalMachine(data_dir, key_files, config)
+
+
+def _find_unconfigured_data_dir(data_dir: Path | None, default: Config | None) -> Path | None:
+    """Return the selected data directory, unless it is that of the default server.yaml."""
+    selected = data_dir or os.environ.get("HEROCTL_DATA_DIR")
+    if default is None:
+        return Path(selected or DEFAULT_DATA_DIR)
+    if not selected or os.path.realpath(selected) == os.path.realpath(default.node.data_dir):
+        return None
+    return Path(selected)
 
 
 def add_shared_config(

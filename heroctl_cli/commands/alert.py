@@ -23,7 +23,8 @@ def _test_alert_channels(addr: str | None) -> None:
         channels = TypedApi(client).test_alerts()["channels"]
     if not channels:
         raise ConfigError(
-            "no alert channel is configured", hint="add one to the alerts section of server.yaml"
+            "no alert channel is configured",
+            hint="add one to alerts, in the node's configuration or in the arguments of open()",
         )
     rows = [[channel["name"], channel["problem"] or "ok"] for channel in channels]
     output.print_result(channels, text=lambda: output.print_table(["CHANNEL", "RESULT"], rows))

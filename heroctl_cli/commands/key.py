@@ -133,8 +133,7 @@ command = click.Group(
       heroctl key finish KIT     once: lock out the old key
 
     The cluster key admits nodes, and protects secrets and backups. A recovery kit (KIT) is a file
-    with that key and all earlier ones. For an embedded node, set HEROCTL_DATA_DIR and
-    HEROCTL_KEY_FILE.""",
+    with that key and all earlier ones. For an embedded node, set HEROCTL_DATA_DIR.""",
     commands=[
         _generate_backup_key,
         _print_key_id,

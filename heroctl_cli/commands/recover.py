@@ -28,6 +28,7 @@ from ..setup.destination import (
     choose_cluster,
     cluster_option,
 )
+from ..setup.embedded_recovery import EmbeddedFiles
 from ..setup.keys import is_own_key_file, list_whole_copies, read_kit_destinations
 from ..setup.node_options import NodeOptions, add_node_options
 from ..setup.recovered_node import adopt_surviving_config, plan_setup, set_up_and_restore
@@ -44,6 +45,12 @@ from ..terminal.sections import RestoreCommand
     "server.yaml, and restores the latest state with its backup and alert settings.",
 )
 @click.argument("url")
+@click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    help="Only restore into this empty data directory, for a program that embeds its node. S3 then "
+    "uses the credentials that the AWS tools would find.",
+)
 @cluster_option
 @states.at_option
 @states.before_option
@@ -85,6 +92,7 @@ from ..terminal.sections import RestoreCommand
 @output.add_output_option
 def recover_cluster(
     url: str,
+    data_dir: Path | None,
     cluster: str | None,
     at: str | None,
     revision: int | None,
@@ -113,22 +121,26 @@ def recover_cluster(
         raise UsageError("--keep-s3-credentials and --rehearsal cannot be used together")
     if keep_s3_credentials and parse_destination(url).type != "s3":
         raise UsageError("--keep-s3-credentials needs an s3:// destination")
-    if not rehearsal:
-        node = adopt_surviving_config(node)
-    node.files.check_usable(offline.DataDirStage.RESTORED)
+    embedded = None if data_dir is None else EmbeddedFiles(data_dir)
+    if embedded is not None:
+        embedded.check_usable()
+    else:
+        node = node if rehearsal else adopt_surviving_config(node)
+        node.files.check_usable(offline.DataDirStage.RESTORED)
+    files = embedded or node.files
     kits = node.read_keys()
-    key = node.files.load_key(kits)
+    key = files.load_key(kits)
     storage = build_destination(url, bucket)
     # The default name, such as s3-1, may be that of another destination of the lost cluster.
     storage = replace(storage, name=format_destination(storage))
     # This configuration holds the bucket's credentials, and is not written to server.yaml.
     source = model.Config(
         model.Cluster(choose_cluster(storage, cluster, with_deleted=True)),
-        model.Node(data_dir=node.files.data_dir),
+        model.Node(data_dir=files.data_dir),
         backup=model.Backup(storage=(storage,)),
     )
     selection = states.StateOptions(is_latest, at, revision, None, timeline, allow_older)
-    machine = LocalMachine(node.files.data_dir, (), source)
+    machine = LocalMachine(files.data_dir, (), source)
     request = states.build_recovery_request(selection, machine, confirm_cluster)
     options = RestoreOptions(
         newest=selection.latest,
@@ -139,14 +151,16 @@ def recover_cluster(
         rehearsal=rehearsal,
         others_destroyed=others_destroyed,
         has_unit=node.is_service,
-        _copied_key_ids=_list_supplied_key_ids(node, kits, key),
+        in_service=embedded is not None,
+        # The file that is given for a program is usually its own key file, and not a copy.
+        _copied_key_ids=() if embedded else _list_supplied_key_ids(node, kits, key),
     )
     suggested = [each for file in node.key_files for each in read_kit_destinations(file, storage)]
     repository = DiscoveringRepository(
         source, kits or [key], suggested, former_versions=former_versions
     )
     with repository.recover(request, TerminalReporter()) as state:
-        key = node.files.load_key(kits or [key], repository.newest_key_ids)
+        key = files.load_key(kits or [key], repository.newest_key_ids)
         if (missing := repository.missing_key_id) and missing not in list_key_ids([key]):
             output.warn(
                 f"older backups need key {missing}, which this kit lacks: give the whole recovery "
@@ -156,10 +170,14 @@ def recover_cluster(
         newest = None if is_latest else read_newest_state(repository, state, kits or [key])
         ends = (newest or state).stored_ends or find_stored_ends(source, [key], output.print_notice)
         archive = states.SelectedArchive(state.name, state.path, stored_ends=ends)
-        rollback = None if is_latest else Rollback(newest, earlier_settings)
-        kept = storage if keep_s3_credentials else None
-        setup = plan_setup(node, archive, key, key_ids, options, rollback, kept)
-        result = set_up_and_restore(setup, archive, options, dry_run=dry_run, yes=yes)
+        if embedded is not None:
+            credentials = newest.credentials if newest else None
+            result = embedded.restore(archive, key, options, credentials, dry_run=dry_run, yes=yes)
+        else:
+            rollback = None if is_latest else Rollback(newest, earlier_settings)
+            kept = storage if keep_s3_credentials else None
+            setup = plan_setup(node, archive, key, key_ids, options, rollback, kept)
+            result = set_up_and_restore(setup, archive, options, dry_run=dry_run, yes=yes)
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
     if node.start and not dry_run:
         node.start_if_requested()

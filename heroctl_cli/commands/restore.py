@@ -138,7 +138,7 @@ def restore_snapshot(
         connection.reject_cluster_options(
             "to restore into that cluster while it is running, add --online"
         )
-    machine = local.resolve_local_machine(data_dir, key_files)
+    machine = local.resolve_local_machine(data_dir, key_files, for_restore=not online)
     states.require_one_archive_source(file, selection)
     if not online:
         machine.require_access()
@@ -163,6 +163,7 @@ def restore_snapshot(
         others_destroyed=others_destroyed,
         online=online,
         has_unit=has_systemd_unit(),
+        in_service=machine.is_embedded,
         without=without,
         not_ours=not_ours,
         _config_file=_find_config_file(machine),
@@ -174,7 +175,7 @@ def restore_snapshot(
 
 def _find_config_file(machine: local.LocalMachine) -> str | None:
     """Return the path of the loaded server.yaml, unless it belongs to another data directory."""
-    if machine.config is None:
+    if machine.config is None or machine.is_embedded:
         return None
     if machine.config.node.data_dir.resolve() != machine.data_dir.resolve():
         return None
@@ -267,7 +268,6 @@ def _restore_offline(
     """
     from heroctl_core.node.offline import open_restore
     from heroctl_core.recovery.planning.plan_json import serialize_plan
-    from heroctl_core.recovery.planning.preflight import STOP_INSTRUCTIONS
 
     stopped = machine.describe_stopped_node()
     if (ends := source.stored_ends) is not None:
@@ -287,8 +287,10 @@ def _restore_offline(
             answered = opened.plan if was_asked else old_machines.ask_if_destroyed(opened.plan)
             return replace(opened, plan=answered).execute(restores.report_stage).to_json()
     except Busy as error:
-        hint = f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; "
-        if options.force_bootstrap:
+        hint = f"stop it first: {_get_stop_instruction(options)}; "
+        if options.force_bootstrap and options.in_service:
+            hint += "or open it with socket=True to restore through the running node"
+        elif options.force_bootstrap:
             hint += "or set HEROCTL_CONFIG to its server.yaml to restore through the running node"
         else:
             hint += (
@@ -296,6 +298,12 @@ def _restore_offline(
                 "permanently lost, use --force-bootstrap"
             )
         raise Busy(error.message, hint=hint) from error
+
+
+def _get_stop_instruction(options: RestoreOptions) -> str:
+    from heroctl_core.recovery.planning.preflight import STOP_INSTRUCTIONS, STOP_SERVICE
+
+    return STOP_SERVICE if options.in_service else STOP_INSTRUCTIONS[options.has_unit]
 
 
 def _build_archive_key_http_header(archive: Path, machine: local.LocalMachine) -> dict[str, str]:
@@ -306,7 +314,9 @@ def _build_archive_key_http_header(archive: Path, machine: local.LocalMachine) -
     the node is to use its own keys.
     """
     configured_keys = () if machine.config is None else machine.config.backup.encryption_key_file
-    if machine.key_files == configured_keys:
+    # The key files that the operator gave have replaced those in an embedded node's configuration.
+    is_replaced = machine.is_embedded and machine.config is not None
+    if machine.key_files == configured_keys and not is_replaced:
         return {}
     try:
         with open_archive(archive, machine.load_keys(), allow_unencrypted=True) as opened:
@@ -364,9 +374,8 @@ def undo_restore(
     from heroctl_core.node.offline import open_undo  # This import is slow.
     from heroctl_core.recovery.facts import RestoreOptions
     from heroctl_core.recovery.planning.plan_json import serialize_plan
-    from heroctl_core.recovery.planning.preflight import STOP_INSTRUCTIONS
 
-    machine = local.resolve_local_machine(data_dir, key_files)
+    machine = local.resolve_local_machine(data_dir, key_files, for_restore=True)
     machine.require_access()
     stopped = machine.describe_stopped_node()
     options = RestoreOptions(
@@ -374,6 +383,7 @@ def undo_restore(
         confirm_cluster=confirm_cluster,
         revoke_tokens=revoke_tokens,
         has_unit=has_systemd_unit(),
+        in_service=machine.is_embedded,
         not_ours=not_ours,
         _config_file=_find_config_file(machine),
     )
@@ -384,7 +394,7 @@ def undo_restore(
             result = plan if dry_run else opened.execute(restores.report_stage).to_json()
     except Busy as error:
         hint = (
-            f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; or "
+            f"stop it first: {_get_stop_instruction(options)}; or "
             "restore the safety copy while it is "
             "running: heroctl snapshot restore FILE --online"
         )

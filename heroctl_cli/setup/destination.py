@@ -7,7 +7,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import wraps
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -69,6 +69,7 @@ class BucketOptions:
     credentials_file: Path | None = None
     uses_role: bool = False
     ca_file: Path | None = None
+    uses_environment: bool = field(default=False, compare=False)
 
     def reject_if_given(self) -> None:
         """Raise UsageError if any option was given, because there is no bucket to apply it to."""
@@ -88,6 +89,9 @@ def add_bucket_options(function: F) -> F:
     @wraps(function)
     def call_with_bucket_options(**given: Any) -> Any:
         bucket = pop_bucket_options(given)
+        # Unlike a server, a program that embeds its node finds credentials as the AWS tools do.
+        if given.get("data_dir") is not None:
+            return function(bucket=replace(bucket, uses_environment=True), **given)
         with hide_personal_aws_settings():
             return function(bucket=bucket, **given)
 
@@ -111,7 +115,7 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
         ca_file=options.ca_file and options.ca_file.absolute(),
     )
     _validate_bucket(storage)
-    if options.uses_role:
+    if options.uses_role or (options.uses_environment and options.credentials_file is None):
         return storage
     file = options.credentials_file
     key_id, secret = _ask_for_credentials() if file is None else _read_credentials_file(file)

@@ -26,8 +26,11 @@ def find_node_config() -> model.Config | None:
     """Return the local node's configuration, as far as it is known, or None without a node."""
     if (data_dir := find_embedded_data_dir()) is None:
         return local.resolve_local_machine(None).config
-    key_file = os.environ.get("HEROCTL_KEY_FILE")
-    return describe_embedded_node(data_dir, Path(key_file) if key_file else None)
+    if key_file := os.environ.get("HEROCTL_KEY_FILE"):
+        return describe_embedded_node(data_dir, Path(key_file))
+    machine = local.resolve_local_machine(data_dir)
+    recorded = machine.key_files if machine.is_embedded else ()
+    return describe_embedded_node(data_dir, next(iter(recorded), None))
 
 
 def load_node_config() -> model.Config:
@@ -37,6 +40,7 @@ def load_node_config() -> model.Config:
         raise NoKey(
             "found no node with a cluster key on this machine",
             hint="run this on a node, as root or with HEROCTL_CONFIG set; for an embedded node, "
-            "set HEROCTL_DATA_DIR and HEROCTL_KEY_FILE to its data_dir and key_file",
+            "set HEROCTL_DATA_DIR to its data_dir, and if that is not enough, HEROCTL_KEY_FILE to "
+            "its key_file",
         )
     return config

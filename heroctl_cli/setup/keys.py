@@ -137,13 +137,23 @@ def list_whole_copies(
 
 
 def read_external_copy(copy: str) -> BackupKey:
-    """Read a key like `read_backup_key`, but refuse the local node's own files."""
+    """Read a key like `read_backup_key`, but refuse the local node's own files.
+
+    A file that only an embedded node's arguments name gives a warning, because scripts pass it.
+    """
     key = read_backup_key(copy)
-    if is_own_key_file(copy, local.resolve_local_machine(None).key_files):
+    machine = local.resolve_local_machine(None)
+    if not is_own_key_file(copy, machine.key_files):
+        return key
+    if not machine.is_embedded or os.environ.get("HEROCTL_KEY_FILE"):
         raise UsageError(
             f"{copy} is the node's own key file",
             hint="give the recovery kit from your vault, or - to paste it",
         )
+    output.warn(
+        f"{copy} is the node's own key file, not a copy: it would be lost with this machine, so "
+        "keep a copy in a vault"
+    )
     return key
 
 
@@ -241,7 +251,8 @@ def format_kit(key: BackupKey, config: Config, *, is_embedded: bool = False) -> 
     if is_embedded:
         lines.append("The nodes are embedded. This file works as their key_file, and as KIT in:")
         lines.append("  heroctl snapshot restore FILE --data-dir DIR --key-file KIT")
-        lines.append("That restores only one snapshot. With peers or continuous backup, see")
+        lines.append("That restores only one snapshot. For the latest state at a destination,")
+        lines.append("run heroctl recover URL --key-file KIT --data-dir DIR. See")
         lines.append("docs/how-to/embedding.md, Recovering a cluster.")
     elif config.backup.storage:
         lines.append("To recover, run one of these on only one new machine. KIT is this file.")

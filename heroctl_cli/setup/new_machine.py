@@ -87,6 +87,8 @@ def recognize_new_machine(
     """Return the machine if it is freshly installed and its key opens the archive's settings."""
     if machine.config is None or machine.has_node or not restores_shared_config(options):
         return None
+    if machine.is_embedded:
+        return None
     config_file = Path(os.environ.get("HEROCTL_CONFIG") or DEFAULT_CONFIG_FILE)
     files = NodeFiles(config_file.absolute(), machine.data_dir.absolute())
     if not files.has_sample_config:

@@ -65,6 +65,9 @@ def check_backup_overdue(facts: AlertFacts) -> ProblemsBySubject:
         advice="turn them on in server.yaml and reload the servers, or in the shared configuration",
         commands=("heroctl config share FILE",),
     )
+    if facts.is_from_arguments:
+        advice = "pass backup= to open() or connect() on every machine"
+        problem = replace(problem, advice=advice, commands=("heroctl backup doctor",))
     return {"": problem}
 
 

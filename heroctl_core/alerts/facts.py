@@ -142,6 +142,7 @@ class AlertFacts:
     data_dir: str = ""
     refused_requests: int = 0  # Since the last minute in which this node refused none.
     has_unit: bool = True  # Whether systemd runs this node, and so presumably the others.
+    is_from_arguments: bool = False  # Whether a program opened this node without a server.yaml.
     failing: Mapping[str, str] = field(default_factory=dict)  # The error of each failing channel.
     key_file_problem: str | None = None  # Why a restart may not find the keys in use.
     backups: BackupFacts | None = None

@@ -67,6 +67,7 @@ class Observer:
     tokens: Callable[[], tuple[ExpiringToken, ...]] = tuple
     token_time_ms: Callable[[], int] = int
     usage: Callable[[], tuple[LimitUsage, ...]] = tuple
+    is_from_arguments: bool = False  # See `facts.AlertFacts`.
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
     # The uptime at which each task was first seen without a holder.
@@ -132,6 +133,7 @@ class Observer:
             disk=read_fact_or_last_value("disk", self._measure_free_and_total_disk_bytes, (1, 1)),
             data_dir=str(self.data_dir),
             has_unit=runs_in_systemd_unit(),
+            is_from_arguments=self.is_from_arguments,
             failing=failing,
             key_file_problem=read_fact_or_last_value("key files", self.key_file_problem, None),
             refused_requests=self.count_refusals(),

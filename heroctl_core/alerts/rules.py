@@ -45,11 +45,20 @@ class AlertRule:
     is_local: bool = False
     is_choice: bool = False
 
-    def build_alert(self, subject: str, problem: AlertProblem, *, has_unit: bool) -> Alert:
+    def build_alert(
+        self,
+        subject: str,
+        problem: AlertProblem,
+        *,
+        has_unit: bool,
+        is_from_arguments: bool = False,
+    ) -> Alert:
         """Build this rule's alert for one subject."""
         commands = [
             _START_MANUALLY if template == _START_WITH_SYSTEMD and not has_unit else template
             for template in problem.commands or self.commands
+            # Only its owner knows the command that starts a program.
+            if not (template == _START_WITH_SYSTEMD and is_from_arguments)
         ]
         argument = quote_last_argument(problem.argument or subject)
         rendered = tuple(command.format(argument) for command in commands)
@@ -85,7 +94,10 @@ def evaluate_rules(facts: AlertFacts, previous: Collection[Alert] = ()) -> tuple
 def _evaluate_rule(rule: AlertRule, facts: AlertFacts) -> list[Alert]:
     problems = rule.find(facts).items()
     return [
-        rule.build_alert(subject, problem, has_unit=facts.has_unit) for subject, problem in problems
+        rule.build_alert(
+            subject, problem, has_unit=facts.has_unit, is_from_arguments=facts.is_from_arguments
+        )
+        for subject, problem in problems
     ]
 
 
@@ -451,7 +463,7 @@ RULES: Final = (
         "channel_failing",
         _WARNING,
         nodes.find_failing_channels,
-        "fix the channel in server.yaml, then test it",
+        "fix the channel, then test it",
         ("heroctl alert test",),
         is_local=True,
     ),

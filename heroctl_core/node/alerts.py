@@ -64,6 +64,7 @@ def open_alerts(
         tokens=capacity.list_expiring_tokens,
         token_time_ms=node.catalogue.acl.time_ms,
         usage=capacity.measure_usage,
+        is_from_arguments=current._is_from_arguments,
     )
     channels = [open_channel(entry) for entry in current.alerts]
     channels += open_function_channels(functions, [channel.name for channel in channels])

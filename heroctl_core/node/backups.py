@@ -404,6 +404,7 @@ class NodeBackups:
             name,
             compute_config_digest(block),
             is_default=is_default,
+            is_from_arguments=self._config._is_from_arguments,
         )
 
 
@@ -419,7 +420,14 @@ class BackupConfigCheck:
     """
 
     def __init__(
-        self, replicator: Replicator, backups: Backups, node: str, digest: str, *, is_default: bool
+        self,
+        replicator: Replicator,
+        backups: Backups,
+        node: str,
+        digest: str,
+        *,
+        is_default: bool,
+        is_from_arguments: bool = False,
     ) -> None:
         """Store `digest`, the hash of this node's `backup:` block.
 
@@ -430,6 +438,7 @@ class BackupConfigCheck:
         self._node = node
         self._block = ConfigDigest(digest=digest)
         self._is_default = is_default
+        self._is_from_arguments = is_from_arguments
 
     def publish_digest(self) -> None:
         """Write this node's digest if the cluster has a different one on record, or none."""
@@ -452,6 +461,12 @@ class BackupConfigCheck:
         differing = [name for name, block in digests.items() if block and block != self._block]
         if not differing:
             return ()
+        if self._is_from_arguments:
+            warning = (
+                f"the backup settings of {', '.join(differing)} differ from those of {self._node}, "
+                "and the leader's apply: pass the same values and file paths on every machine"
+            )
+            return (warning,)
         warning = (
             f"the backup block in server.yaml of {', '.join(differing)} differs from that of "
             f"{self._node}, and the leader's applies: make them identical, then reload the servers"

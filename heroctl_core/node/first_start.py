@@ -51,6 +51,13 @@ def check_first_start(
     if config.expected_voters == 1 and not bootstrap:
         earlier = _find_earlier_cluster(config)
         backups = f", but {earlier.describe_backups()}" if earlier else ""
+        if config._is_from_arguments:
+            raise UsageError(
+                f"{data_dir.path} is empty{backups}",
+                hint="for a new cluster with only this member, pass bootstrap=True; to form or "
+                "join a larger one, list all members in peers; after a loss: heroctl recover URL "
+                f"--key-file KIT --data-dir {shell_quote(data_dir.path)}",
+            )
         raise UsageError(
             f"{data_dir.path} is empty{backups}",
             hint="set up this machine with heroctl init, join or recover. With your own "

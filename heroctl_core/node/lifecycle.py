@@ -543,6 +543,7 @@ class Lifecycle(Service):
             archive_name=None,
             file_key=None,
             has_unit=has_systemd_unit(),
+            in_service=options.in_service or self._config._is_from_arguments,
             extensions=versions,
         )
 
@@ -550,7 +551,9 @@ class Lifecycle(Service):
         name = self._config.cluster.name
         from .probing import probe_peers
 
-        return probe_peers(addresses, name, self._keys.all_keys, self._config, self._clock)
+        return probe_peers(
+            addresses, name, self._keys.all_keys, self._config, self._clock, with_empty=True
+        )
 
     def _wait_until_serving(self) -> None:
         deadline_s = time.monotonic() + _SERVING_TIMEOUT_S

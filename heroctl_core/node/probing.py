@@ -53,12 +53,15 @@ def probe_peers(
     keys: Sequence[BackupKey],
     config: Config | None,
     clock: Clock,
+    *,
+    with_empty: bool = False,
 ) -> list[ProbedPeer]:
     """Return the cluster members that respond at `addresses`, for the restore plan.
 
     One of `keys` must be the cluster's secrets key. `config` supplies the TLS certificates to
     present. With `tls.auto`, they are derived from `keys`, and no key file is read. An address that
-    responds but cannot be asked is returned with a `problem`.
+    responds but cannot be asked is returned with a `problem`. `with_empty` includes the nodes that
+    have no cluster yet.
     """
     if not addresses:
         return []
@@ -86,5 +89,5 @@ def probe_peers(
             _key_count=result.key_count,
         )
         for address, result in probe_addresses(addresses, identity)
-        if isinstance(result, ProbeFailure) or result.cluster_id
+        if isinstance(result, ProbeFailure) or result.cluster_id or with_empty
     ]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import socket
@@ -15,10 +14,9 @@ import pytest
 from heroctl_core import ControlPlane, generate_key_file, restore
 from heroctl_core.backup.runs import scheduling
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.errors import Busy, ConfigError, RecoveryError, UsageError
-from heroctl_core.node.opening import MemberArguments, resolve_config
+from heroctl_core.node.opening import resolve_config
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.interface import Mode
 from tests.harness.forked import run_command
@@ -107,25 +105,15 @@ def test_standalone_node_grows_into_a_cluster_and_is_restored(
         assert wait(lambda: node.secrets.get("db")).value == b"example"
 
 
-def test_cluster_is_recovered_with_the_documented_file(
+def test_cluster_is_recovered_with_the_documented_command(
     tmp_path: Path, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PWD", str(tmp_path))
-    section = PAGE.read_text().split("\n## Running a cluster\n")[1].split("\n## ")[0]
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
-    for number, address in enumerate(peers, 1):
-        section = section.replace(f"10.0.0.{number}:7101", address)
-    text = re.findall(r"(?s)```yaml\n(.*?)```", section)[0]
-    Path("server.yaml").write_text(text)
-    arguments = MemberArguments(peers[0], peers)
-    assert (
-        load("server.yaml")
-        == resolve_config(None, tmp_path / "state", key_file, arguments, "s3://bucket/prod/")[0]
-    )
-
     (far := tmp_path / "far").mkdir()
-    Path("server.yaml").write_text(re.sub("{type: s3.*", f"{{type: local, path: {far}}}", text))
+    (line,) = re.findall(r"(?m)^\$ heroctl (recover .*)", PAGE.read_text())
+    own_words = {"s3://bucket/prod/": far, "cluster.key": key_file}
+    command = [own_words.get(word, word) for word in line.split()]
     member: dict[str, Any] = {"key_file": key_file, "listen": peers[0], "backup": far}
     with ControlPlane.open(data_dir="lost", bootstrap=True, **member) as node:
         node.settings.put("first", 1)
@@ -133,8 +121,7 @@ def test_cluster_is_recovered_with_the_documented_file(
         node.settings.put("last", 2)
         wait(lambda: not node.continuous_backup.flush().behind)
         name = node.status().node
-    command = ("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "heroctl")
-    done = run_command(*command, cwd=tmp_path, env=os.environ | {"HEROCTL_CONFIG": "server.yaml"})
+    done = run_command(*command, "--yes", "--confirm-cluster", "heroctl", cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     with ControlPlane.open(data_dir="state", peers=peers, **member) as node:
         assert (node.settings.get("last").value, node.status().node) == (2, name)

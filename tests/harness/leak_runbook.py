@@ -191,7 +191,6 @@ class _Service(SiteMachine):
         self._env = {
             "HOME": str(site.directory),
             "HEROCTL_DATA_DIR": str(self.data_dir),
-            "HEROCTL_KEY_FILE": str(self.key_file),
         }
         self.plane: ControlPlane | None = None
         self.directory.mkdir()

@@ -108,7 +108,7 @@ class ContinuousBackup(Service):
         if (threads := self._threads()) is None:
             raise UsageError(
                 "continuous backup is off on this node",
-                hint="set backup.continuous in server.yaml, or run heroctl backup run",
+                hint="turn on backup.continuous in the node's settings, or run heroctl backup run",
             )
         position = self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
         return self._check_destinations(position, threads.lags) if needs_all else position

@@ -555,6 +555,6 @@ def _describe_backups_kept_after_restore(plan: RetentionPlan) -> str | None:
         return None
     return (
         f"keeping {format_count(len(plan.held), 'backup')} from before the restore that the "
-        "current policy would delete; correct the retention settings in server.yaml, or review "
-        "them with heroctl snapshot prune"
+        "current policy would delete; correct the retention settings, or review them with "
+        "heroctl snapshot prune"
     )

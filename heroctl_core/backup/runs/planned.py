@@ -127,6 +127,7 @@ class Planned(Service):
         node: str,
         local: Callable[[], BackupStorage],
         sent: Mapping[str, int] | None = None,
+        _is_from_arguments: bool = False,
     ) -> None:
         """Set up the service for one node.
 
@@ -141,6 +142,7 @@ class Planned(Service):
         self._replicator = replicator
         self._backups = backups
         self._config = block
+        self._is_from_arguments = _is_from_arguments
         self._node = node
         self._open_local_storage = local
         self._sent = sent or {}
@@ -248,6 +250,12 @@ class Planned(Service):
         """
         check_permission(actor, "write", "backup", RUNS.prefix)
         refuse_in_rehearsal(self._replicator)
+        if not self._config.enabled and self._is_from_arguments:
+            raise UsageError(
+                "backup.enabled is false on this node",
+                hint="pass backup= to open() or connect(), or save a single file: heroctl snapshot "
+                "save FILE",
+            )
         if not self._config.enabled:
             raise UsageError(
                 "backup.enabled is false on this node",

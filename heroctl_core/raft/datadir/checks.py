@@ -15,6 +15,7 @@ from . import header as headers
 from .header import Header, parse_header
 from .identity import IDENTITY_FILE, read_identity, read_json
 
+ARGUMENTS_FILE: Final = "arguments.json"
 CLUSTER_KEY: Final = "cluster.key"
 KEY_STATE_FILE: Final = "keys.json"
 RECEIPT_FILE: Final = "receipt.json"
@@ -26,7 +27,7 @@ _MARKERS: Final = (
 _CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")
 _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),
-    *("alerts", "reports", "heroctl.sock", "lost+found", "workers", "hooks"),
+    *("alerts", "reports", "heroctl.sock", "lost+found", "workers", "hooks", ARGUMENTS_FILE),
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),
 }

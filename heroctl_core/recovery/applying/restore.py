@@ -130,10 +130,11 @@ def prepare_restore(
         stored = replace(stored, facts=present, view=None)
         losses, revived = (), find_revived_tokens(restored, KnownTokens(), now_ms)
     violations = find_violations(restored)[:_WARNINGS_MAX] if thorough else ()
+    addresses = _list_peer_addresses(stored) | set(peers)
     plan = make_plan(
         facts,
         stored.facts,
-        _probe_peers(probe, _list_peer_addresses(stored) | set(peers), options.not_ours),
+        _probe_peers(probe, addresses, options.not_ours),
         options,
         restore_id=secrets.token_hex(8) if confirmed_plan is None else confirmed_plan.restore_id,
         now_ms=now_ms,
@@ -141,6 +142,7 @@ def prepare_restore(
         revived=revived,
         warnings=(*violations, *warnings),
         stored=ends,
+        peer_addresses=addresses,
     )
     if confirmed_plan is not None and not plan.refusals:  # A refusal gives a more specific reason.
         check_plan_unchanged(confirmed_plan, plan)

@@ -7,7 +7,7 @@ and peers.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
@@ -15,6 +15,7 @@ from typing import Final
 from ...base.clock import is_future_dated, rfc3339
 from ...base.deprecation import DeprecatedAlias
 from ...base.formatting import format_age
+from ...config.model import Node
 from ...raft.datadir.checks import Receipt
 from ...raft.members.membership import EMPTY, Configuration
 from ...raft.network.handshake import Lineage, extends_lineage
@@ -199,8 +200,12 @@ def make_plan(
     revived: tuple[RevivedToken, ...] = (),
     warnings: tuple[str, ...] = (),
     stored: StoredEnds = _NOT_LISTED,
+    peer_addresses: Collection[str] = (),
 ) -> RestorePlan:
-    """Build the restore plan from the given facts. It is executable if it has no refusals."""
+    """Build the restore plan from the given facts. It is executable if it has no refusals.
+
+    `peers` are the nodes that responded at `peer_addresses`.
+    """
     head = archive.header
     cluster_id = choose_cluster_id(head, target_facts)
     if _is_first_copy(head, target_facts, stored):
@@ -218,6 +223,8 @@ def make_plan(
             or peer.cluster_id in (head.cluster_id, target_facts.cluster_id, cluster_id)
         )
     ]
+    # These nodes join the restored one by themselves. A node without a cluster id is empty.
+    running = [p for p in peers if not p.problem and (p in cluster_peers or not p.cluster_id)]
     parent_lineage = head.lineage if foreign else _choose_parent_lineage(target_facts, archive)
     parent = EMPTY if foreign else _choose_old_members_to_fence(target_facts, parent_lineage)
     needs_confirmation = not (options.online or options.rehearsal or target_facts.is_rehearsal)
@@ -265,6 +272,8 @@ def make_plan(
             parent,
             options,
             get_start_stop_instructions(archive, target_facts, options)[0],
+            running,
+            peer_addresses,
             foreign=foreign,
         ),
         _latest_warning=newer[0] if newer and not options.newest else None,
@@ -485,27 +494,33 @@ def _build_next_steps(
     parent: Configuration,
     options: RestoreOptions,
     start: str,
+    running: Sequence[ProbedPeer],
+    peer_addresses: Collection[str],
     *,
     foreign: bool,
 ) -> tuple[str, ...]:
     """Return the commands that the operator must run on each node afterwards, in order."""
-    node, prefix = (
-        target_facts.node_name,
-        "then: move its data directory away, " if foreign else "then: ",
-    )
+    node = target_facts.node_name
+    if node == Node().name and (options.in_service or target_facts.is_alone):
+        node = "this machine"  # The owner of an embedded node has never seen the default name.
+    prefix = "then: move its data directory away, " if foreign else "then: "
     own_start = format_own_start_instruction(start, options)
     steps = [] if target_facts.runs else [f"on {node}, first: {own_start}"]
     # A node without an address elects itself immediately and may have no socket.
     if not target_facts.is_alone:
         steps.append(f"on {node}: heroctl status # wait for a leader")
-    others = [f"on {name}, {prefix}{start}" for name in _list_other_nodes(target_facts, parent)]
+    others = _list_other_nodes(target_facts, parent)
+    joining = {peer.name for peer in running if not (foreign and peer.cluster_id)}
+    steps += [f"on {name}, {prefix}{start}" for name in others if name not in joining]
     is_rehearsal = options.rehearsal or target_facts.is_rehearsal
-    if target_facts.is_empty and not is_rehearsal:
-        others.append(f"on each other node, then: {start}")
+    has_unknown_others = target_facts.is_empty and not is_rehearsal
+    if has_unknown_others and not running:
+        steps.append(f"on each other node, then: {start}")
+    elif has_unknown_others and len(running) < len(peer_addresses):
+        steps.append(f"on each other node that is not running, then: {start}")
     if others and target_facts.unapplied is not None:
-        others.append("if one stops at the same log entry: move its data directory away first")
-    steps += others
-    if others and not (is_rehearsal or options.others_destroyed):
+        steps.append("if one stops at the same log entry: move its data directory away first")
+    if (others or has_unknown_others) and not (is_rehearsal or options.others_destroyed):
         steps.append(OTHERS_DESTROYED_STEP)
     if options.paused and not is_rehearsal:
         steps.append(f"on {node}, after checking the restored state: heroctl cluster resume")

@@ -99,6 +99,8 @@ def warn_if_backups_are_off(
     """Return a warning with the remedy, unless the effective `config` has scheduled backups."""
     if config.backup.enabled:
         return ()
+    if config._is_from_arguments:
+        return ("backups will be off after this restore: pass backup= to open() or connect()",)
     remedy = "set backup.enabled and backup.storage in server.yaml"
     if config.cluster.shared:
         remedy += ", or for all nodes with heroctl config share FILE"

@@ -321,6 +321,11 @@ def test_command_avoids_systemctl_without_a_unit() -> None:
     assert away.commands == ("heroctl server --config FILE", "heroctl cluster remove n3")
 
 
+def test_owner_of_an_embedded_node_is_not_told_to_start_a_server() -> None:
+    (away,) = evaluate_rules(replace(CALM, silent={"n3": 10_800.0}, is_from_arguments=True))
+    assert away.commands == ("heroctl cluster remove n3",)
+
+
 def test_overdue_alert_gives_the_upload_error_as_cause() -> None:
     old = archive(MAX_AGE_MS + DAY_MS, near=CopyState.OK)
     backups = BackupFacts(

@@ -77,6 +77,8 @@ def test_unknown_key_file_is_requested(
 ) -> None:
     open_node(key_file).close()
     monkeypatch.delenv("HEROCTL_KEY_FILE")
+    assert parse_key(cli("key", "kit", "-").out.encode(), "pipe") == OLD
+    key_file.with_name("state").joinpath("arguments.json").unlink()  # 0.8.0 did not write it.
     assert "HEROCTL_KEY_FILE" in cli("key", "kit", "-").err
     assert cli("tls", "ca", "--key-file", key_file, "--cluster", "heroctl").code == 0
 

@@ -126,7 +126,8 @@ def test_closed_directory_is_restored_and_open_one_is_busy(
             restore(archive, data_dir=data_dir, key_file=key_file, confirm_cluster="staging")
         report = restore(archive, data_dir=data_dir, key_file=key_file, confirm_cluster="heroctl")
         assert (
-            report.plan.next_steps[0] == "on node-1, first: start the service that embeds the node"
+            report.plan.next_steps[0]
+            == "on this machine, first: start the service that embeds the node"
         )
         with ControlPlane.open(data_dir=data_dir, key_file=key_file) as again:
             assert jobs(again) == ["kept"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from test_recovery_plan import (
     ARCHIVE,
     FAR,
@@ -48,12 +49,42 @@ def test_embedded_node_is_started_by_its_service() -> None:
     only = Configuration({PRESENT.member_id: MemberSpec("node-1", "", voter=True)})
     alone = replace(PRESENT, members=only, fence=only)
     assert plan(present=alone).next_steps == (
-        "on node-1, first: start the service that embeds the node",
+        "on this machine, first: start the service that embeds the node",
     )
     restore_plan = plan(replace(ARCHIVE, counts={"ext-flags": 3}), peers=(UP,))
     assert restore_plan.next_steps[0] == "on node-1, first: start the service that embeds the node"
     assert restore_plan.next_steps[1] == "on node-1: heroctl status # wait for a leader"
     assert "stop them first: stop the service that embeds the node" in refusal(restore_plan)
+
+
+def test_running_peers_are_not_to_be_started() -> None:
+    forced = RestoreOptions(force_bootstrap=True)
+    for peer in (UP, replace(UP, cluster_id="")):
+        steps = plan(peers=(peer,), options=forced).next_steps
+        assert [step.partition(",")[0] for step in steps if ", then: " in step] == [
+            f"on {name}" for name in ("node-2", "node-3") if name != peer.name
+        ]
+        assert OTHERS_DESTROYED_STEP in steps
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [([UP.address], []), ([UP.address, "other:1"], ["on each other node that is not running"])],
+)
+def test_empty_node_asks_to_start_only_peers_that_do_not_run(
+    addresses: list[str], expected: list[str]
+) -> None:
+    peers = [replace(UP, cluster_id="")]
+    steps = make_plan(
+        ARCHIVE,
+        NEW_DISK,
+        peers,
+        RestoreOptions(),
+        restore_id="0" * 16,
+        now_ms=0,
+        peer_addresses=addresses,
+    ).next_steps
+    assert [step.partition(",")[0] for step in steps if ", then: " in step] == expected
 
 
 def test_plan_describes_what_happens_to_each_node() -> None:
