@@ -13,7 +13,7 @@ from ..backup.storage.factory import open_storage
 from ..base.clock import SystemClock
 from ..config.destinations import format_destination, format_recover_command
 from ..config.model import Config, Storage
-from ..errors import RecoveryError, StorageDenied, StorageError
+from ..errors import PermissionMissing, RecoveryError, StorageDenied, StorageError
 from .doctor import INTERACTIVE_RETRY_POLICY, diagnose_backup_destinations
 
 
@@ -33,9 +33,14 @@ def check_new_destinations(
         StorageError: A destination cannot be written.
         RecoveryError: A destination has only the backups of another cluster with this name.
     """
+    owner = Owner(config.cluster.name, cluster_id or "")
+    unlisted: list[Storage] = []
     if not is_restored:
         for storage in storages:
-            _refuse_backups_of_namesake(storage, Owner(config.cluster.name, cluster_id or ""))
+            try:
+                _refuse_backups_of_namesake(storage, owner)
+            except StorageDenied:  # The checks below explain wrong credentials better.
+                unlisted.append(storage)
     config = replace(config, backup=replace(config.backup, storage=tuple(storages)))
     names, warnings = {storage.name for storage in storages}, []
     for finding in diagnose_backup_destinations(config, key_ids, SystemClock(), cluster_id):
@@ -44,14 +49,16 @@ def check_new_destinations(
             raise StorageError(message, hint=finding.action or None)
         if finding.level is not Level.OK:
             warnings.append(message)
+    for storage in unlisted:  # The denial was temporary, and must not hide another cluster.
+        _refuse_backups_of_namesake(storage, owner)
     return warnings
 
 
 def _refuse_backups_of_namesake(storage: Storage, owner: Owner) -> None:
     try:
         names = list_stored_archives(open_storage(storage, INTERACTIVE_RETRY_POLICY))
-    except StorageDenied:
-        return  # The other checks distinguish write-only credentials from wrong ones.
+    except PermissionMissing:
+        return  # The credentials are write-only.
     snapshots = [s for s in map(parse_archive_name, names) if s and s.cluster == owner.cluster]
     if snapshots and not any(map(owner.owns, snapshots)):
         raise RecoveryError(

@@ -54,8 +54,10 @@ if TYPE_CHECKING:
     from .keys import NodeKeys
     from .unreadable_files import UnreadableFileReporter
 
-# There are no retries, because an operator is waiting.
-INTERACTIVE_RETRY_POLICY = S3RetryPolicy(idle_timeout_s=10.0, waits_s=())
+# An operator is waiting, so retries are brief. Without any, one 503 would abort a recovery.
+INTERACTIVE_RETRY_POLICY = S3RetryPolicy(
+    idle_timeout_s=10.0, waits_s=(0.5, 1.0, 2.0), retries_unreachable=False
+)
 
 
 def examine_backup_setup(

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_cli.setup.destination import list_clusters
 from heroctl_core.backup.storage.s3 import S3Storage
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
@@ -454,3 +455,14 @@ def test_denied_head_is_explained_by_a_get(proxy: S3Faults, storage: S3Storage) 
     proxy.plan_fault("^HEAD", cap)
     with pytest.raises(StorageDenied, match="s3:GetObject may be missing"):
         storage.head("a")
+
+
+def test_first_listing_of_a_recovery_survives_a_timeout(proxy: S3Faults) -> None:
+    proxy.plan_fault("list-type", Fault(status=408, body="Request Timeout"))
+    assert list_clusters(proxy.server.storage()) == set()
+
+
+def test_denied_listing_is_not_replaced_by_that_of_another_prefix(proxy: S3Faults) -> None:
+    proxy.plan_fault("list-type", Fault(status=400, code="ExpiredToken"))
+    with pytest.raises(StorageDenied, match="expired"):
+        list(S3Storage(proxy.server.storage(prefix="/x/"), FAST_RETRIES).list())

@@ -26,7 +26,7 @@ from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.records import REPLACES
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import StorageDenied
+from heroctl_core.errors import PermissionMissing
 from heroctl_core.raft.clocks import EntryClock
 from heroctl_core.recovery.planning.revisions import ORIGIN_MS, choose_unused_revision
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
@@ -242,7 +242,7 @@ class BackupWriter:
         locations = [bucket.location for bucket in self.site.buckets]
         if self.release == "write-only":
             storage = MemoryStorage()
-            storage.failures["list"] = StorageDenied("this key may only write")
+            storage.failures["list"] = PermissionMissing("this key may only write")
             locations = [Location(storage, storage)]
         lineage = [SimpleNamespace(number=number, restore_id=id_) for number, id_ in self.lineage]
         status = SimpleNamespace(cluster_id=self.cluster_id, lineage=lineage)

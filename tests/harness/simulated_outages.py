@@ -15,7 +15,7 @@ from unittest.mock import patch
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.storage import watchdog
 from heroctl_core.backup.storage.base import BackupStorage
-from heroctl_core.errors import StorageDenied, StorageError, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 
 from .invariants import Violation
 
@@ -103,7 +103,7 @@ class Outage:
             if kind == "down" or (kind == f"{prefix} unlisted" and operation.startswith("list")):
                 raise StorageUnavailable(f"{where}: 503 Service Unavailable")
             if kind == "write-only" and not operation.startswith("put"):
-                raise StorageDenied(f"{where}: this key may only write")
+                raise PermissionMissing(f"{where}: this key may only write")
             if operation in ("get", "read_start") and (error := self.objects.get((where, name))):
                 raise error(f"{where}: cannot read {name}")
 

@@ -28,7 +28,7 @@ from ...catalogue.leadership import is_active_leader
 from ...catalogue.reads import call_between_entries, wait_until_current
 from ...catalogue.records import CHANGES
 from ...crypto.keys import BackupKey
-from ...errors import HeroctlError, StorageDenied, StorageError
+from ...errors import HeroctlError, PermissionMissing, StorageError
 from ...raft.interface import Replicator
 from ...snapshot.change_segment import ChangeSegment
 from ..inventory.authentication import (
@@ -133,7 +133,7 @@ class CollisionCheck:
             return
         delete_ended_collision(self._replicator, self._backups, location.name)
         snapshots: list[ListedObject] = []
-        with suppress(StorageDenied):  # The credentials are write-only.
+        with suppress(PermissionMissing):  # The credentials are write-only.
             snapshots += location.snapshots.list()
         segments = self._list_unconfirmed_segments(location)
         own = self._read_own_history()
@@ -178,7 +178,7 @@ class CollisionCheck:
         try:
             listing = location.segments.list(segment_listing_marker(cluster_id, after))
             return list(takewhile(lambda listed: listed.name < end, listing))
-        except StorageDenied:
+        except PermissionMissing:
             return []
 
     def _find_foreign_snapshot(

@@ -20,7 +20,7 @@ from ...catalogue.leadership import is_active_leader
 from ...catalogue.record_types import MissedWrites
 from ...catalogue.records import MISSED_WRITES
 from ...crypto.keys import BackupKey
-from ...errors import StorageDenied, StorageError
+from ...errors import PermissionMissing, StorageError
 from ...raft.interface import Replicator
 from ..inventory.authentication import Unproven, authenticate_segment, authenticate_snapshot
 from ..inventory.catalog import Location
@@ -72,7 +72,7 @@ def _list_states(record: MissedWrites, location: Location) -> Iterator[_StoredSt
     first = segment_listing_marker(record.cluster_id, record.restored)
     last = segment_listing_marker(record.cluster_id, record.continued)
     # Without continuous backup, the credentials need not allow this listing.
-    with nullcontext() if record.is_continuous else suppress(StorageDenied):
+    with nullcontext() if record.is_continuous else suppress(PermissionMissing):
         for listed in takewhile(lambda entry: entry.name < last, location.segments.list(first)):
             if segment := parse_segment_name(listed.name):
                 authenticate = partial(authenticate_segment, location.segments, listed.name)
@@ -110,7 +110,7 @@ class MissedWriteCheck:
         try:
             result = check_destination(record, self._location, self._keys)
         except StorageError as error:  # The uploads to this destination report the failure.
-            delay_s = _SLOW_RETRY_S if isinstance(error, StorageDenied) else _RETRY_S
+            delay_s = _SLOW_RETRY_S if isinstance(error, PermissionMissing) else _RETRY_S
             self._next_s = now_s + delay_s
             return
         if result == record:

@@ -11,7 +11,7 @@ from typing import Final
 from ...catalogue.backup_records import LOCAL_PREFIX
 from ...catalogue.record_types import ConflictRecord
 from ...crypto.keys import BackupKey
-from ...errors import Damaged, HeroctlError, StorageDenied, StorageUnavailable
+from ...errors import Damaged, HeroctlError, PermissionMissing, StorageDenied, StorageUnavailable
 from ...raft.interface import Replicator
 from ...values.timeline_ids import list_ancestry, shorten_id
 from ..inventory.catalog import Catalog, Location, ManifestCache
@@ -54,8 +54,8 @@ class TimelineSurvey:
 
     @property
     def outages(self) -> list[HeroctlError]:
-        """The errors other than denials, which are normal for write-only credentials."""
-        return [error for error in self.errors if not isinstance(error, StorageDenied)]
+        """The errors other than missing permissions, which write-only credentials cause."""
+        return [error for error in self.errors if not isinstance(error, PermissionMissing)]
 
     def find_timeline(self, timeline_id: str) -> Timeline | None:
         """Return the timeline with this id, or None if it has no snapshot."""

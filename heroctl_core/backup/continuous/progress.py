@@ -13,11 +13,14 @@ from functools import reduce
 from itertools import takewhile
 from typing import Final
 
+from ...base.clock import DAY_MS
 from ...catalogue.backup_records import Archive, CopyState, Run, RunState, UploadedChanges
 from ..runs.scheduling import retry_after_ms
 
 # The requester shown for snapshots that continuous backup starts.
 REQUESTED_BY: Final = "continuous backup"
+# The first and the longest wait for a snapshot whose upload fails.
+_FAILING_UPLOAD_WAIT_MS: Final = (600_000, DAY_MS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,20 +91,28 @@ def find_newest_snapshot_at(
 
 
 def needs_snapshot(
-    destination: str, after: int, archives: Iterable[Archive], generation: int
+    destination: str, after: int, archives: Iterable[Archive], generation: int, now_ms: int
 ) -> bool:
     """Check whether a destination has no stored or pending snapshot at or above revision `after`.
 
-    A snapshot whose upload failed also counts as present: it has its own alert, and another upload
-    would fail too.
+    A snapshot whose upload fails counts as present for a while: it has its own alert, and another
+    upload would probably fail too. It must not count forever, because a store that forbids
+    overwrites denies every retry after a lost response. The wait doubles with each such snapshot.
     """
-    return not any(
-        archive.generation == generation
+    copies = [
+        copy
+        for archive in archives
+        if archive.generation == generation
         and archive.revision >= after
         and (copy := archive.copies.get(destination)) is not None
         and copy.state is not CopyState.MISSING
-        for archive in archives
-    )
+    ]
+    failing_ms = [copy.failing_ms for copy in copies if copy.failing_ms is not None]
+    if len(failing_ms) < len(copies):
+        return False
+    if not failing_ms:
+        return True
+    return now_ms - max(failing_ms) >= retry_after_ms(len(failing_ms), _FAILING_UPLOAD_WAIT_MS)
 
 
 def may_request_backup_run(runs: Sequence[Run], now_ms: int) -> bool:

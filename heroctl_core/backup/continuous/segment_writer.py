@@ -389,7 +389,8 @@ class SegmentWriter:
             sender.sent, self._spool.segments, self._flushed_revision
         )
         generation = self._replicator.status().lineage[-1].number
-        return needs_snapshot(sender.name, after, self._backups.archives(), generation)
+        now_ms = self._replicator.clock_ms()
+        return needs_snapshot(sender.name, after, self._backups.archives(), generation, now_ms)
 
     def update_lag(self) -> None:
         """Recompute how far each backup destination is behind, and publish it in `lags`."""

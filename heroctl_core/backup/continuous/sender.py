@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-from contextlib import suppress
 from typing import Final
 
 from ...base.clock import DAY_MS, Clock
@@ -18,6 +17,7 @@ from ..inventory.findings import build_finding
 from ..inventory.segments import get_segment_timeline
 from ..naming.names import SkipMarker, parse_segment_name
 from ..storage.base import BackupStorage
+from .confirmed_upload import upload_and_confirm
 from .progress import SpooledSegment, advance_progress, find_next_segment
 from .spool import Spool
 
@@ -52,7 +52,6 @@ class SegmentSender:
         self._clock = clock
         self._lock = threading.Lock()
         self._sent: UploadedChanges | None = None
-        self._uploaded_early: set[str] = set()  # The segments that were uploaded out of order.
         self._newest: SpooledSegment | None = None  # The segment that was uploaded last.
         self._to_check: SpooledSegment | None = None  # The next check will request this one.
         self._next_check_s = 0.0  # This is a monotonic time.
@@ -116,11 +115,7 @@ class SegmentSender:
                     return _RETRY_S[0]  # Without a backoff, uploads resume as soon as it ends.
                 if segment and segment.after > previous.revision:
                     self._mark_skipped_changes(previous.revision, segment)
-                if (
-                    segment
-                    and segment.name not in self._uploaded_early
-                    and not self._upload_segment(segment)
-                ):
+                if segment and not self._upload_segment(previous, segment):
                     continue
             except HeroctlError as error:
                 self._record_upload_failure(error)
@@ -129,7 +124,6 @@ class SegmentSender:
             if segment is None:
                 return CHECK_INTERVAL_S
             self._newest = segment
-            self._uploaded_early.discard(segment.name)
             self._update_upload_progress_if_unchanged(previous, advance_progress(previous, segment))
         return None
 
@@ -163,29 +157,27 @@ class SegmentSender:
         parsed = parse_segment_name(segment.name)
         assert parsed is not None, segment.name
         marker = SkipMarker(get_segment_timeline(parsed), after, segment.after)
-        with suppress(StorageDenied):  # A store that forbids overwrites denies a retry.
-            self._storage.put_bytes(marker.name, b"")
+        upload_and_confirm(self._storage, marker.name, b"")
 
-    def _upload_segment(self, segment: SpooledSegment) -> bool:
-        """Upload a segment. Return False if the spool no longer has it.
+    def _upload_segment(self, previous: UploadedChanges, segment: SpooledSegment) -> bool:
+        """Upload a segment. Return False if the spool no longer has it, or if it is given up.
 
-        A store that forbids overwrites denies the retry of an upload whose response was lost, and
-        write-only credentials cannot check for the object. The segment is therefore considered
-        stored if the store accepts the newest segment and then denies this one again.
+        A segment that is given up becomes a gap in the progress, even if it may be stored. The
+        recovery point then does not rely on it, and the writer requests a snapshot.
         """
         if (data := self._spool.read(segment)) is None:
             return False
-        try:
-            self._storage.put_bytes(segment.name, data)
-        except StorageDenied:
-            newest = self._spool.segments[-1]
-            if newest == segment or (newest_data := self._spool.read(newest)) is None:
-                raise
-            self._storage.put_bytes(newest.name, newest_data)
-            self._uploaded_early.add(newest.name)
-            with suppress(StorageDenied):
-                self._storage.put_bytes(segment.name, data)
-        return True
+        if upload_and_confirm(self._storage, segment.name, data):
+            return True
+        log.warning(
+            "%s denies the upload of %s and does not confirm that it has it, so a new snapshot "
+            "is needed",
+            self.name,
+            segment.name,
+        )
+        after_gap = UploadedChanges(segment.revision, segment.revision, 0)
+        self._update_upload_progress_if_unchanged(previous, after_gap)
+        return False
 
     def _update_upload_progress_if_unchanged(
         self, previous: UploadedChanges, progress: UploadedChanges

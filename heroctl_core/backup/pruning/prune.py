@@ -31,7 +31,7 @@ from ...catalogue.records import (
 )
 from ...config.retention_policy import RetentionPolicy
 from ...crypto.keys import BackupKey
-from ...errors import ObjectMissing, StorageDenied
+from ...errors import ObjectMissing, PermissionMissing, StorageDenied
 from ...raft.interface import Replicator
 from ...state.rows import BACKUPS
 from ..conflicts.missed_writes import check_destination
@@ -346,7 +346,7 @@ class Retention:
                 timelines.ownership,
                 markers,
             )
-        except StorageDenied:
+        except PermissionMissing:
             if is_continuous:
                 raise
             return plan  # Without continuous backup, the credentials need not allow this listing.
@@ -426,8 +426,8 @@ class Retention:
             if self._policy.changes_days:
                 plan = self._add_segment_deletions_to_plan(plan, timelines)
         except StorageDenied as error:
-            if self._is_write_only:  # The bucket's lifecycle rules delete instead.
-                return Pruned(now_ms, 0)
+            if self._is_write_only and isinstance(error, PermissionMissing):
+                return Pruned(now_ms, 0)  # The bucket's lifecycle rules delete instead.
             return Pruned(now_ms, 0, f"nothing is deleted: {error}")
         if plan._awaits_policy_age and self._compute_policy_age().follows_pause:
             log.info("retention at %s waits after a pause in the backups", self.name)

@@ -19,7 +19,7 @@ from ...base.files import wrap_os_errors
 from ...catalogue.backup_records import Archive, Copy, CopyState, replace_archive_copy
 from ...catalogue.backups import Backups
 from ...catalogue.damage import DamageFinding
-from ...errors import Interrupted, ObjectMissing, StorageDenied, StorageError
+from ...errors import Interrupted, ObjectMissing, PermissionMissing, StorageDenied, StorageError
 from ...snapshot.archive import outline
 from ..continuous.spool import SpoolReader
 from ..inventory.catalog import Location
@@ -232,12 +232,12 @@ class Replacer:
 
     @contextmanager
     def _tolerate_source_errors(self) -> Iterator[None]:
-        """Continue without a source that fails. One that denies access will not offer a copy."""
+        """Continue without a source that fails. One that may not be read offers no copy."""
         try:
             yield
         except StorageError as error:
             log.info("cannot read a copy for a repair: %s", error)
-            self._has_unreachable_source |= not isinstance(error, StorageDenied | ObjectMissing)
+            self._has_unreachable_source |= not isinstance(error, PermissionMissing | ObjectMissing)
 
 
 def _confirm_recorded_copy(facts: RepairFacts, archive: Archive | None) -> Archive | None:

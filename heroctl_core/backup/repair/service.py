@@ -29,7 +29,7 @@ from ...catalogue.reads import wait_until_current
 from ...catalogue.records import DELETING
 from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
-from ...errors import FileFault, StorageDenied, StorageError
+from ...errors import FileFault, PermissionMissing, StorageError
 from ...raft.interface import Mode, Replicator
 from ..conflicts.other_histories import describe_other_history
 from ..health.safety import read_evidence
@@ -101,7 +101,7 @@ class SelfRepair:
         self._last_inputs, self._seen, is_troubled = inputs, {*findings}, True
         try:
             is_troubled = self._run_round(is_verifier=is_verifier)
-        except StorageDenied as error:  # This is expected with write-only credentials.
+        except PermissionMissing as error:  # This is expected with write-only credentials.
             log.debug("cannot verify the backups at %s: %s", self._name, error)
             is_troubled = False
         finally:

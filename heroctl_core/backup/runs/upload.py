@@ -24,6 +24,7 @@ from ...errors import (
     HeroctlError,
     Interrupted,
     ObjectMissing,
+    PermissionMissing,
     StorageDenied,
     StorageUnavailable,
 )
@@ -76,6 +77,7 @@ class SnapshotUploader:
         self._is_unavailable = False  # Whether the destination was unavailable in this round.
         # These snapshots may have arrived without a response.
         self._possibly_stored = set[str]()
+        self._accepted = set[str]()  # The destination accepted these, but has not confirmed them.
 
     @property
     def name(self) -> str:
@@ -152,8 +154,7 @@ class SnapshotUploader:
 
     def _upload_and_verify(self, archive: Archive, started_ms: int) -> Copy:
         """Upload a snapshot if it is missing, confirm it, and fully verify it if that is due."""
-        is_new = not self._is_already_stored(archive)
-        if is_new:
+        if not self._is_already_stored(archive):
             is_retry = archive.copies[self.name].error is not None
             self._collisions.check_before_upload(self.name, is_retry=is_retry)
             with self._measure_phase_duration("upload"):
@@ -162,11 +163,13 @@ class SnapshotUploader:
                 self._storage.put(
                     archive.name, source, build_metadata(outline(source)), self._count_sent_bytes
                 )
+            self._accepted.add(archive.name)
         try:
             check_copy_size_and_digest(self._storage, archive)
         except StorageDenied as error:
             # The credentials are write-only, but the destination checked the upload's digest.
-            if is_new:
+            if isinstance(error, PermissionMissing) and archive.name in self._accepted:
+                self._accepted.remove(archive.name)
                 log.info(
                     "backup %s is stored at %s, but cannot be read back to confirm it",
                     archive.name,
@@ -175,6 +178,10 @@ class SnapshotUploader:
                 return Copy(CopyState.OK, started_ms)
             log.warning("backup %s at %s cannot be confirmed: %s", archive.name, self.name, error)
             return Copy(CopyState.UNVERIFIED, started_ms, error=self._format_upload_error(error))
+        except (ObjectMissing, ArchiveError):
+            self._accepted.discard(archive.name)
+            raise
+        self._accepted.discard(archive.name)
         copy = Copy(CopyState.OK, started_ms, verified_ms=self._replicator.clock_ms())
         log.info("backup %s is stored at %s", archive.name, self.name)
         # The first copy shows that the destination returns what it is given, and self-repair reads
@@ -206,7 +213,9 @@ class SnapshotUploader:
             return True
         try:
             check_copy_size_and_digest(self._storage, archive)
-        except (ObjectMissing, StorageDenied, ArchiveError):
+        except StorageDenied:
+            return archive.name in self._accepted
+        except (ObjectMissing, ArchiveError):
             return False
         return copy.error is None or archive.name in self._possibly_stored
 

@@ -11,7 +11,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from ...config.model import Storage
-from ...errors import ObjectMissing, StorageDenied, StorageError, StorageUnavailable
+from ...errors import (
+    ObjectMissing,
+    PermissionMissing,
+    StorageDenied,
+    StorageError,
+    StorageUnavailable,
+)
 from ..naming.names import VERSION_SEPARATOR
 from ..naming.object_metadata import DIGEST
 from .base import (
@@ -132,14 +138,10 @@ class S3Storage:
         key = self._build_object_key_parameters(name)
         with self._translate_invalid_responses():
             try:
-                response = self._client.call("head_object", **key)
+                response = self._send_head_request(key)
             except ObjectMissing:
-                # A HEAD response does not say whether the bucket is missing, so check with a
-                # listing. A key that is limited to the prefix may not call head_bucket.
-                self._client.call("list_objects_v2", Prefix=self._config.prefix, MaxKeys=1)
+                self._check_bucket_exists()
                 raise
-            except StorageDenied as denied:
-                raise self._fetch_denial_reason_with_get(key) or denied from None
             version = response.get("VersionId", "null")
             return ObjectHead(
                 response["ContentLength"],
@@ -149,16 +151,41 @@ class S3Storage:
                 None if version == "null" else version,
             )
 
+    def _send_head_request(self, key: Mapping[str, str]) -> dict[str, Any]:
+        try:
+            return self._client.call("head_object", **key)
+        except StorageDenied as denied:
+            if reason := self._fetch_denial_reason_with_get(key):
+                raise reason from None
+            if isinstance(denied, PermissionMissing):
+                raise
+        # The GET was not denied, so the bare status stood for a transient error such as a timeout.
+        return self._client.call("head_object", **key)
+
+    def _check_bucket_exists(self) -> None:
+        """Raise StorageError unless the bucket can be listed.
+
+        A HEAD response does not say whether the object or the bucket is missing, and a proxy whose
+        server is down may answer every request with 404. A key that is limited to the prefix may
+        not call head_bucket.
+        """
+        try:
+            self._client.call("list_objects_v2", Prefix=self._config.prefix, MaxKeys=1)
+        except ObjectMissing as error:
+            text = f"{self.name}: the server answers a listing of the bucket with 404"
+            raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error
+
     def _fetch_denial_reason_with_get(self, key: Mapping[str, str]) -> StorageDenied | None:
         """Return the error for a GET of the object, if that is denied too.
 
         A HEAD response has no body, so only a GET can reveal a cause such as a spending cap.
+        Raises StorageUnavailable if that fails, because the cause is then unknown.
         """
         try:
             self._client.call("get_object", Range="bytes=0-0", **key)["Body"].close()
         except StorageDenied as denied:
             return denied
-        except StorageError:
+        except ObjectMissing:
             return None
         return None
 
@@ -213,8 +240,10 @@ class S3Storage:
         try:
             if any(self._list_objects_under_prefix(configured)):
                 return configured
-        except StorageDenied:  # The store refuses to list a prefix with two slashes.
-            return bare
+        except StorageDenied:
+            if "//" not in configured:  # Any other prefix could be listed as empty by mistake.
+                raise
+            return bare  # The store refuses to list a prefix with two slashes.
         first = next(self._list_objects_under_prefix(bare), None)
         try:
             if first is not None and self.head(first.name):

@@ -38,6 +38,7 @@ import botocore.session
 from botocore import exceptions as boto
 from botocore.config import Config
 from botocore.loaders import JSONFileLoader, Loader
+from botocore.parsers import ResponseParserError
 from botocore.utils import parse_timestamp
 
 from ...base.clock import add_clock_hint, is_certificate_date_error
@@ -56,7 +57,10 @@ from .s3_errors import (
     S3ErrorResponse,
     S3Failure,
     S3RetryPolicy,
+    classify_credential_failure,
     classify_error_response,
+    format_s3_error_response,
+    is_transient_response,
 )
 from .watchdog import report_activity
 
@@ -76,8 +80,25 @@ _NO_RESPONSE: Final = (
     boto.ResponseStreamingError,
     boto.IncompleteReadError,
 )
+_UNREACHABLE: Final = (boto.ConnectionError, boto.ReadTimeoutError)
 
 T = TypeVar("T")
+
+
+class _CredentialFailure(Exception):
+    """The standard AWS credentials could not be fetched or renewed, because of `cause`."""
+
+    def __init__(self, cause: Exception) -> None:
+        super().__init__()
+        self.cause = cause
+
+
+_REQUEST_ERRORS: Final = (
+    boto.BotoCoreError,
+    boto.ClientError,
+    ResponseParserError,
+    _CredentialFailure,
+)
 
 
 class _CompactFileLoader(JSONFileLoader):  # type: ignore[misc]
@@ -190,8 +211,10 @@ class S3Client:
             client = self._get_client()
             try:
                 result = request(client)
-            except (boto.BotoCoreError, boto.ClientError) as error:
+            except _REQUEST_ERRORS as error:
                 failure = self._classify_exception(operation, key, error)
+                if isinstance(error, _UNREACHABLE) and not self._retry_policy.retries_unreachable:
+                    raise failure.error from error
                 if failure.action is RetryAction.RENEW and self._refresh_credentials(client):
                     continue
                 if failure.action is not RetryAction.RETRY or not waits:
@@ -249,7 +272,10 @@ class S3Client:
         )
         self._check_ca_file_is_loadable()
         try:
-            client = _create_session().client(
+            session = _create_session()
+            if key_id is None and secret is None:
+                _mark_credential_failures(session.get_credentials())
+            client = session.client(
                 "s3",
                 region_name=config.region or provider.region,
                 endpoint_url=resolve_endpoint(config.provider, config.endpoint_url, config.region),
@@ -296,10 +322,16 @@ class S3Client:
 
     def _classify_exception(self, operation: str, key: str, error: Exception) -> S3Failure:
         name, url = self._config.name, f"s3://{self._config.bucket}/{key}"
+        if isinstance(error, _CredentialFailure):
+            return _classify_credential_exception(name, error.cause)
         if isinstance(error, boto.ClientError):
             return classify_error_response(
                 name, url, operation, _parse_error_response(error.response)
             )
+        if isinstance(error, ResponseParserError):
+            text = f"{name}: the server sent an invalid S3 response for {url}"
+            hint = "check endpoint_url and the proxy"
+            return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
         if isinstance(error, _NO_CREDENTIALS):
             text = f"{name}: there are no credentials for {url}"
             return S3Failure(StorageDenied(text, hint=NO_CREDENTIALS_HINT), RetryAction.RENEW)
@@ -369,6 +401,42 @@ def _create_session() -> Any:
     session = boto3.Session(botocore_session=core)
     core.register_component("data_loader", _MODEL_LOADER)
     return session
+
+
+def _mark_credential_failures(credentials: Any) -> None:
+    """Make the standard AWS credentials raise _CredentialFailure if they cannot be renewed.
+
+    botocore renews them while it signs a request, and each source fails with other exceptions.
+    Unmarked, they would end in a traceback, or a denial by STS would pass for the bucket's.
+    """
+    if credentials is None:
+        return
+    fetch = credentials.get_frozen_credentials
+
+    def fetch_or_raise() -> object:
+        try:
+            return fetch()
+        except _NO_CREDENTIALS:
+            raise
+        except Exception as error:
+            raise _CredentialFailure(error) from error
+
+    credentials.get_frozen_credentials = fetch_or_raise
+
+
+def _classify_credential_exception(storage: str, error: Exception) -> S3Failure:
+    is_transient = isinstance(error, (*_NO_RESPONSE, ResponseParserError))
+    if isinstance(error, boto.ClientError):
+        response = _parse_error_response(error.response)
+        reason = f"{error.operation_name} failed: {format_s3_error_response(response)}"
+        is_transient = is_transient_response(response)
+    elif isinstance(error, RuntimeError) and "expired" in str(error):
+        reason = "the temporary credentials have expired"
+    elif isinstance(error, boto.BotoCoreError | OSError):
+        reason = str(error)
+    else:  # The text of other errors may quote a token.
+        reason = f"their source returned invalid data ({type(error).__name__})"
+    return classify_credential_failure(storage, reason, is_transient=is_transient)
 
 
 def _parse_timestamp(text: str) -> datetime:

@@ -7,7 +7,7 @@ skew are considered too. This module performs no I/O.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
@@ -35,10 +35,12 @@ class S3RetryPolicy:
         idle_timeout_s: The maximum time without traffic, or None for the configured value. There is
             no limit while bytes flow.
         waits_s: The delay before each retry.
+        retries_unreachable: Whether to retry if the server cannot be reached or stays silent.
     """
 
     idle_timeout_s: float | None = None
     waits_s: tuple[float, ...] = (1.0, 2.0, 4.0, 8.0)
+    retries_unreachable: bool = True
 
 
 class RetryAction(Enum):
@@ -143,6 +145,7 @@ _NAMED_PERMISSION: Final = re.compile(r"not authorized to perform: (\w+:\w+)")
 _TRANSIENT_CODES: Final = frozenset(
     {"BadDigest", "XAmzContentSHA256Mismatch", "IncompleteBody", "RequestTimeout", "SlowDown"}
     | {"OperationAborted", "RequestTimeTooSkewed"}
+    | {"Throttling", "IDPCommunicationError"}  # STS sends these with the status 400.
 )
 _TRANSIENT_STATUSES: Final = frozenset({408, 429, *range(500, 600)}) - {501}
 KEY_HINT: Final = (
@@ -166,23 +169,41 @@ def classify_error_response(
         return S3Failure(StorageDenied(text, hint="set the clock: timedatectl set-ntp true"))
     if response.code == "NoSuchBucket":
         return S3Failure(StorageDenied(f"{prefix}: there is no such bucket", hint=NO_BUCKET_HINT))
-    if response.code in _MISSING_CODES or (
-        operation in _OPTIONAL_OPERATIONS and response.status in _UNSUPPORTED_STATUSES
-    ):
-        return S3Failure(ObjectMissing(f"{storage}: there is no {url}"))
     if response.code in _CREDENTIAL_ERRORS:
         error = StorageDenied(f"{prefix}: {_CREDENTIAL_ERRORS[response.code]}", hint=KEY_HINT)
         return S3Failure(error, RetryAction.RENEW)
     if _is_storage_full(response):
-        text = f"{prefix}: the destination is full ({_format_s3_error_response(response)})"
+        text = f"{prefix}: the destination is full ({format_s3_error_response(response)})"
         return S3Failure(StorageUnavailable(text, hint=FULL_HINT))
-    if response.code in _TRANSIENT_CODES or response.status in _TRANSIENT_STATUSES:
+    if is_transient_response(response):
         hint = "the request failed several times; check whether the provider reports an outage"
         return S3Failure(
-            StorageUnavailable(f"{prefix}: {_format_s3_error_response(response)}", hint=hint),
+            StorageUnavailable(f"{prefix}: {format_s3_error_response(response)}", hint=hint),
             RetryAction.RETRY,
         )
+    # This comes last, so that an expired token does not pass for a store without versions or locks.
+    if response.code in _MISSING_CODES or (
+        operation in _OPTIONAL_OPERATIONS and response.status in _UNSUPPORTED_STATUSES
+    ):
+        return S3Failure(ObjectMissing(f"{storage}: there is no {url}"))
+    # A proxy's error page has no S3 error code.
+    response = replace(response, code=response.code or str(response.status))
     return _classify_permanent_s3_failure(prefix, permission, response)
+
+
+def classify_credential_failure(storage: str, reason: str, *, is_transient: bool) -> S3Failure:
+    """Classify a failure to obtain credentials from the standard AWS sources, such as STS."""
+    text = f"{storage}: cannot get AWS credentials: {reason}"
+    if is_transient:
+        hint = "check the network, and whether the provider reports an outage"
+        return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
+    hint = "renew the standard AWS credentials, or set access_key_id and secret_access_key"
+    return S3Failure(StorageDenied(text, hint=hint), RetryAction.RENEW)
+
+
+def is_transient_response(response: S3ErrorResponse) -> bool:
+    """Check whether the same request is likely to succeed after a delay."""
+    return response.code in _TRANSIENT_CODES or response.status in _TRANSIENT_STATUSES
 
 
 def _classify_permanent_s3_failure(
@@ -194,7 +215,7 @@ def _classify_permanent_s3_failure(
     numeric error code therefore makes the client reload its credentials.
     """
     code_and_message = f"{response.code} {response.message}"
-    details = _format_s3_error_response(response)
+    details = format_s3_error_response(response)
     named = _NAMED_PERMISSION.search(response.message)
     for pattern, description, hint in _OTHER_DENIALS:
         if pattern.search(code_and_message):
@@ -219,7 +240,7 @@ def _is_storage_full(response: S3ErrorResponse) -> bool:
     return response.status == 507 or is_over_quota or "storage cap exceeded" in response.message
 
 
-def _format_s3_error_response(response: S3ErrorResponse) -> str:
+def format_s3_error_response(response: S3ErrorResponse) -> str:
     """Format a response's status, code and message as one line of limited length."""
     error_code, message = (
         " ".join(text.split())[:200] for text in (response.code, response.message)

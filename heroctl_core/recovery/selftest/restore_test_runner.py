@@ -42,6 +42,7 @@ from ...errors import (
     NotApplied,
     ObjectMissing,
     OutcomeUnknown,
+    PermissionMissing,
     RecoveryError,
     StorageDenied,
     WrongKey,
@@ -357,7 +358,7 @@ class RestoreTestRunner:
         skipped = [marker for each in store.list_skip_markers().values() for marker in each]
         for error in store.errors:
             # Without continuous backup, the credentials need not allow this listing.
-            if not isinstance(error, StorageDenied) or expected.revision > header.revision:
+            if not isinstance(error, PermissionMissing) or expected.revision > header.revision:
                 raise error
         listed = filter_segments_after_snapshot(listed, header)
         # The segments after a period without uploads continue the next snapshot, not this one.

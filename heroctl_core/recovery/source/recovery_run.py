@@ -322,6 +322,7 @@ class RecoveryRun:
                 RecoveryTarget(self._request.before, self._request.at_ms),
                 is_abandoned=is_abandoned,
                 is_in_cluster=self._has_cluster_requested_state(),
+                unreachable=self._catalog.errors,
             )
         self.possible_loss += (shortfall.error.message for shortfall in found)
         if is_abandoned:

@@ -33,7 +33,7 @@ from ...base.service import Service
 from ...catalogue.reads import check_type
 from ...config.model import Config, Storage
 from ...crypto.keys import BackupKey, load_key_file
-from ...errors import ArchiveError, HeroctlError, RecoveryError, StorageDenied, StorageError
+from ...errors import ArchiveError, HeroctlError, PermissionMissing, RecoveryError, StorageError
 from ...snapshot.archive import Outline, open_archive, outline
 from ...values.backups import ClusterPosition
 from ...values.timeline_ids import Lineage, list_ancestry
@@ -407,14 +407,14 @@ class BackupRepository(Service):
             The number of change segments that were downloaded.
 
         Raises:
-            StorageError: A destination did not answer. A denied listing is not an error, because
-                credentials need not allow it without continuous backup.
+            StorageError: A destination failed. A missing permission to list is not an error,
+                because credentials need not have it without continuous backup.
         """
         stored = Catalog(self._locations, self._cluster, self._keys, warn).segments
         header = outline(snapshot).manifest.header
         listed = stored.list_after(header.cluster_id, header.revision)
         for failure in stored.errors:
-            if not isinstance(failure, StorageDenied):
+            if not isinstance(failure, PermissionMissing):
                 raise failure
         if names := filter_segments_after_snapshot(listed, header):
             with wrap_os_errors(directory.parent):

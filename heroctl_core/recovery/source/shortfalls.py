@@ -14,7 +14,13 @@ from dataclasses import dataclass
 from ...backup.inventory.segments import get_segment_timeline
 from ...backup.naming.names import ArchiveName, SegmentName
 from ...backup.naming.timelines import StateQuery, Timeline, TimelinePoint
-from ...errors import HeroctlError, RecoveryError, StorageDenied, StorageError
+from ...errors import (
+    HeroctlError,
+    PermissionMissing,
+    RecoveryError,
+    StorageError,
+    StorageUnavailable,
+)
 from ...values.timeline_ids import shorten_id
 from .chain import RecoveryTarget
 from .request import RecoveryRequest
@@ -44,7 +50,7 @@ def find_unlisted_destinations(
     needed = {
         name: error
         for name, error in segment_errors.items()
-        if is_continuous or not isinstance(error, StorageDenied)
+        if is_continuous or not isinstance(error, PermissionMissing)
     }
     return {**needed, **snapshot_errors}
 
@@ -134,22 +140,30 @@ def refuse_older_state(
     *,
     is_abandoned: bool,
     is_in_cluster: bool = False,
+    unreachable: Collection[str] = (),
 ) -> None:
     """Raise the error of a shortfall, with a hint on how to get the state at `revision` instead.
 
     `is_in_cluster` means that the running cluster has the requested state, so nothing need be lost.
+    `unreachable` names the destinations that could not be listed at all. A request that fails at
+    any other one is likely to succeed later, so its hint does not offer --allow-older.
     """
     error = shortfall.error
     alternative = (
         "accept the loss with --allow-older, or name the newest state that can be reached: "
         f"{target.suggest_revision(revision)}"
     )
+    if isinstance(error, StorageUnavailable) and shortfall.destination not in unreachable:
+        alternative = (
+            "repeat this command later; only if the error persists, accept the loss and name the "
+            f"newest state that can be reached: {target.suggest_revision(revision)}"
+        )
     if is_abandoned:
         alternative = (
             f"choose a state from heroctl backup timeline; revision {revision} is from before a "
             "later restore, which may have abandoned it"
         )
-    is_write_only = shortfall.destination is not None and isinstance(error, StorageDenied)
+    is_write_only = shortfall.destination is not None and isinstance(error, PermissionMissing)
     can_backup_help = is_in_cluster and not is_write_only
     back_up = "store the running cluster's state: heroctl backup run" if can_backup_help else None
     hint = "; or ".join(filter(None, (error.hint, back_up, alternative)))

@@ -14,7 +14,7 @@ from heroctl_core.backup.naming.names import build_archive_name, build_segment_n
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.catalogue.records import COLLISIONS
-from heroctl_core.errors import StorageDenied, StorageError, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_node import CLUSTER
@@ -129,9 +129,15 @@ def test_unreachable_destination_is_checked_before_its_upload(node: CheckedNode,
 
 def test_write_only_destination_stops_nothing(node: CheckedNode) -> None:
     node.store_junk()
-    denied = StorageDenied("far: AccessDenied")
+    denied = PermissionMissing("far: AccessDenied")
     node.fail(list=denied, get=denied, head=denied)
     assert node.back_up().state is RunState.DONE and set(node.copies().values()) == {"ok"}
+
+
+def test_denied_listing_does_not_rule_out_a_collision(node: CheckedNode) -> None:
+    node.fail(list=StorageDenied("far: the credentials have expired"))
+    with pytest.raises(StorageDenied):
+        node.check.check("far")
 
 
 def test_name_of_an_unreadable_object_is_trusted_until_it_is_accepted(node: CheckedNode) -> None:

@@ -21,7 +21,7 @@ from heroctl_core.backup.conflicts.collisions import CHECK_INTERVAL_S
 from heroctl_core.backup.continuous import service, spool
 from heroctl_core.catalogue.backup_records import RunState
 from heroctl_core.catalogue.records import FLUSH
-from heroctl_core.errors import StorageDenied, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from tests.harness.memory_storage import MemoryStorage
 
 
@@ -150,6 +150,45 @@ def test_write_once_store_gets_all_segments_despite_lost_responses(node: Continu
     near.failures.clear()
     node.advance(60)
     assert node.ranges("near") == node.ranges("far")
+
+
+@pytest.mark.parametrize("is_write_only", [False, True])
+def test_denied_segment_does_not_count_as_stored(node: ContinuousNode, is_write_only: bool) -> None:
+    store_first_backup(node)
+    near, sender = node.changes["near"], node.senders["near"]
+    if is_write_only:
+        near.failures["head"] = PermissionMissing("near: AccessDenied")
+    stored = node.get_lag().sent_revision
+    put_bytes = near.put_bytes
+    denied: list[str] = []
+
+    def deny_one_object(name: str, data: bytes) -> None:
+        denied.append(name)
+        if name == denied[0]:
+            raise StorageDenied("near: 418 NeverHeardOf")
+        put_bytes(name, data)
+
+    vars(near)["put_bytes"] = deny_one_object
+    for name in "cde":
+        put(node, name)
+        node.advance(60)
+    assert node.get_lag().sent_revision <= stored
+    # Only an object that cannot be checked is given up.
+    assert is_snapshot_requested(node) == is_write_only
+    assert (sender.problem is None) == is_write_only
+
+
+def test_denial_of_every_upload_gives_up_no_segment(node: ContinuousNode) -> None:
+    store_first_backup(node)
+    near = node.changes["near"]
+    near.failures = dict.fromkeys(("put", "head"), PermissionMissing("near: AccessDenied"))
+    for name in "cde":
+        put(node, name)
+        node.advance(60)
+    del near.failures["put"]
+    node.advance(60)
+    assert node.ranges("near") == node.ranges("far")
+    assert not is_snapshot_requested(node)
 
 
 def test_nothing_more_is_sent_after_close(

@@ -17,7 +17,7 @@ from heroctl_core.base.clock import DAY_MS
 from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.backup_records import Copy, CopyState, replace_archive_copy
 from heroctl_core.config import model
-from heroctl_core.errors import StorageDenied, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from tests.harness.memory_storage import MemoryStorage
@@ -234,7 +234,7 @@ def test_write_only_destination_causes_no_warning(shop: Shop) -> None:
     shop.backups.change_archive(
         newest, partial(replace_archive_copy, "far", Copy(CopyState.OK, NOW_MS))
     )
-    storage.failures["list"] = StorageDenied("far: AccessDenied")
+    storage.failures["list"] = PermissionMissing("far: AccessDenied")
     shop.retention(storage).prune_due()
     assert shop.backups.pruned()["far"].warning is None
 

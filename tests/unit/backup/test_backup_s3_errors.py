@@ -90,6 +90,7 @@ def test_hint_for_a_rejected_access_key_names_the_shared_configuration() -> None
         (S3ErrorResponse(403, "AccessDenied"), PermissionMissing),
         (S3ErrorResponse(403, "Forbidden"), PermissionMissing),
         (S3ErrorResponse(401, "Unauthorized"), PermissionMissing),
+        (S3ErrorResponse(403, ""), PermissionMissing),
         (S3ErrorResponse(403, "403"), PermissionMissing),
         (S3ErrorResponse(403, "AccessDenied", f"{USER}kms:Decrypt on resource"), PermissionMissing),
         (S3ErrorResponse(403, "403", skew_s=3600), StorageDenied),
@@ -115,3 +116,12 @@ def test_timeouts_and_server_errors_are_retried(status: int, code: str) -> None:
     failure = classify_error_response("far", "s3://b/a", "put_object", response)
     assert isinstance(failure.error, StorageUnavailable)
     assert failure.action is RetryAction.RETRY
+
+
+@pytest.mark.parametrize("operation", ["list_object_versions", "get_object_retention"])
+@pytest.mark.parametrize("code", ["ExpiredToken", "RequestTimeout"])
+def test_failure_is_not_taken_for_a_store_without_versions_or_locks(
+    operation: str, code: str
+) -> None:
+    error = classify_error_response("far", "s3://b/a", operation, S3ErrorResponse(400, code)).error
+    assert isinstance(error, StorageDenied | StorageUnavailable)

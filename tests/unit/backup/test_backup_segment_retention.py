@@ -17,7 +17,7 @@ from heroctl_core.backup.pruning.segment_retention import (
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.backup_records import RetentionHold
-from heroctl_core.errors import StorageDenied, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.memory_storage import MemoryStorage
@@ -137,7 +137,7 @@ def test_listing_stops_at_the_first_retained_segment(shop: Shop) -> None:
 
 def test_segments_are_not_listed_without_continuous_backup(shop: Shop, far: MemoryStorage) -> None:
     changes = MemoryStorage("far")
-    changes.failures["list"] = StorageDenied("far: AccessDenied")
+    changes.failures["list"] = PermissionMissing("far: AccessDenied")
     retention = shop.retention(far, changes=changes)
     retention.prune_due()
     assert len(names_at(far)) == 5

@@ -27,7 +27,7 @@ from heroctl_core.catalogue.earlier_cluster import read_earlier_cluster
 from heroctl_core.catalogue.records import CONFLICT, ORIGIN
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
-from heroctl_core.errors import StorageDenied, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageUnavailable
 from heroctl_core.raft.interface import Generation
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.values.timeline_ids import format_timeline_id
@@ -226,7 +226,7 @@ def test_restore_records_nothing_if_a_destination_cannot_be_listed(
 ) -> None:
     leader.plant(leader.lineage, 70)
     leader.restore(monkeypatch)
-    leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
+    leader.stores["near"].failures["list"] = PermissionMissing("near: write-only")
     assert leader.back_up() == {}
 
 
@@ -244,7 +244,7 @@ def test_accept_older_ends_two_histories_although_the_clock_is_slow(leader: Lead
 
 def test_accept_older_advances_past_a_reverted_disk_or_without_a_listing(leader: Leader) -> None:
     leader.back_up()
-    leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
+    leader.stores["near"].failures["list"] = PermissionMissing("near: write-only")
     leader.back_up(accept_older=True)
     assert len(leader.advances) == 1
     del leader.stores["near"].failures["list"]
@@ -276,7 +276,7 @@ def test_retention_waits_for_a_complete_conflict_check(
 
 def test_write_only_destination_does_not_stop_retention_elsewhere(leader: Leader) -> None:
     expired = leader.back_up_with_one_expired()
-    leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
+    leader.stores["near"].failures["list"] = PermissionMissing("near: write-only")
     assert leader.open_retention().plan().deletes == (expired,)
 
 

@@ -19,7 +19,7 @@ from heroctl_core.catalogue.backup_records import (
     replace_archive_copy,
 )
 from heroctl_core.config.retention_policy import RetentionPolicy
-from heroctl_core.errors import StorageDenied, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
 from tests.harness.memory_storage import MemoryStorage
 
@@ -166,11 +166,23 @@ def test_copy_found_damaged_is_replaced_and_fully_verified(node: BackedUp) -> No
 
 def test_write_only_credentials_are_enough(node: BackedUp) -> None:
     far = node.stores["far"]
-    far.failures = dict.fromkeys(("head", "list", "get"), StorageDenied("far: denied"))
+    far.failures = dict.fromkeys(("head", "list", "get"), PermissionMissing("far: denied"))
     node.planner.run_due()
     node.store()
     assert node.copies()["far"] == "ok" and node.copy("far").is_unread
     assert node.copies()["near"] == "ok" and not node.copy("near").is_unread
+
+
+def test_expired_key_is_not_taken_for_a_write_only_one(node: BackedUp) -> None:
+    far = node.stores["far"]
+    far.failures["head"] = StorageDenied("far: the credentials have expired")
+    node.planner.run_due()
+    node.store()
+    assert node.copies()["far"] == "unverified"
+    far.failures = {"head": PermissionMissing("far: denied"), "put": DOWN}
+    node.clock.advance(3600)
+    node.store()
+    assert node.copies()["far"] == "ok"
 
 
 def test_discovered_copy_is_unverified_until_it_is_read(node: BackedUp) -> None:
@@ -179,7 +191,7 @@ def test_discovered_copy_is_unverified_until_it_is_read(node: BackedUp) -> None:
     found = partial(replace_archive_copy, "far", Copy(CopyState.UNVERIFIED, 1))
     node.backups.change_archive(node.newest.name, found)
     far = node.stores["far"]
-    far.failures = dict.fromkeys(("head", "list", "get"), StorageDenied("far: denied"))
+    far.failures = dict.fromkeys(("head", "list", "get"), PermissionMissing("far: denied"))
     node.store()
     assert node.copies()["far"] == "unverified"
     far.failures["put"] = DOWN

@@ -259,7 +259,7 @@ def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: Site)
     site.near.snapshots.failures["head"] = StorageUnavailable("near: no answer")
     with pytest.raises(StorageUnavailable, match="near: no answer") as refused:
         site.recover()
-    assert "--allow-older" in str(refused.value.hint)
+    assert "repeat this command" in str(refused.value.hint)
     assert site.recover(destination="far") == set()
     site.far.store_segment(site.cluster)
     assert site.recover() == {"a"}

@@ -13,6 +13,7 @@ from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_progress
 from heroctl_core.errors import (
     HeroctlError,
+    PermissionMissing,
     RecoveryError,
     StorageDenied,
     StorageError,
@@ -125,7 +126,10 @@ def test_unreadable_backup_is_named_and_needs_allow_older(
         getattr(site.far, fault).failures["list"] = error
     refusal = site.refuse(**target(site))
     assert type(refusal) is type(error) and name in refusal.message
-    assert "--allow-older" in str(refusal.hint) and (error.hint or "") in str(refusal.hint)
+    is_transient = isinstance(error, StorageUnavailable) and fault != "snapshots"
+    assert ("--allow-older" in str(refusal.hint)) != is_transient
+    assert ("repeat this command" in str(refusal.hint)) == is_transient
+    assert (error.hint or "") in str(refusal.hint)
     assert site.recover(**target(site), allow_older=True) == ""
     assert name in site.loss
 
@@ -157,7 +161,7 @@ def test_exact_target_and_other_destination_are_never_blocked(site: Site) -> Non
     site.write("a")
     at_ms, revision = site.cluster.machine.time_ms, site.cluster.machine.revision
     site.write("b")
-    site.near.snapshots.failures["list"] = StorageDenied("near: write-only")
+    site.near.snapshots.failures["list"] = PermissionMissing("near: write-only")
     for request in ({"at_ms": at_ms}, {"before": revision + 1}):
         assert (site.recover(**request), site.loss) == ("a", "")
     assert (site.recover(destination="far"), site.loss) == ("ab", "")
@@ -166,7 +170,7 @@ def test_exact_target_and_other_destination_are_never_blocked(site: Site) -> Non
 def test_only_the_latest_state_proceeds_beside_an_unreachable_destination(site: Site) -> None:
     site.add_near()
     site.write("a")
-    site.near.snapshots.failures["list"] = StorageDenied("near: write-only")
+    site.near.snapshots.failures["list"] = PermissionMissing("near: write-only")
     assert site.recover() == "a"
     assert site.loss.startswith("near: write-only; it may have writes after revision 3")
     assert "near" in site.refuse(at_ms=site.cluster.time_ms + HOUR_MS).message
@@ -182,8 +186,10 @@ def test_empty_mount_point_is_not_taken_for_a_complete_destination(site: Site) -
 
 def test_changes_need_not_be_listable_without_continuous_backup(site: Site) -> None:
     site.is_continuous = False
-    site.far.segments.failures["list"] = StorageDenied("far: denied")
+    site.far.segments.failures["list"] = PermissionMissing("far: denied")
     assert (site.recover(), site.loss) == ("", "")
+    site.far.segments.failures["list"] = StorageDenied("far: the credentials have expired")
+    assert "expired" in site.refuse().message
 
 
 @pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
@@ -286,7 +292,7 @@ def test_outage_does_not_decide_between_clusters_with_one_name(
 def test_backup_is_not_offered_for_a_destination_that_cannot_be_listed(
     unlisted: str | None, is_offered: bool
 ) -> None:
-    shortfall = Shortfall(StorageDenied("access denied"), unlisted)
+    shortfall = Shortfall(PermissionMissing("access denied"), unlisted)
     with pytest.raises(StorageDenied) as refusal:
         refuse_older_state(shortfall, 7, RecoveryTarget(), is_abandoned=False, is_in_cluster=True)
     assert ("heroctl backup run" in str(refusal.value.hint)) == is_offered
