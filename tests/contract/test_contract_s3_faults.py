@@ -466,3 +466,15 @@ def test_denied_listing_is_not_replaced_by_that_of_another_prefix(proxy: S3Fault
     proxy.plan_fault("list-type", Fault(status=400, code="ExpiredToken"))
     with pytest.raises(StorageDenied, match="expired"):
         list(S3Storage(proxy.server.storage(prefix="/x/"), FAST_RETRIES).list())
+
+
+def test_head_survives_a_timeout_without_an_error_code(proxy: S3Faults, storage: S3Storage) -> None:
+    storage.put_bytes("a", b"data")
+    proxy.plan_fault("^HEAD", Fault(status=400, code="RequestTimeout"))
+    assert storage.head("a").size_bytes == 4
+
+
+def test_404_for_every_request_is_no_missing_object(proxy: S3Faults, storage: S3Storage) -> None:
+    proxy.plan_fault("", Fault(status=404, body="404 page not found"), times=2)
+    with pytest.raises(StorageUnavailable, match="404"):
+        storage.head("a")

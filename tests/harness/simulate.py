@@ -15,6 +15,7 @@ check restores (tests/harness/simulated_backups.py). `--keys` simulates key chan
 extension calls (tests/harness/simulated_calls.py). `--rollouts` and `--without job-...` run the
 scheduler, agents and ingress writers (tests/harness/simulated_jobs.py). `--agreement` and
 `--operations` run the stages of `--backups` that use real nodes (tests/harness/simulated_site.py).
+`--requests` runs the stage in which requests to buckets fail (tests/harness/simulated_requests.py).
 `--majority` and `--without majority-...` keep a minority down while the members change
 (tests/harness/simulated_majority.py).
 """
@@ -49,9 +50,10 @@ from .simulated_keys import KeyWorld
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
 from .simulated_majority import MajorityWorld
+from .simulated_requests import RequestsModel
 from .simulator import DEFECTS, World
 from .weakened import WITHOUT, NodeComponents
-from .weakened_backups import BACKUPS_WITHOUT, OPERATIONS_WITHOUT, remove_rule
+from .weakened_backups import BACKUPS_WITHOUT, OPERATIONS_WITHOUT, REQUESTS_WITHOUT, remove_rule
 from .weakened_jobs import JOBS_WITHOUT, remove_job_rule
 from .weakened_locks import LOCKS_WITHOUT, LockRules
 from .weakened_majority import MAJORITY_WITHOUT, remove_majority_rule
@@ -64,7 +66,7 @@ FENCING: Final = "fencing"  # The safeguard that the generations simulation can 
 FILE_LOG_INTERVAL: Final = 5  # Every n-th seed uses real log files.
 _SNAPSHOTS_ONLY_INTERVAL: Final = 5
 _SITE_INTERVAL: Final = 8
-_SITE_WORLDS: Final = {1: "agreement", 2: "operations"}  # The key is the seed's remainder.
+_SITE_WORLDS: Final = {1: "agreement", 2: "operations", 3: "requests"}  # By the seed's remainder.
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,13 +165,25 @@ def run_locks(seed: int, without: str | None = None) -> Run:
 
 def run_backups(seed: int, without: str | None = None) -> Run:
     """Check the restores of one random backup history."""
+    return _run_backup_model(BackupModel, "backups", seed, without)
+
+
+def run_requests(seed: int, without: str | None = None) -> Run:
+    """Back up to buckets at which any request may fail."""
+    with patch("os.fsync", lambda _: None):
+        return _run_backup_model(RequestsModel, "requests", seed, without)
+
+
+def _run_backup_model(
+    kind: type[BackupModel | RequestsModel], world: str, seed: int, without: str | None
+) -> Run:
     with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory, remove_rule(without):
-        model, violation = BackupModel(seed, Path(directory)), None
+        model, violation = kind(seed, Path(directory)), None
         try:
             model.run()
         except DEFECTS as error:
             violation = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
-        return Run(seed, violation, model.stats, model.digest(), "backups")
+        return Run(seed, violation, model.stats, model.digest(), world)
 
 
 def run_site(world: str, seed: int, without: str | None = None) -> Run:
@@ -192,12 +206,12 @@ def run_site(world: str, seed: int, without: str | None = None) -> Run:
 
 
 def run_backups_and_site(seed: int, without: str | None = None) -> Run:
-    """Call `run_backups`, and for some seeds also `run_site`, which takes longer."""
+    """Call `run_backups`, and for some seeds also a stage that takes longer."""
     run = run_backups(seed, without)
     world = _SITE_WORLDS.get(seed % _SITE_INTERVAL)
     if run.violation is not None or world is None:
         return run
-    site_run = run_site(world, seed, without)
+    site_run = _WORLDS[world](seed, without)
     return replace(site_run, stats=run.stats + site_run.stats)
 
 
@@ -234,6 +248,7 @@ _WORLDS: Final[dict[str, Callable[..., Run]]] = {
     "backups": run_backups_and_site,
     "agreement": partial(run_site, "agreement"),
     "operations": partial(run_site, "operations"),
+    "requests": run_requests,
     "calls": run_calls,
     "rollouts": run_rollouts,
 }
@@ -262,7 +277,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--without",
         choices=sorted(
             {*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, *JOBS_WITHOUT, FENCING}
-            | {*OPERATIONS_WITHOUT, *MAJORITY_WITHOUT}
+            | {*OPERATIONS_WITHOUT, *REQUESTS_WITHOUT, *MAJORITY_WITHOUT}
         ),
         help="remove a safeguard",
     )
@@ -288,6 +303,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--operations", dest="world", action="store_const", const="operations",
         help="check that following the advice ends with a current backup",
+    )  # fmt: skip
+    parser.add_argument(
+        "--requests", dest="world", action="store_const", const="requests",
+        help="check that the recovery point holds whatever requests to a bucket fail",
     )  # fmt: skip
     parser.add_argument(
         "--calls", dest="world", action="store_const", const="calls",
@@ -322,6 +341,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     safeguard_world = "calls" if options.without in CALLS_WITHOUT else safeguard_world
     safeguard_world = "rollouts" if options.without in JOBS_WITHOUT else safeguard_world
     safeguard_world = "operations" if options.without in OPERATIONS_WITHOUT else safeguard_world
+    safeguard_world = "requests" if options.without in REQUESTS_WITHOUT else safeguard_world
     safeguard_world = "majority" if options.without in MAJORITY_WITHOUT else safeguard_world
     if safeguard_world == "backups" and options.world in _SITE_WORLDS.values():
         safeguard_world = options.world

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from typing import Final
 from unittest.mock import patch
 
 from heroctl_core.backup.conflicts import collisions
+from heroctl_core.backup.continuous import progress
+from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.health import safety
 from heroctl_core.backup.inventory import coverage, destination_records
 from heroctl_core.backup.inventory.authentication import Unproven
@@ -19,8 +21,9 @@ from heroctl_core.backup.naming.timelines import Timeline, TimelinePoint, is_sup
 from heroctl_core.backup.repair import rules as repair_rules
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.runs import scheduler
-from heroctl_core.backup.storage import watchdog
+from heroctl_core.backup.storage import s3_errors, watchdog
 from heroctl_core.backup.storage.watchdog import Watchdog
+from heroctl_core.errors import StorageDenied
 from heroctl_core.node.confirmation import Confirmer
 from heroctl_core.recovery.planning import confirmation_rules
 from heroctl_core.recovery.source import discovery, shortfalls
@@ -37,6 +40,29 @@ def _supersede_any_cluster(old: Timeline, new: Timeline) -> bool:
 
 def _supersede_despite_record(old: Timeline, new: Timeline) -> bool:
     return is_superseded(old, Timeline(tuple(replace(each, replaces={}) for each in new.points)))
+
+
+def _trust_repeated_denial(
+    sender: SegmentSender, _previous: object, segment: progress.SpooledSegment
+) -> bool:
+    """Count a segment as stored if it is denied twice while a newer one is accepted (0.8.0)."""
+    storage, spool = sender._storage, sender._spool
+    uploaded_early = vars(sender).setdefault("uploaded_early", set())
+    if segment in uploaded_early:
+        return True
+    if (data := spool.read(segment)) is None:
+        return False
+    try:
+        storage.put_bytes(segment.name, data)
+    except StorageDenied:
+        newest = spool.segments[-1]
+        if newest == segment or (newest_data := spool.read(newest)) is None:
+            raise
+        storage.put_bytes(newest.name, newest_data)
+        uploaded_early.add(newest)
+        with suppress(StorageDenied):
+            storage.put_bytes(segment.name, data)
+    return True
 
 
 def _return(value: object) -> Callable[..., object]:
@@ -113,8 +139,15 @@ OPERATIONS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] 
     "backup-overridden": (Confirmer, "_may_be_overridden", _return(False)),
 }
 
+# Only the simulation of failing requests needs these. Each restores a rule of release 0.8.0.
+REQUESTS_WITHOUT: Final[dict[str, tuple[object, str, object]]] = {
+    "backup-upload-evidence": (SegmentSender, "_upload_segment", _trust_repeated_denial),
+    "backup-failing-snapshot": (progress, "_FAILING_UPLOAD_WAIT_MS", (10**15, 10**15)),
+    "backup-retried-statuses": (s3_errors, "_TRANSIENT_STATUSES", {429, 500, 502, 503, 504}),
+}
+
 
 def remove_rule(name: str | None) -> AbstractContextManager[object]:
     """Return a context in which the named rule does not apply. None removes nothing."""
-    rules = BACKUPS_WITHOUT | OPERATIONS_WITHOUT
+    rules = {**BACKUPS_WITHOUT, **OPERATIONS_WITHOUT, **REQUESTS_WITHOUT}
     return nullcontext() if name is None else patch.object(*rules[name])
