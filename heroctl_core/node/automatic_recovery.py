@@ -7,6 +7,7 @@ destinations of a running node.
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 
 _READ_INTERVAL_S: Final = 5.0
 _POLL_S: Final = 0.05
+_CONFIRMATION_GRACE_S: Final = 15.0  # An automatic confirmation normally takes three seconds.
 _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
 _LOGGED_TOKENS_MAX: Final = 20
 
@@ -99,7 +101,14 @@ class AutomaticRecovery:
             HeroctlError: The node has stopped itself.
         """
         runtime = self._runtime
+        report_s = math.inf
+        is_reported = False
         while not self._is_settled():
+            # The node that was to confirm may be lost, or an operator may have forgotten to.
+            if (warning := runtime.status()._unconfirmed_warning) and not is_reported:
+                report_s = min(report_s, self._clock.monotonic_s() + _CONFIRMATION_GRACE_S)
+                if is_reported := self._clock.monotonic_s() >= report_s:
+                    log.warning("open() is waiting for the confirmation. %s", warning)
             if runtime.fault is not None:
                 raise runtime.fault
             if not self._thread.is_alive() and runtime.header is None:

@@ -16,6 +16,7 @@ import pytest
 from heroctl_cli import main
 from heroctl_core import Client, ControlPlane, connect, generate_key_file, restore
 from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.config.model import Api
 from heroctl_core.errors import ConfigError, NoLeader, NotApplied, UsageError
 from heroctl_core.node import automatic_recovery, confirmation, sign_writer
@@ -135,6 +136,7 @@ def test_holding_node_refuses_every_read_with_the_reason(
             lambda: node.acl.tokens.list(consistency="stale"),
             lambda: node.acl.anonymous(),
             lambda: node.extensions["flags"].get("dark", consistency="stale"),
+            lambda: node.locks.list(consistency="stale"),
             lambda: node.watch("settings/"),
             lambda: node.watches.rows("settings/"),
             lambda: node.snapshot.save(site.directory / "empty.tar.gz"),
@@ -215,6 +217,24 @@ def test_printed_commands_recover_members_with_new_addresses(
     assert main.run(resume.split()) == 0
     for node in nodes:
         assert wait(lambda node=node: node.settings.get("greeting")).value == "hello"  # type: ignore[misc]
+
+
+def test_open_blocks_until_a_manual_recovery_is_confirmed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(automatic_recovery, "_CONFIRMATION_GRACE_S", 0.0)
+    site.lose_standalone_node()
+    (site.bucket / SIGN).unlink()
+    (archive,) = site.bucket.glob("*.tar.gz")
+    socket = site.directory / "new" / "heroctl.sock"
+    opening = DaemonThreadPool(1, "open").submit(site.open, "new")
+    wait(lambda: "do not name their machines" in caplog.text and socket.exists())
+    with Client([f"unix:{socket}"]) as client:
+        client.snapshot.restore(archive, confirm_cluster="heroctl", force_bootstrap=True)
+    wait(lambda: "is waiting for the confirmation" in caplog.text)
+    assert not opening.done()
+    assert main.run(["cluster", "resume", "--others-destroyed", "--addr", f"unix:{socket}"]) == 0
+    assert opening.result(DEADLINE_S).status().raft.fencing == "serving"
 
 
 def test_turning_recover_on_keeps_a_restored_standalone_node_confirmed(

@@ -17,7 +17,8 @@ scheduler, agents and ingress writers (tests/harness/simulated_jobs.py). `--agre
 `--operations` run the stages of `--backups` that use real nodes (tests/harness/simulated_site.py).
 `--requests` runs the stage in which requests to buckets fail (tests/harness/simulated_requests.py).
 `--majority` and `--without majority-...` keep a minority down while the members change
-(tests/harness/simulated_majority.py).
+(tests/harness/simulated_majority.py). `--recover` and `--without recover-...` destroy and copy
+clusters that recover by themselves (tests/harness/auto_recovery/world.py).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -40,6 +42,9 @@ from unittest.mock import patch
 
 from heroctl_core.errors import HeroctlError
 
+from .auto_recovery.history import RecoveryHistory
+from .auto_recovery.weakened import RECOVERY_WITHOUT, remove_recovery_rule
+from .auto_recovery.world import RecoveryWorld
 from .invariants import Violation
 from .simulated_backups import BackupModel
 from .simulated_calls import CALLS_WITHOUT, build_world
@@ -67,6 +72,7 @@ FILE_LOG_INTERVAL: Final = 5  # Every n-th seed uses real log files.
 _SNAPSHOTS_ONLY_INTERVAL: Final = 5
 _SITE_INTERVAL: Final = 8
 _SITE_WORLDS: Final = {1: "agreement", 2: "operations", 3: "requests"}  # By the seed's remainder.
+_REAL_RECOVERY_INTERVAL: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +221,57 @@ def run_backups_and_site(seed: int, without: str | None = None) -> Run:
     return replace(site_run, stats=run.stats + site_run.stats)
 
 
+def run_recover(seed: int, without: str | None = None) -> Run:
+    """Run one history of a cluster that recovers by itself."""
+    world = RecoveryWorld(seed)
+    violation = None
+    with remove_recovery_rule(without), _silence_nodes():
+        try:
+            RecoveryHistory(world).run()
+        except (*DEFECTS, HeroctlError) as error:
+            violation = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
+    return Run(seed, violation, world.stats, world.digest(), "recover")
+
+
+def run_real_recovery(seed: int, without: str | None = None, episode: str | None = None) -> Run:
+    """Run one disaster on real nodes. No other thread of this process may work meanwhile."""
+    from .auto_recovery.real_nodes import RealNodeHistory  # This loads the command line.
+    from .simulated_site import open_site
+
+    stats = Counter[str]()
+    violation = None
+    with (
+        tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory,
+        remove_recovery_rule(without),
+    ):
+        try:
+            with open_site(f"{seed} site", Path(directory)) as site:
+                RealNodeHistory(site, Random(f"{seed} stage"), stats).run(episode)
+        except (*DEFECTS, HeroctlError) as error:
+            violation = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
+    return Run(seed, violation, stats, site.digest(), "recover")
+
+
+def run_recover_and_real_nodes(seed: int, without: str | None = None) -> Run:
+    """Call `run_recover`, and for some seeds also `run_real_recovery`, which takes longer."""
+    run = run_recover(seed, without)
+    if run.violation is not None or seed % _REAL_RECOVERY_INTERVAL != _REAL_RECOVERY_INTERVAL - 1:
+        return run
+    real_run = run_real_recovery(seed, without)
+    return replace(real_run, stats=run.stats + real_run.stats)
+
+
+@contextmanager
+def _silence_nodes() -> Iterator[None]:
+    """Drop the log of the nodes, unless `--trace` is given."""
+    is_traced = logging.getLogger("simulation").isEnabledFor(logging.INFO)
+    logging.disable(logging.NOTSET if is_traced else logging.CRITICAL)
+    try:
+        yield
+    finally:
+        logging.disable(logging.NOTSET)
+
+
 def run_rollouts(seed: int, without: str | None = None) -> Run:
     """Run jobs through one history of faults that end, and one of permanent failures."""
     first = run_job_history(JobWorld, seed, without)
@@ -251,6 +308,7 @@ _WORLDS: Final[dict[str, Callable[..., Run]]] = {
     "requests": run_requests,
     "calls": run_calls,
     "rollouts": run_rollouts,
+    "recover": run_recover_and_real_nodes,
 }
 
 
@@ -278,6 +336,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         choices=sorted(
             {*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, *JOBS_WITHOUT, FENCING}
             | {*OPERATIONS_WITHOUT, *REQUESTS_WITHOUT, *MAJORITY_WITHOUT}
+            | {*RECOVERY_WITHOUT}
         ),
         help="remove a safeguard",
     )
@@ -324,6 +383,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="check that every operation works while a minority stays down",
     )  # fmt: skip
     parser.add_argument(
+        "--recover", dest="world", action="store_const", const="recover",
+        help="check that lost clusters recover by themselves, and that copies do not",
+    )  # fmt: skip
+    parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
     parser.add_argument(
@@ -343,6 +406,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     safeguard_world = "operations" if options.without in OPERATIONS_WITHOUT else safeguard_world
     safeguard_world = "requests" if options.without in REQUESTS_WITHOUT else safeguard_world
     safeguard_world = "majority" if options.without in MAJORITY_WITHOUT else safeguard_world
+    safeguard_world = "recover" if options.without in RECOVERY_WITHOUT else safeguard_world
     if safeguard_world == "backups" and options.world in _SITE_WORLDS.values():
         safeguard_world = options.world
     world = options.world or ("" if options.without in {None, *WITHOUT} else safeguard_world)

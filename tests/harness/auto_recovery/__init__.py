@@ -1,0 +1,1 @@
+"""The simulation of `cluster.recover`. world.py describes it."""

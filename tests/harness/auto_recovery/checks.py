@@ -1,0 +1,75 @@
+"""The safety invariants of automatic recovery, judged from what really happened in the world."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from .buckets import StoredState
+from .machines import Process
+
+if TYPE_CHECKING:
+    from .world import RecoveryWorld
+
+# A node that has found no backups cannot know of new ones before its next reading.
+_UNNOTICED_S: Final = 10.0
+_SILENCE_S: Final = 90.0
+# A member that has run for less may have started in an outage, and not yet have written its sign.
+_STARTING_S: Final = 15.0
+
+
+class RecoveryChecks:
+    """Raises Violation through `RecoveryWorld.fail`."""
+
+    def __init__(self, world: RecoveryWorld) -> None:
+        self._world = world
+
+    def check_reads(self, process: Process) -> None:
+        """Check that an empty node refuses reads while a destination has backups."""
+        if not (process.is_empty and process.settings.recovers):
+            return
+        if process.generations.may_found_cluster:
+            self.check_no_backups(process, "answers reads as an empty cluster")
+        else:
+            self._world.stats["reads refused"] += 1
+
+    def check_no_backups(self, process: Process, action: str) -> None:
+        """Fail if the node had the chance to know of backups at one of its destinations."""
+        known_s = max(process.started_s, self._world.now_s - _UNNOTICED_S)
+        for bucket in process.buckets:
+            used_s = bucket.used_since_s
+            if used_s is not None and used_s <= known_s and not bucket.is_write_only:
+                name = process.machine.name
+                self._world.fail(f"empty state: {name} {action}, but {bucket.name} has backups")
+
+    def check_automatic_restore(self, process: Process, state: StoredState) -> None:
+        """Check the moment at which a node restores by itself."""
+        world = self._world
+        deployment = process.machine.deployment
+        subject = f"{process.machine.name} of {deployment.name} restored"
+        for bucket in deployment.readable_buckets:
+            if bucket.signed_s is None:
+                continue
+            if (age_s := world.now_s - bucket.signed_s) < _SILENCE_S:
+                world.fail(f"takeover: {subject} {age_s:g} s after a sign of life")
+        signed_s = max(bucket.signed_s or 0.0 for bucket in deployment.readable_buckets)
+        if state.time_ms > world.time_ms() - 1000 * (world.now_s - signed_s - _SILENCE_S):
+            world.fail(f"takeover: {subject} a cluster that ran on without recover")
+        if process.disk.has_seen_change:
+            world.fail(f"takeover: {subject} although it had seen the sign of life change")
+        self._check_no_cluster_runs(process, subject)
+        if any(machine.disk.header is not None for machine in deployment.machines):
+            world.fail(f"lost data: {subject} although a peer has data")
+        if state.is_damaged:
+            world.fail(f"lost data: {subject} a damaged state")
+        voters = set(world.clusters[state.lineage[-1][1]].voters)
+        if voters.isdisjoint(deployment.addresses):
+            world.fail(f"takeover: {subject} the backups of other machines")
+        world.stats[f"automatic restores of {deployment.name}"] += 1
+
+    def _check_no_cluster_runs(self, process: Process, subject: str) -> None:
+        world = self._world
+        for other in world.processes:
+            is_signing = other.settings.recovers and other.buckets == process.buckets
+            since_s = other.confirmed_s
+            if is_signing and since_s is not None and world.now_s - since_s > _STARTING_S:
+                world.fail(f"takeover: {subject} while {other.machine.deployment.name} runs")

@@ -1,0 +1,147 @@
+"""The edges of the rules of automatic recovery. The simulation covers whole histories."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from heroctl_core.backup.inventory.catalog import Location
+from heroctl_core.backup.naming.names import build_archive_name
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import Damaged, PermissionMissing, StorageDenied, WrongKey
+from heroctl_core.raft.generations.rules import PeerObservation, RuleInputs
+from heroctl_core.raft.members.membership import EMPTY
+from heroctl_core.raft.network.handshake import Hello, Relation
+from heroctl_core.recovery.automatic.destinations import read_destinations
+from heroctl_core.recovery.automatic.observations import (
+    DestinationReading,
+    LatestState,
+    SignHistory,
+    record_readings,
+)
+from heroctl_core.recovery.automatic.rules import (
+    PeerSurvey,
+    RecoveryAction,
+    RecoveryInputs,
+    decide_recovery,
+)
+from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign, seal_sign
+from heroctl_core.recovery.planning.confirmation_rules import (
+    DestinationListing,
+    has_destination_quorum,
+)
+from tests.harness.memory_storage import MemoryStorage
+
+KEY = BackupKey(bytes(32))
+SIGN = SignOfLife("abc-g1-r", ("a:1", "b:1"), 1_000_000)
+SIGNED = DestinationReading("main", True, b"sealed", SIGN)
+WRITE_ONLY = DestinationReading("drop", error=PermissionMissing("drop: access denied"))
+LATEST = LatestState(SIGN.timeline, SIGN.time_ms)
+
+
+def build_hello(name: str) -> Hello:
+    return Hello("shop", "", (), f"id-{name}", "nonce", name, f"{name}:1", KEY.key_id, expect=0)
+
+
+def build_inputs(peer: Hello | None = None) -> RecoveryInputs:
+    """Return the inputs of node a, which restores unless something is changed."""
+    seen = PeerObservation(peer or build_hello("b"), Relation.BOTH_EMPTY, 0.0)
+    situation = RuleInputs(build_hello("a"), (seen,), False, 100.0, False, False, 0.0, EMPTY)
+    return RecoveryInputs(PeerSurvey(situation, {"b": "b:1"}), [SIGNED], 90.0, latest=LATEST)
+
+
+def find_wait(inputs: RecoveryInputs) -> str:
+    decision = decide_recovery(inputs)
+    assert decision.action is RecoveryAction.WAIT and decision.hold is not None
+    return f"{decision.hold.reason}; {decision.hold.hint}"
+
+
+def test_restore_needs_the_whole_silence() -> None:
+    assert decide_recovery(build_inputs()).action is RecoveryAction.RESTORE
+    assert "silent for 90 s" in find_wait(replace(build_inputs(), silent_s=89.9))
+
+
+@pytest.mark.parametrize(
+    ("latest", "words"),
+    [
+        (replace(LATEST, timeline="abc-g2-s"), "the latest backup is of abc-g2-s"),
+        (replace(LATEST, time_ms=SIGN.time_ms + 90_001), "after its last sign of life"),
+        (replace(LATEST, claimed_timelines=("abc-g2-s",)), "an earlier recovery"),
+        (replace(LATEST, possible_loss=("a gap",)), "--allow-older"),
+    ],
+)
+def test_doubtful_state_is_left_to_an_operator(latest: LatestState, words: str) -> None:
+    assert words in find_wait(replace(build_inputs(), latest=latest))
+
+
+def test_half_of_the_old_voters_is_not_enough() -> None:
+    reading = replace(SIGNED, sign=replace(SIGN, voters=("a:1", "b:1", "c:1", "d:1")))
+    assert "other machines" in find_wait(replace(build_inputs(), readings=[reading]))
+
+
+def test_peer_that_is_being_restored_or_has_left_a_cluster_blocks_the_restore() -> None:
+    peer = build_hello("b")
+    assert "peer b is the one" in find_wait(build_inputs(replace(peer, suspended=True)))
+    assert "has left its cluster" in find_wait(build_inputs(replace(peer, left=(("m", "r"),))))
+
+
+def test_peer_without_recover_is_never_the_one_that_restores() -> None:
+    peer = replace(build_hello("b"), member_id="0", expect=2)
+    assert decide_recovery(build_inputs(peer)).action is RecoveryAction.RESTORE
+
+
+def test_only_a_write_only_destination_is_skipped() -> None:
+    inputs = replace(build_inputs(), readings=[WRITE_ONLY, SIGNED])
+    assert decide_recovery(inputs).action is RecoveryAction.RESTORE
+    assert "needs read access" in find_wait(replace(inputs, readings=[WRITE_ONLY]))
+    expired = DestinationReading("far", error=StorageDenied("far: the key has expired"))
+    assert "far cannot be read" in find_wait(replace(inputs, readings=[expired, SIGNED]))
+
+
+def test_skipped_destination_does_not_prevent_the_confirmation() -> None:
+    skipped = DestinationListing("drop", is_offsite=True, problem="denied", is_skipped=True)
+    assert has_destination_quorum([skipped, DestinationListing("main")])
+    assert not has_destination_quorum([skipped])
+
+
+def test_snapshots_that_can_only_be_listed_prevent_a_new_cluster() -> None:
+    snapshots = MemoryStorage("drop")
+    snapshots.put_bytes(build_archive_name("shop", "a" * 32, 1, 5, 10**12, "0" * 8), b"")
+    claims = MemoryStorage("drop")
+    claims.failures["get"] = PermissionMissing("drop: access denied")
+    empty = Location(MemoryStorage("new"), claims=MemoryStorage("new"))
+    locations = [Location(snapshots, claims=claims), empty]
+    readings = read_destinations(locations, "shop", [KEY])
+    assert "do not name their machines" in find_wait(replace(build_inputs(), readings=readings))
+    readings = read_destinations(locations, "other", [KEY])
+    assert (
+        decide_recovery(replace(build_inputs(), readings=readings)).action is RecoveryAction.FOUND
+    )
+
+
+def test_time_without_readings_is_not_silence() -> None:
+    history = record_readings(SignHistory(), [SIGNED], 0.0)
+    assert record_readings(history, [SIGNED], 5.0).silent_s == 5.0
+    assert record_readings(history, [SIGNED], 600.0).silent_s == 15.0
+
+
+def test_change_during_an_outage_is_noticed() -> None:
+    history = record_readings(SignHistory(), [SIGNED], 0.0)
+    history = record_readings(history, [DestinationReading("main", error=StorageDenied("no"))], 5.0)
+    assert record_readings(history, [replace(SIGNED, sealed=b"new")], 10.0).has_changed
+
+
+def test_disk_that_is_mounted_late_is_not_a_running_cluster() -> None:
+    history = record_readings(SignHistory(), [SIGNED, DestinationReading("disk")], 0.0)
+    assert not record_readings(history, [SIGNED, replace(SIGNED, name="disk")], 5.0).has_changed
+
+
+def test_sign_is_bound_to_its_key_and_cluster() -> None:
+    sealed = seal_sign(SIGN, "shop", KEY)
+    assert open_sign(sealed, "shop", [KEY]) == SIGN
+    assert b"a:1" not in sealed
+    with pytest.raises(WrongKey):
+        open_sign(sealed, "shop", [BackupKey(b"x" * 32)])
+    with pytest.raises(Damaged):
+        open_sign(sealed, "staging", [KEY])
