@@ -8,6 +8,7 @@ from functools import partial
 
 from ...backup.inventory.catalog import Location
 from ...backup.naming.names import parse_archive_name
+from ...backup.storage.base import BackupStorage
 from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.watchdog import Watchdog
 from ...crypto.keys import BackupKey
@@ -46,9 +47,7 @@ def read_destination(
     sealed: bytes | None = None
     has_snapshot = False
     try:
-        sealed = location.claims.read_start(build_sign_name(cluster), SIGN_BYTES_MAX)
-    except ObjectMissing:
-        pass
+        sealed = _read_sign(location.claims, build_sign_name(cluster))
     except PermissionMissing as error:
         denial = error
     try:
@@ -63,3 +62,16 @@ def read_destination(
         return replace(reading, sign=open_sign(sealed, cluster, keys))
     except ArchiveError as error:
         return replace(reading, sign_error=error)
+
+
+def _read_sign(claims: BackupStorage, name: str) -> bytes | None:
+    """Return the stored bytes of the sign, or None if there is none."""
+    try:
+        return claims.read_start(name, SIGN_BYTES_MAX)
+    except ObjectMissing:
+        return None
+    except PermissionMissing:
+        # S3 may deny reading a missing object to credentials that can list only their own prefix.
+        if any(listed.name == name for listed in claims.list()):
+            raise
+        return None

@@ -110,6 +110,7 @@ def test_snapshots_that_can_only_be_listed_prevent_a_new_cluster() -> None:
     snapshots.put_bytes(build_archive_name("shop", "a" * 32, 1, 5, 10**12, "0" * 8), b"")
     claims = MemoryStorage("drop")
     claims.failures["get"] = PermissionMissing("drop: access denied")
+    claims.failures["list"] = PermissionMissing("drop: access denied")
     empty = Location(MemoryStorage("new"), claims=MemoryStorage("new"))
     locations = [Location(snapshots, claims=claims), empty]
     readings = read_destinations(locations, "shop", [KEY])
@@ -118,6 +119,15 @@ def test_snapshots_that_can_only_be_listed_prevent_a_new_cluster() -> None:
     assert (
         decide_recovery(replace(build_inputs(), readings=readings)).action is RecoveryAction.FOUND
     )
+
+
+def test_denied_sign_counts_as_missing_only_if_a_listing_proves_it() -> None:
+    claims = MemoryStorage("main")
+    claims.failures["get"] = PermissionMissing("main: access denied")
+    location = Location(MemoryStorage("main"), claims=claims)
+    assert read_destinations([location], "shop", [KEY]) == [DestinationReading("main")]
+    claims.put_bytes("heroctl-shop.alive", b"sealed")
+    assert read_destinations([location], "shop", [KEY])[0].is_write_only
 
 
 def test_time_without_readings_is_not_silence() -> None:
