@@ -17,7 +17,6 @@ from typing import Any, Final
 from .backup.inventory.segments import SegmentStore
 from .backup.runs.save import unwrap_keyring
 from .backup.storage.directory import DirectoryStorage
-from .base.portable import raise_oom_score
 from .catalogue.backup_records import Check
 from .config.model import Cluster
 from .control_plane import ControlPlane
@@ -99,7 +98,6 @@ def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -
 def _main() -> None:
     with suppress(OSError):  # A seccomp filter may forbid this call; the test should run anyway.
         os.nice(_NICE)
-    raise_oom_score()  # If memory runs out, the live node must survive.
     request: dict[str, Any] = json.load(sys.stdin)
     try:
         keys = [load_key_file(path) for path in request["key_files"]]

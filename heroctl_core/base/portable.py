@@ -524,7 +524,7 @@ class WakeupChannel:
             os.close(self._read_fd)
 
 
-def raise_oom_score() -> None:
-    """Make this process the first that Linux kills when memory runs out. Elsewhere, do nothing."""
+def raise_oom_score(pid: int) -> None:
+    """Make a process the first that Linux kills when memory runs out. Elsewhere, do nothing."""
     with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")
+        Path(f"/proc/{pid}/oom_score_adj").write_text("1000")

@@ -18,6 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from ..base.hosts import find_interpreter
+from ..base.portable import raise_oom_score
 from ..catalogue.backup_records import Check
 from ..client.wire import parse_problem
 from ..errors import NodeFault
@@ -50,6 +51,9 @@ class ScratchProcess:
             stderr=subprocess.PIPE,
             text=True,
         )
+        # If memory runs out, the live node must survive. The child cannot do this itself, because
+        # its imports may already use up what is left.
+        raise_oom_score(self._process.pid)
         stdout, stderr = self._process.communicate(json.dumps(task, default=str))
         if self._process.returncode in _STOPPED:
             # systemd and Ctrl-C signal the node and its child together. The node must notice its

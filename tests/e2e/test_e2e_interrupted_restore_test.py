@@ -6,8 +6,10 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,21 +21,19 @@ from heroctl_core.config import model
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node import periodic_tasks, scratch_node
 from heroctl_core.recovery.selftest import restore_tests
-from tests.harness.polling import wait
+from tests.harness.polling import DEADLINE_S, wait
 
-# The real child process, which never receives its task.
-HELD_CHILD = "import os, runpy; os.dup2(os.pipe()[0], 0); runpy.run_module({!r}, None, '__main__')"
+HELD_CHILD = (sys.executable, "-c", "import signal; signal.pause()")
 
 
 @pytest.fixture
 def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[subprocess.Popen[str]]]:
-    """Hold every scratch process after its start, and collect them."""
+    """Replace every scratch process with one that never ends, and collect them."""
     started: list[subprocess.Popen[str]] = []
     popen = subprocess.Popen
 
-    def start_held(command: list[str], **options: object) -> subprocess.Popen[str]:
-        held = [sys.executable, "-c", HELD_CHILD.format(command[-1])]
-        started.append(popen(held, **options))  # type: ignore[call-overload]
+    def start_held(_command: list[str], **options: object) -> subprocess.Popen[str]:
+        started.append(popen(HELD_CHILD, **options))  # type: ignore[call-overload]
         return started[-1]
 
     monkeypatch.setattr(scratch_node.subprocess, "Popen", start_held)
@@ -70,15 +70,24 @@ def open_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], C
 
 
 def test_clean_stop_repeats_the_test_and_a_killed_child_does_not(
-    open_node: Callable[[], ControlPlane], children: list[subprocess.Popen[str]]
+    open_node: Callable[[], ControlPlane],
+    children: list[subprocess.Popen[str]],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    is_waiting = threading.Event()
+
+    class ObservedEvent(threading.Event):
+        def wait(self, timeout: float | None = None) -> bool:
+            is_waiting.set()
+            return super().wait(DEADLINE_S)
+
+    monkeypatch.setattr(scratch_node, "threading", SimpleNamespace(Event=ObservedEvent))
     with open_node() as node:
         [child] = wait(lambda: children)
         wait(lambda: Path(f"/proc/{child.pid}/oom_score_adj").read_text() == "1000\n")
         assert STARTED_TEST.read(node.backups) is not None
         os.kill(child.pid, signal.SIGTERM)  # systemd signals every process of the unit.
-        wait(lambda: child.returncode)
-        node.settings.put("still-running", 1)
+        wait(lambda: is_waiting.is_set() or node.backups.restore_tests())
     with open_node() as node:
         wait(lambda: len(children) == 2 or node.backups.restore_tests())
         assert not node.backups.restore_tests()
