@@ -108,6 +108,7 @@ def test_closed_backup_services_start_no_test(
         assert STARTED_TEST.read(node.backups) is None
 
 
+@pytest.mark.long
 def test_restored_state_does_not_wait_for_the_test_of_its_backup(
     open_node: Callable[[], ControlPlane], children: list[subprocess.Popen[str]], tmp_path: Path
 ) -> None:

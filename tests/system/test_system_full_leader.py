@@ -145,6 +145,7 @@ def test_leader_hands_over_only_after_a_snapshot_has_failed(cluster: Cluster) ->
     assert run_backup(cluster.nodes[cluster.find_leader()]).state is RunState.DONE
 
 
+@pytest.mark.long
 def test_three_full_disks_end_the_handovers_and_are_reported(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
