@@ -143,7 +143,8 @@ class SimulatedBucket:
             storage._cached_client = S3Client(config, _RETRY_POLICY)
             vars(storage._cached_client)["_create_client"] = lambda *_: client
             storages.append(storage)
-        return Location(*storages)
+        snapshots, segments = storages
+        return Location(snapshots, segments)
 
     def _handle_request(self, operation: str, *, is_write_only: bool, **request: Any) -> object:
         with self._lock:
