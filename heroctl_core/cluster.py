@@ -18,9 +18,9 @@ else:
 
         It offers the calls that both have: the resource services, `acl`, `extensions`,
         `transaction`, `submit`, `watch`, `lock`, `semaphore`, `elect`, `groups`, `task`, `control`,
-        `snapshot`, `backups`, `continuous_backup`, `restore_tests`, `members`, `audit`, `alerts`,
-        `rotation`, `status` and `within`. A type checker rejects anything that only one of them
-        has, such as the `actor` argument. `AsyncClient` has the same calls, except `control`.
+        `snapshot`, `backups`, `members`, `audit`, `alerts`, `rotation`, `status`, `address` and
+        `within`. A type checker rejects anything that only one of them has, such as the `actor`
+        argument. `AsyncClient` has the same calls, except `control`.
 
         ```python
         from heroctl_core import Cluster

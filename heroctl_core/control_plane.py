@@ -18,7 +18,7 @@ from .base.deadlines import check_timeout
 from .base.properties import atomic_cached_property
 from .base.service import attach_service, attach_services
 from .base.threads import is_library_thread
-from .catalogue.access_control.authorization import OPERATOR, Actor
+from .catalogue.access_control.authorization import OPERATOR, Actor, check_actor_type
 from .catalogue.time_limits import limit_calls
 from .errors import HeroctlError
 from .node.coordination import NodeCoordination
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from .backup.runs.save import SnapshotSaver as Saving
     from .backup.stored_archives import StoredBackups
     from .base.periodic import PeriodicRunner
+    from .catalogue.backup_actions import BackupCommands
     from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
@@ -217,6 +218,7 @@ class ControlPlane(NodeCoordination):
         self._sign_writer: SignWriter | None = None
         if config.cluster.recover:
             self._build_recovery_services(clock)
+        self.backups._open_commands = self._open_backup_commands
         attach_services(catalogue, self)
         attach_services(self, self)
 
@@ -480,6 +482,12 @@ class ControlPlane(NodeCoordination):
             retention=self._node_backups.get_retention_policy,
         )
 
+    def _open_backup_commands(self, actor: Actor) -> BackupCommands:
+        from .node.backup_commands import LocalBackupCommands  # This import loads the API's code.
+
+        check_actor_type(actor)
+        return LocalBackupCommands(self, actor, self._runtime.check_running)
+
     @atomic_cached_property
     def stored(self) -> StoredBackups:
         """The backups stored at the destinations and in this node's data directory."""
@@ -604,6 +612,19 @@ class ControlPlane(NodeCoordination):
             shared_config=self._shared_replica if self.config.cluster.shared else None,
             sign_warnings=() if self._sign_writer is None else self._sign_writer.warnings,
         )
+
+    def metrics_text(self, *, actor: Actor = OPERATOR) -> str:
+        """Return this node's own metrics in the Prometheus text format, as `/metrics` serves them.
+
+        The call does not wait for other nodes, and needs neither a quorum nor the HTTP API.
+
+        Args:
+            actor: The caller. Samples that name something that it may not see are left out.
+        """
+        from .server.monitoring import render_metrics_text
+
+        check_actor_type(actor)
+        return render_metrics_text(self, actor)
 
     @property
     def revision(self) -> int:

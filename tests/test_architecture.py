@@ -84,7 +84,12 @@ OFFLINE_CLI = (
 # declares public.
 PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*", "orchestration")
 # The CLI also shares these private modules with the core, because both are released together.
-SHARED_WITH_CLI = ("responses.*", "client.typed_api", "released_messages")
+SHARED_WITH_CLI = (
+    "responses.*",
+    "client.typed_api",
+    "client.blocking.backup_procedures",
+    "released_messages",
+)
 # The client's methods that take a path and return untyped JSON.
 RAW_CLIENT_METHODS = ("request", "get", "download", "upload", "stream_events")
 CLIENT_EXPRESSION = re.compile(r"(client|\b(within|connect\w*)\(.*\))$")

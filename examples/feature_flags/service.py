@@ -16,17 +16,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from aiohttp import web
 from flags import FLAGS, is_on
 
-from heroctl_core import CommandRejected, ControlPlane, HeroctlError, NodeFault, Rejected
+from heroctl_core import AsyncClient, ControlPlane, HeroctlError
 
 PEERS = ["127.0.0.1:7211", "127.0.0.1:7221", "127.0.0.1:7231"]
-PLANE = web.AppKey("plane", ControlPlane)
+CLIENT = web.AppKey("client", AsyncClient)
 routes = web.RouteTableDef()
 
 
 async def run_node(app: web.Application) -> AsyncIterator[None]:
     """Open the node at startup, and close it however the service stops."""
     number = int(os.environ["N"])
-    app[PLANE] = await asyncio.to_thread(
+    plane = await asyncio.to_thread(
         ControlPlane.open,
         data_dir=f"data/node-{number}",
         key_file="flags.key",
@@ -34,23 +34,21 @@ async def run_node(app: web.Application) -> AsyncIterator[None]:
         peers=PEERS,
         extensions=[FLAGS],
     )
-    yield
-    await asyncio.to_thread(app[PLANE].close)
+    with plane:
+        async with AsyncClient(plane.address) as app[CLIENT]:
+            yield
 
 
 async def end_watches(app: web.Application) -> None:
-    """Close all watches, because open streams would block the shutdown."""
-    app[PLANE].watches.close()
+    """Close the client, because the streams of its watches would block the shutdown."""
+    await app[CLIENT].close()
 
 
 async def write_flag(request: web.Request, percent: object) -> web.Response:
-    """Commit one write on a quorum, without blocking a thread."""
-    plane, payload = request.app[PLANE], json.dumps([request.match_info["name"], percent])
-    command = plane.extensions["flags"].call_command(payload.encode())
-    outcome = await asyncio.wrap_future(plane.submit(command))
-    if isinstance(outcome, Rejected):
-        raise CommandRejected(outcome.reason, outcome.message)
-    return web.json_response({"revision": outcome.revision})
+    """Commit one write on a quorum."""
+    payload = json.dumps([request.match_info["name"], percent])
+    written = await request.app[CLIENT].extensions["flags"].call(payload.encode())
+    return web.json_response({"revision": written.revision})
 
 
 @routes.put("/flags/{name}")
@@ -67,15 +65,15 @@ async def delete_flag(request: web.Request) -> web.Response:
 async def get_flag(request: web.Request) -> web.Response:
     """Read the flag from this node's memory, which works even without a quorum."""
     name, user = request.match_info["name"], request.query.get("user", "")
-    row = request.app[PLANE].extensions["flags"].get(name, consistency="stale")
+    row = await request.app[CLIENT].extensions["flags"].get(name, consistency="stale")
     return web.json_response({"on": is_on(row, name, user)})
 
 
 @routes.get("/flags")
 async def list_flags(request: web.Request) -> web.Response:
     """Return all flags at one revision that includes every acknowledged write."""
-    view = await asyncio.to_thread(request.app[PLANE].view)
-    return web.json_response({name: json.loads(row) for name, row in view.by_name("ext-flags")})
+    rows = await request.app[CLIENT].extensions["flags"].list()
+    return web.json_response({flag.name: json.loads(flag.row) for flag in rows})
 
 
 @routes.get("/changes")
@@ -83,22 +81,12 @@ async def stream_changes(request: web.Request) -> web.StreamResponse:
     """Stream this node's changes until the client disconnects or the service stops."""
     headers = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}  # for nginx
     response = web.StreamResponse(headers=headers)
-    loop, filled = asyncio.get_running_loop(), asyncio.Event()
-
-    def notify() -> None:
-        loop.call_soon_threadsafe(filled.set)
-
-    with request.app[PLANE].watches.open("ext-flags/", notify=notify) as watch:
+    async with await request.app[CLIENT].watch("ext-flags/") as watch:
         await response.prepare(request)  # The client misses no change after these headers.
-        while True:
-            filled.clear()
-            try:
-                for change in watch.take():
-                    line = f"event: {change.action}\nid: {change.cursor}\ndata: {change.name}\n\n"
-                    await response.write(line.encode())
-            except NodeFault:  # The service is stopping.
-                return response
-            await filled.wait()
+        async for change in watch:
+            line = f"event: {change.action}\nid: {change.cursor}\ndata: {change.name}\n\n"
+            await response.write(line.encode())
+    return response
 
 
 @web.middleware

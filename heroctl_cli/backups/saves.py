@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import shutil
 import sys
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, TYPE_CHECKING, BinaryIO, Final, cast
+from typing import IO, TYPE_CHECKING, BinaryIO, cast
 
 import click
 
@@ -18,15 +18,11 @@ from heroctl_core.base.files import AtomicFile, wrap_os_errors
 from heroctl_core.base.formatting import format_count
 from heroctl_core.base.user import find_temp_dir
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
+from heroctl_core.client.blocking import backup_procedures as procedures
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import (
-    Busy,
-    CommandRejected,
     Damaged,
     Interrupted,
-    NotApplied,
-    PartialCopy,
     Unreachable,
 )
 from heroctl_core.snapshot.archive import outline
@@ -44,10 +40,6 @@ if TYPE_CHECKING:
         SnapshotSummaryJson,
         UploadsJson,
     )
-
-_POLL_S: Final = 0.25
-_START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
-_STALL_TIMEOUT_S: Final = 60.0  # After half of this time, the leader starts another backup.
 
 
 def save_snapshot(
@@ -212,101 +204,22 @@ def verify_download(download: Download, descriptor: int) -> None:
 def run_backup(addr: str | None, *, accept_older: bool) -> None:
     with connection.connect(addr) as client:
         try:
-            started = _request_backup_run(client, accept_older=accept_older)
+            started = procedures.request_backup_run(
+                TypedApi(client), accept_older=accept_older, notify=output.print_notice
+            )
             backup_run = wait_for_backup_run(client, started["name"])
         except KeyboardInterrupt as interrupt:
             hint = "a backup that has already started will continue: see heroctl backup status"
             raise Interrupted("interrupted", hint=hint) from interrupt
     output.print_result(backup_run, text=lambda: _print_backup_run(backup_run))
-    check_all_copies_stored(backup_run)
-
-
-def _request_backup_run(client: Client, *, accept_older: bool) -> BackupRunJson:
-    """Request a new backup run, after waiting for any run in progress to finish.
-
-    A run in progress cannot be reused, because it may have started before the caller's last write.
-    """
-    progressed_s, announced = time.monotonic(), False
-    while True:
-        try:
-            return TypedApi(client).start_backup(accept_older=accept_older)
-        except Busy as busy:
-            try:
-                runs = TypedApi(client).list_backup_runs()["items"]
-            except CommandRejected:
-                raise busy from None
-            active = [run for run in runs if run["state"] == "running" and not run["stalled"]]
-            if active:
-                progressed_s = time.monotonic()
-                if not announced:
-                    output.print_notice(f"waiting for backup run {active[0]['name']} to finish")
-                announced = True
-            elif time.monotonic() - progressed_s > _START_TIMEOUT_S:
-                raise
-        time.sleep(_POLL_S)
+    procedures.check_all_copies_stored(backup_run)
 
 
 def wait_for_backup_run(client: Client, name: str) -> BackupRunJson:
     """Wait until each destination has stored the backup or failed, and return the run."""
     with progress.track_progress("backup") as bar:
-        return _poll_backup_run(client, name, bar)
-
-
-def check_all_copies_stored(backup_run: UploadsJson) -> None:
-    """Raise PartialCopy unless the backup run has copies and all of them are good.
-
-    A run has no copies if there was no quorum.
-    """
-    failed = [
-        destination for destination, copy in backup_run["copies"].items() if copy["state"] != "ok"
-    ]
-    if failed or not backup_run["copies"]:
-        detail = f": {backup_run['stalled']}" if backup_run["stalled"] else ""
-        raise PartialCopy(
-            "the backup was saved, but not stored at "
-            f"{', '.join(failed) or 'any destination'}{detail}",
-            hint="pending uploads are retried automatically: see heroctl backup status",
-        )
-
-
-def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -> BackupRunJson:
-    """Poll a backup run until no more progress is expected soon, and return it."""
-    # The last time at which the node reported that the run was active.
-    last_active_s = time.monotonic()
-    while True:
-        backup_run = TypedApi(client).get_backup_run(name)
-        state = backup_run["state"]
-        update_upload_progress(backup_run, bar)
-        if state == "failed":
-            problem = {
-                "reason": backup_run["reason"],
-                "detail": f"the backup failed: {backup_run['error']}",
-            }
-            raise parse_problem(problem)
-        if state == "done" and not any(map(_is_copy_uploading, backup_run["copies"].values())):
-            return backup_run
-        has_started = state in ("running", "done")
-        if has_started and not backup_run["stalled"]:
-            last_active_s = time.monotonic()
-        elif time.monotonic() - last_active_s > (
-            _STALL_TIMEOUT_S if has_started else _START_TIMEOUT_S
-        ):
-            if state == "done":
-                return backup_run
-            raise _build_stalled_run_error(backup_run)
-        time.sleep(_POLL_S)
-
-
-def _build_stalled_run_error(backup_run: BackupRunJson) -> NotApplied:
-    """Return the error for a backup run that did not start or has stalled."""
-    if backup_run["stalled"]:
-        hint = "the next leader will run the backup automatically: see heroctl status"
-        return NotApplied(f"there is no backup yet: {backup_run['stalled']}", hint=hint)
-    return NotApplied(
-        f"no leader started backup run {backup_run['name']} within {_START_TIMEOUT_S:g} s",
-        hint="backups do not start while the cluster is UNCONFIRMED or PAUSED (see heroctl "
-        "status), or unless backup.enabled is true",
-    )
+        on_progress = partial(update_upload_progress, bar=bar)
+        return procedures.wait_for_backup_run(TypedApi(client), name, on_progress=on_progress)
 
 
 def update_upload_progress(backup_run: BackupRunJson, bar: progress.ProgressCounter) -> None:
@@ -316,15 +229,12 @@ def update_upload_progress(backup_run: BackupRunJson, bar: progress.ProgressCoun
     """
     size, all_copies = backup_run["size_bytes"], backup_run["copies"].items()
     copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL_PREFIX)]
-    if size is None or any(_is_copy_uploading(c) and c["sent_bytes"] is None for c in copies):
+    uploading = filter(procedures.is_copy_uploading, copies)
+    if size is None or any(copy["sent_bytes"] is None for copy in uploading):
         return
     bar.set_total(size * len(copies))
     stored = sum(size if copy["state"] == "ok" else copy["sent_bytes"] or 0 for copy in copies)
     bar(stored - bar.done)
-
-
-def _is_copy_uploading(copy: CopyJson) -> bool:
-    return copy["state"] == "pending" and copy["error"] is None
 
 
 def _print_backup_run(backup_run: BackupRunJson) -> None:

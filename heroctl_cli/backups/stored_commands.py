@@ -11,6 +11,7 @@ import click
 
 from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, format_size, shell_quote
+from heroctl_core.catalogue.backup_results import iter_status_warnings
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable, UsageError
 
@@ -310,18 +311,8 @@ def show_backup_status(addr: str | None) -> int:
     """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
         report = TypedApi(client).get_backup_status()
-    if report["next_run"] is None:
-        output.warn("automatic backups are off: backup.enabled is false on this node")
-    for destination, pruned in report["retention"].items():
-        if pruned["warning"]:
-            output.warn(f"retention at {destination}: {pruned['warning']}")
-    for newest in report["snapshots"][:1]:
-        for destination, error in newest["errors"].items():
-            output.warn(f"the newest snapshot at {destination}: {error}")
-    backup_lag = report.get("exposure")
-    for destination, lag in backup_lag["destinations"].items() if backup_lag else ():
-        if lag["problem"]:
-            output.warn(f"continuous backup to {destination}: {lag['problem']}")
+    for warning in iter_status_warnings(report):
+        output.warn(warning)
     output.print_result(report, text=lambda: _print_backup_status(report))
     return 0 if report["holds"] else PartialCopy.exit_code
 

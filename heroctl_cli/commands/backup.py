@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
 from heroctl_core import Client
+from heroctl_core.client.blocking import backup_procedures as procedures
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
-    DrillFailed,
     DrillNoVerdict,
-    HeroctlError,
-    PartialCopy,
     Unreachable,
     UsageError,
 )
@@ -29,7 +25,7 @@ from ..terminal.sections import SectionedGroup
 from .backup_doctor import diagnose_backups
 
 if TYPE_CHECKING:
-    from heroctl_core.responses.backups import RestoreTestJson
+    from heroctl_core.responses.backups import PositionJson, RestoreTestJson
 
 
 @click.command("flush", help="Store pending changes at every destination now.")
@@ -38,43 +34,19 @@ def flush_changes(addr: str | None) -> None:
     """Upload pending changes. Exit with code 10 if a destination is still behind."""
     with connection.connect(addr) as client:
         position = wait_for_node(client, TypedApi.flush_backup)
-        collision = _describe_collision(client) if position["behind"] else None
-    unchecked = position.get("unchecked", {})
-
-    def print_stored_revisions() -> None:
-        for name, revision in position["stored"].items():
-            state = "not checked" if name in unchecked else "up to date"
-            state = "behind" if name in position["behind"] else state
-            output.print_line(f"{name}: {state}, stored up to revision {revision}")
-
-    output.print_result(position, text=print_stored_revisions)
-    for name, reason in unchecked.items():
-        output.warn(f"{name} acknowledged the uploads, but its contents were not checked: {reason}")
-    if position["behind"]:
-        raise PartialCopy(
-            f"some changes are not stored at {', '.join(position['behind'])}",
-            hint=collision
-            or "find the cause with heroctl backup doctor; if objects were lost, run heroctl "
-            "backup verify and heroctl backup run; if the cluster is paused, run heroctl cluster "
-            "resume",
-        )
+        output.print_result(position, text=lambda: _print_stored_revisions(position))
+        for name, reason in position.get("unchecked", {}).items():
+            output.warn(
+                f"{name} acknowledged the uploads, but its contents were not checked: {reason}"
+            )
+        procedures.check_all_changes_stored(TypedApi(client), position["behind"])
 
 
-def _describe_collision(client: Client) -> str | None:
-    """Return the collision that stops all uploads and its ways out, if the status shows one."""
-    with suppress(HeroctlError):  # The flush's own result decides the exit code.
-        for alert in TypedApi(client).get_status()["alerts"]:
-            if alert["name"] == "changes_wrong":
-                return f"{alert['text']}; {alert['action']}"
-    return None
-
-
-_POLL_S: Final = 0.25
-_TEST_LOST_AFTER_S: Final = 60.0
-_TEST_LOST_HINT: Final = (
-    "a restore test ends when its node stops: look for a result with heroctl backup test "
-    "--history, or start another with heroctl backup test --run"
-)
+def _print_stored_revisions(position: PositionJson) -> None:
+    for name, revision in position["stored"].items():
+        state = "not checked" if name in position.get("unchecked", {}) else "up to date"
+        state = "behind" if name in position["behind"] else state
+        output.print_line(f"{name}: {state}, stored up to revision {revision}")
 
 
 @click.command("test", help="Show the result of the latest restore test, or run one.")
@@ -105,12 +77,7 @@ def show_or_run_restore_test(
     newest = results[0]
     output.print_result(newest, text=lambda: _print_restore_test(newest))
     restores.write_report(report, newest["evidence"])
-    if newest["verdict"] == "failed":
-        raise DrillFailed(
-            "the backup failed the restore test", hint="create a new backup: heroctl backup run"
-        )
-    if newest["verdict"] != "passed":
-        raise DrillNoVerdict(f"the restore test was inconclusive: {newest['error']}")
+    procedures.check_restore_test_passed(newest)
 
 
 def _run_restore_test(client: Client, addr: str | None) -> list[RestoreTestJson]:
@@ -119,28 +86,13 @@ def _run_restore_test(client: Client, addr: str | None) -> list[RestoreTestJson]
     output.print_notice("downloading, restoring and checking the newest remote copy")
     try:
         # Only the node that runs the test knows whether it is still running.
-        with connection.connect(addr, timeout_s=_TEST_LOST_AFTER_S, only=client.address) as node:
-            return _wait_for_restore_test(node, name)
+        node = connection.connect(addr, timeout_s=procedures.TEST_LOST_AFTER_S, only=client.address)
     except Unreachable as error:
-        error.hint = _TEST_LOST_HINT
+        error.hint = procedures.TEST_LOST_HINT
         raise
-
-
-def _wait_for_restore_test(node: Client, name: str) -> list[RestoreTestJson]:
-    last_seen_s = time.monotonic()
-    while True:
-        tests = TypedApi(node).list_backup_tests()
-        if results := [item for item in tests["items"] if item["name"] == name]:
-            return results
-        if tests.get("running", name) == name:  # A node before 0.8.0 does not report this.
-            last_seen_s = time.monotonic()
-        # Behind a load balancer, some responses may come from other nodes.
-        elif time.monotonic() - last_seen_s > _TEST_LOST_AFTER_S:
-            raise DrillNoVerdict(
-                f"the restore test has no result, and the node at {node.address} is not running it",
-                hint=_TEST_LOST_HINT,
-            )
-        time.sleep(_POLL_S)
+    with node:
+        description = f"the node at {node.address}"
+        return [procedures.wait_for_restore_test(TypedApi(node), name, node=description)]
 
 
 def _print_restore_test_history(results: Sequence[RestoreTestJson]) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from heroctl_core.base.formatting import format_size
+from heroctl_core.client.blocking.backup_procedures import check_all_copies_stored
 from heroctl_core.errors import UsageError
 from heroctl_core.snapshot.archive import open_archive, outline
 
@@ -74,7 +75,7 @@ def _save_snapshot(
     )
     _print_save_result(file, summary, time.monotonic() - started)
     if upload:
-        saves.check_all_copies_stored({"copies": summary["copies"], "stalled": summary["stalled"]})
+        check_all_copies_stored({"copies": summary["copies"], "stalled": summary["stalled"]})
 
 
 def _print_save_result(file: str, summary: SnapshotSummaryJson, duration_s: float) -> None:

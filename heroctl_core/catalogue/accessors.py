@@ -41,7 +41,7 @@ class CatalogueParts(ResourceServices):
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """Submit a command without waiting for its outcome, for pipelining and asyncio.
+        """Submit a command without waiting for its outcome, so that writes can overlap.
 
         This is thread-safe. It blocks only for an access control command from an actor other than
         the operator, which needs a linearizable read first.

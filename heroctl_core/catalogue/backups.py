@@ -11,12 +11,12 @@ from typing import Any, Final, TypeVar
 
 from ..base.clock import is_future_dated
 from ..base.codec import pack_canonical, unpack
-from ..base.service import Service
 from ..errors import CommandRejected
 from ..state.cluster_commands import DeleteBackupRecord, PutBackupRecord
 from ..state.rows import BACKUPS
 from ..values.alerts import Acknowledgement
 from .access_control.authorization import LEADER, Actor
+from .backup_actions import BackupActions
 from .backup_records import (
     Archive,
     Pruned,
@@ -48,10 +48,10 @@ NEW_MEMBER_MS: Final = 3_600_000  # How long `MEMBERS` and its alert call a memb
 _MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 
 
-class Backups(Service):
-    """The cluster's backup history, read from this node's local state.
+class Backups(BackupActions):
+    """Backup runs, flushes and restore tests, and their history. Thread-safe.
 
-    Reads do not wait for a quorum, so they also work without one. Thread-safe.
+    The history comes from this node's local state, so reading it works without a quorum.
     """
 
     def __init__(self, writer: CommandWriter, reader: StateReader) -> None:

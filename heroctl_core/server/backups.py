@@ -79,6 +79,10 @@ def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
     result, the lag of continuous backup, the recovery point and the known damage.
     """
+    return build_backup_status(node, actor)
+
+
+def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     overview, schedule = node.stored.overview(actor=actor).to_json(), node.planned.timetable()
     status, damage = node.status(), list_damage(node.backups)
     lag, point = status.outlook, status.recovery_point
@@ -268,6 +272,10 @@ def prune_backups(
 @operation("GET /v1/backup/tests")
 def list_backup_tests(node: ApiNode, actor: Actor) -> RestoreTestListJson:
     """List the recorded restore tests, newest first, and name the one running on this node."""
+    return build_restore_test_list(node, actor)
+
+
+def build_restore_test_list(node: ApiNode, actor: Actor) -> RestoreTestListJson:
     cluster = node.status().cluster
     items = [serialize_restore_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
     return {"kind": "restore test", "items": items, "running": node.restore_tests._running_name}

@@ -83,6 +83,11 @@ def require_token_for_metrics(route: Route) -> Route:
 
 
 def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
+    return ApiReply(render_metrics_text(node, actor).encode(), content_type=metrics.CONTENT_TYPE)
+
+
+def render_metrics_text(node: ApiNode, actor: Actor) -> str:
+    """Return the metrics that `actor` may see, in the Prometheus text format."""
     node_status, now_ms = node.status(), SystemClock().time_ms()
     locations = list_active_locations(
         node_status.destinations, (member.name for member in node_status.raft.members)
@@ -103,5 +108,4 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
             "jobs": lambda: metrics.collect_job_metrics(node.jobs.list_managed_statuses()),
         }
     )
-    text = metrics.render_exposition(node_status, extra_metrics, actor)
-    return ApiReply(text.encode(), content_type=metrics.CONTENT_TYPE)
+    return metrics.render_exposition(node_status, extra_metrics, actor)

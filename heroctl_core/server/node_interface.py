@@ -84,7 +84,7 @@ class SnapshotInterface(Protocol):
 class RestoreReportInterface(Protocol):
     """The result of a restore or of its dry run."""
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> Mapping[str, Any]:
         """Return the report as a JSON object."""
 
 

@@ -172,7 +172,7 @@ def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Jso
         directory = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
     with directory as path:
         archive = node.repository.fetch(name, Path(path))
-        return node.lifecycle.restore_online(archive, options, actor).to_json()
+        return dict(node.lifecycle.restore_online(archive, options, actor).to_json())
 
 
 def export_backed_up_state(

@@ -350,7 +350,7 @@ SERVICES: Final = (
 )
 # These methods work on a node's own memory or threads, or build commands for its `submit`.
 NODE_ONLY: Final = {
-    "": "open reload serve view",
+    "": "metrics_text open reload serve view wait",
     "acl": "anonymous authenticate bootstrap catch_up recognise reset time_ms warnings who",
     "acl.policies": "put_command",
     "acl.roles": "put_command",

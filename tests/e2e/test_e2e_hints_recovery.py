@@ -67,7 +67,7 @@ def test_recovery_with_the_nodes_own_key_proves_no_copy(node: SiteMachine) -> No
 def test_run_before_the_confirmation(
     site: OperatedSite, node: SiteMachine, new: SiteMachine
 ) -> None:
-    site.constants["heroctl_cli.backups.saves._START_TIMEOUT_S"] = 0.5
+    site.constants["heroctl_core.client.blocking.backup_procedures._START_TIMEOUT_S"] = 0.5
     node.kill()
     recover(new)
     with new.operate() as operator:

@@ -119,7 +119,7 @@ def test_recovery_that_needs_a_former_version(tmp_path_factory: pytest.TempPathF
 
 def test_run_that_is_already_requested(site: OperatedSite) -> None:
     site.create_cluster().kill()
-    site.constants["heroctl_cli.backups.saves._START_TIMEOUT_S"] = 0.1
+    site.constants["heroctl_core.client.blocking.backup_procedures._START_TIMEOUT_S"] = 0.1
     new = site.add_machine()
     new.must(*new.recover_command, *YES)
     new.start()

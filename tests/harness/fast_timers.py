@@ -30,7 +30,7 @@ def _find_no_due_test(*_: object) -> None:
 # These only set how soon something happens. Hourly checks keep their interval, so that a hint
 # which works only after an hour fails its test.
 SHORT_INTERVALS: Final[Mapping[str, object]] = {
-    "heroctl_cli.backups.saves._POLL_S": 0.1,
+    "heroctl_core.client.blocking.backup_procedures._POLL_S": 0.1,
     "heroctl_core.backup.runs.scheduler._INTERVAL_S": 0.1,
     "heroctl_core.backup.runs.scheduler._RETRY_S": 1.0,
     "heroctl_core.backup.runs.upload.retry_after_ms": partial(retry_after_ms, waits_ms=(500, 1000)),

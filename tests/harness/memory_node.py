@@ -37,6 +37,7 @@ from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
+from heroctl_core.node.backup_commands import LocalBackupCommands
 from heroctl_core.node.config_check import check_config_file
 from heroctl_core.node.doctor import Doctor
 from heroctl_core.node.key_change import KeyChange
@@ -212,6 +213,7 @@ class MemoryNode(CatalogueParts):
         self.continuous_backup = ContinuousBackup(
             self.replicator, self.backups, lambda: None, clock
         )
+        self.backups._open_commands = lambda actor: LocalBackupCommands(self, actor, lambda: None)
         self.repository = BackupRepository(
             [Location(self.far, self.changes)],
             CLUSTER,

@@ -4,18 +4,27 @@
 from __future__ import annotations
 
 import builtins
+import math
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from time import monotonic
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.files import AtomicFile, wrap_os_errors
 from ...catalogue import backup_records as records
 from ...catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
+from ...catalogue.backup_results import (
+    BackupResult,
+    BackupStatus,
+    parse_backup_result,
+    parse_backup_status,
+    parse_test_result,
+)
 from ...catalogue.values import (
+    check_type,
     parse_path_argument,
     validate_confirm_cluster,
     validate_not_ours,
@@ -25,8 +34,14 @@ from ...errors import CommandRejected, NodeFault, NotAnArchive, NotApplied, Usag
 from ...limits import TRANSFER_TIMEOUT_S
 from ...values.backups import ClusterPosition, Snapshot
 from ..documents import RemoteRestoreReport, parse_dataclass
-from ..wire import build_call
+from ..wire import build_call, build_path
+from . import backup_procedures as procedures
 from .resources import RemoteService
+
+if TYPE_CHECKING:
+    from ...responses.backups import BackupRunJson, RestoreTestListJson
+    from ...responses.cluster import StatusJson
+    from ...responses.common import ListJson
 
 
 class Snapshots(RemoteService):
@@ -108,8 +123,95 @@ class Snapshots(RemoteService):
                 self._client._calls.request(probe, self._client._timeout_s)
 
 
+class _RemoteBackupApi(RemoteService):
+    """The `BackupApi` of a client."""
+
+    def start_backup(self, *, accept_older: bool = False) -> BackupRunJson:
+        return cast("BackupRunJson", self._post("/v1/backup/runs", accept_older=accept_older))
+
+    def list_backup_runs(self) -> ListJson[BackupRunJson]:
+        return cast("ListJson[BackupRunJson]", self._fetch_body("/v1/backup/runs"))
+
+    def get_backup_run(self, name: str) -> BackupRunJson:
+        return cast("BackupRunJson", self._fetch_body(build_path("backup", "runs", name)))
+
+    def list_backup_tests(self) -> RestoreTestListJson:
+        return cast("RestoreTestListJson", self._fetch_body("/v1/backup/tests"))
+
+    def get_status(self) -> StatusJson:
+        return cast("StatusJson", self._fetch_body("/v1/status"))
+
+
 class Backups(RemoteService):
-    """The backup history in one node's local state, as in `ControlPlane.backups`."""
+    """Backup runs, flushes and restore tests, and their history, as in `ControlPlane.backups`."""
+
+    def run(self, *, accept_older: bool = False) -> BackupResult:
+        """Take a snapshot now, and wait until every destination has stored it or has failed.
+
+        This is `heroctl backup run`. Only `within` limits the time of a run that makes progress.
+
+        Args:
+            accept_older: Store the snapshot even if a destination has a backup of a newer state.
+
+        Raises:
+            PartialCopy: A destination has not stored the snapshot. The upload is retried.
+            OutcomeUnknown: The time of `within` has elapsed. The run continues.
+        """
+        check_type("accept_older", accept_older, bool)
+        api = _RemoteBackupApi(self._client)
+        until_s = self._compute_deadline_s()
+        started = procedures.request_backup_run(api, accept_older=accept_older, until_s=until_s)
+        run = procedures.wait_for_backup_run(api, started["name"], until_s=until_s)
+        procedures.check_all_copies_stored(run)
+        return parse_backup_result(run)
+
+    def status(self) -> BackupStatus:
+        """Return the recovery point, the snapshots and the latest run and restore test."""
+        return parse_backup_status(self._fetch_body("/v1/backup/status"))
+
+    def flush(self) -> ClusterPosition:
+        """Store all changes made so far, and wait until every destination has them.
+
+        This is `heroctl backup flush`. The default timeout is ten minutes.
+
+        Raises:
+            PartialCopy: A destination is still missing changes.
+        """
+        position = self._client.continuous_backup.flush()
+        procedures.check_all_changes_stored(_RemoteBackupApi(self._client), position.behind)
+        return position
+
+    def test(self) -> RestoreTest:
+        """Restore the newest backup into a temporary node, check it, and wait until that is done.
+
+        This is `heroctl backup test --run`. Only `within` limits the time.
+
+        Raises:
+            DrillFailed: The backup is bad.
+            DrillNoVerdict: The test could not tell, for example because there is no backup.
+            OutcomeUnknown: The time of `within` has elapsed. The test continues.
+        """
+        until_s = self._compute_deadline_s()
+        name = self._client.restore_tests.start()
+        pinned = self._client.within(min(procedures.TEST_LOST_AFTER_S, self._get_time_limit_s()))
+        pinned._calls = pinned._calls.pin_to_current_node()
+        try:
+            result = procedures.wait_for_restore_test(
+                _RemoteBackupApi(pinned),
+                name,
+                node=f"the node at {pinned.address}",
+                until_s=until_s,
+            )
+        finally:
+            pinned._calls.close()
+        procedures.check_restore_test_passed(result)
+        return parse_test_result(result)
+
+    def _get_time_limit_s(self) -> float:
+        return math.inf if self._client._has_default_timeout else self._client._timeout_s
+
+    def _compute_deadline_s(self) -> float:
+        return monotonic() + self._get_time_limit_s()
 
     def runs(self) -> list[Run]:
         """Return all backup runs, newest first."""

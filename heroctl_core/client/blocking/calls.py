@@ -50,6 +50,15 @@ class ClientTransport:
         self._pools: dict[NodeAddress, ConnectionPool] = {}
         self._hedged: set[RetryState] = set()
 
+    def pin_to_current_node(self) -> ClientTransport:
+        """Return a transport that never leaves the node that is in use. The caller closes it."""
+        return ClientTransport(
+            self.nodes.order[:1],
+            self._credentials,
+            is_patient=self._is_patient,
+            overload_retries=self._overload_retries,
+        )
+
     def request(self, call: ClientRequest, timeout_s: float) -> Answer:
         """Send a request with retries and failover, and return its response or raise its error."""
         attempt = self._attempt_coalesced if call.is_batchable else self._attempt_request

@@ -6,14 +6,13 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from threading import Event
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from heroctl_cli.commands import backup
 from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
 from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import Unreachable
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
@@ -51,8 +50,8 @@ def replace_sleep(monkeypatch: pytest.MonkeyPatch, action: Callable[[int], objec
         assert hours < 10, "the command does not end"
         action(hours)
 
-    clock = SimpleNamespace(sleep=pass_an_hour, monotonic=lambda: hours * 3600)
-    monkeypatch.setattr(backup, "time", clock)
+    monkeypatch.setattr(backup_procedures, "sleep", pass_an_hour)
+    monkeypatch.setattr(backup_procedures, "monotonic", lambda: hours * 3600)
 
 
 def test_run_ends_when_its_node_dies_although_another_responds(

@@ -61,7 +61,7 @@ def test_failed_backup_exits_with_the_code_of_its_cause(cli: Cli, served: Served
 def test_stalled_upload_ends_the_wait_with_exit_10(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("heroctl_cli.backups.saves._STALL_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("heroctl_core.client.blocking.backup_procedures._STALL_TIMEOUT_S", 0.1)
     done = run_backup(cli, served, lambda node, run: finish_run(node, run, far=CopyState.PENDING))
     assert done.code == 10
     assert done.out.startswith("backup saved: a\n")
@@ -76,7 +76,7 @@ def test_stalled_upload_ends_the_wait_with_exit_10(
 def test_run_that_never_starts_exits_4(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("heroctl_cli.backups.saves._START_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("heroctl_core.client.blocking.backup_procedures._START_TIMEOUT_S", 0.1)
     done = run_backup(cli, served, lambda node, run: None)
     assert done.code == 4 and "no leader started backup run" in done.err
 

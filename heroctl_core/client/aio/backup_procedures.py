@@ -1,0 +1,233 @@
+"""Wait for backup runs and restore tests, and turn their results into errors.
+
+The `heroctl backup` commands and the `backups` service of clients and nodes all use this module.
+Each brings its own `BackupApi`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Final, Protocol
+
+from ...errors import (
+    Busy,
+    CommandRejected,
+    DrillFailed,
+    DrillNoVerdict,
+    HeroctlError,
+    NotApplied,
+    OutcomeUnknown,
+    PartialCopy,
+    Unreachable,
+)
+from ..wire import parse_problem
+from .backend import sleep
+
+if TYPE_CHECKING:
+    from ...responses.backups import (
+        BackupRunJson,
+        CopyJson,
+        RestoreTestJson,
+        RestoreTestListJson,
+        UploadsJson,
+    )
+    from ...responses.cluster import StatusJson
+    from ...responses.common import ListJson
+
+TEST_LOST_AFTER_S: Final = 60.0
+TEST_LOST_HINT: Final = (
+    "a restore test ends when its node stops: look for a result with heroctl backup test "
+    "--history, or start another with heroctl backup test --run"
+)
+_POLL_S: Final = 0.25
+_START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
+_STALL_TIMEOUT_S: Final = 60.0  # After half of this time, the leader starts another backup.
+
+
+class BackupApi(Protocol):
+    """The operations of the API that the procedures need, named by their ids."""
+
+    async def start_backup(self, *, accept_older: bool = False) -> BackupRunJson:
+        """Ask the leader to start a backup."""
+
+    async def list_backup_runs(self) -> ListJson[BackupRunJson]:
+        """List the backup runs."""
+
+    async def get_backup_run(self, name: str) -> BackupRunJson:
+        """Return the latest attempt of a backup run."""
+
+    async def list_backup_tests(self) -> RestoreTestListJson:
+        """List the finished restore tests, and name the one that the node is running."""
+
+    async def get_status(self) -> StatusJson:
+        """Return the node's status."""
+
+
+async def request_backup_run(
+    api: BackupApi,
+    *,
+    accept_older: bool,
+    until_s: float = math.inf,
+    notify: Callable[[str], None] = lambda _: None,
+) -> BackupRunJson:
+    """Request a new backup run, after waiting for any run in progress to finish.
+
+    A run in progress cannot be reused, because it may have started before the caller's last write.
+    `until_s` is a deadline on the monotonic clock, and `notify` is told once about a wait.
+    """
+    progressed_s = monotonic()
+    is_announced = False
+    while True:
+        try:
+            return await api.start_backup(accept_older=accept_older)
+        except Busy as busy:
+            try:
+                runs = (await api.list_backup_runs())["items"]
+            except CommandRejected:
+                raise busy from None
+            active = [run for run in runs if run["state"] == "running" and not run["stalled"]]
+            if active:
+                progressed_s = monotonic()
+                if not is_announced:
+                    notify(f"waiting for backup run {active[0]['name']} to finish")
+                is_announced = True
+            if monotonic() - progressed_s > _START_TIMEOUT_S or _is_last_poll(until_s):
+                raise
+        await sleep(_POLL_S)
+
+
+async def wait_for_backup_run(
+    api: BackupApi,
+    name: str,
+    *,
+    until_s: float = math.inf,
+    on_progress: Callable[[BackupRunJson], None] = lambda _: None,
+) -> BackupRunJson:
+    """Poll a backup run until no more progress is expected soon, and return it."""
+    last_active_s = monotonic()  # The last time at which the node reported that the run was active.
+    while True:
+        run = await api.get_backup_run(name)
+        state = run["state"]
+        on_progress(run)
+        if state == "failed":
+            detail = f"the backup failed: {run['error']}"
+            raise parse_problem({"reason": run["reason"], "detail": detail})
+        if state == "done" and not any(map(is_copy_uploading, run["copies"].values())):
+            return run
+        has_started = state in ("running", "done")
+        idle_limit_s = _STALL_TIMEOUT_S if has_started else _START_TIMEOUT_S
+        if has_started and not run["stalled"]:
+            last_active_s = monotonic()
+        elif monotonic() - last_active_s > idle_limit_s:
+            if state == "done":
+                return run
+            raise _build_stalled_run_error(run)
+        if _is_last_poll(until_s):
+            raise OutcomeUnknown(
+                f"backup run {name} has not finished within the timeout",
+                hint="it continues: see heroctl backup status",
+            )
+        await sleep(_POLL_S)
+
+
+def _is_last_poll(until_s: float) -> bool:
+    """Check whether the next poll would have no time left to get its response."""
+    return monotonic() + 2 * _POLL_S > until_s
+
+
+def _build_stalled_run_error(run: BackupRunJson) -> NotApplied:
+    """Return the error for a backup run that did not start or has stalled."""
+    if run["stalled"]:
+        hint = "the next leader will run the backup automatically: see heroctl status"
+        return NotApplied(f"there is no backup yet: {run['stalled']}", hint=hint)
+    return NotApplied(
+        f"no leader started backup run {run['name']} within {_START_TIMEOUT_S:g} s",
+        hint="backups do not start while the cluster is UNCONFIRMED or PAUSED (see heroctl "
+        "status), or unless backup.enabled is true",
+    )
+
+
+def is_copy_uploading(copy: CopyJson) -> bool:
+    """Check whether the first attempt to upload a copy is still in progress."""
+    return copy["state"] == "pending" and copy["error"] is None
+
+
+def check_all_copies_stored(run: UploadsJson) -> None:
+    """Raise PartialCopy unless the backup run has copies and all of them are good.
+
+    A run has no copies if there was no quorum.
+    """
+    failed = [destination for destination, copy in run["copies"].items() if copy["state"] != "ok"]
+    if failed or not run["copies"]:
+        detail = f": {run['stalled']}" if run["stalled"] else ""
+        raise PartialCopy(
+            "the backup was saved, but not stored at "
+            f"{', '.join(failed) or 'any destination'}{detail}",
+            hint="pending uploads are retried automatically: see heroctl backup status",
+        )
+
+
+async def check_all_changes_stored(api: BackupApi, behind: Sequence[str]) -> None:
+    """Raise PartialCopy if a flush has left the destinations in `behind` without some changes."""
+    if behind:
+        raise PartialCopy(
+            f"some changes are not stored at {', '.join(behind)}",
+            hint=await _describe_collision(api)
+            or "find the cause with heroctl backup doctor; if objects were lost, run heroctl "
+            "backup verify and heroctl backup run; if the cluster is paused, run heroctl cluster "
+            "resume",
+        )
+
+
+async def _describe_collision(api: BackupApi) -> str | None:
+    """Return the collision that stops all uploads and its ways out, if the status shows one."""
+    with suppress(HeroctlError):  # The flush's own result decides which error is raised.
+        for alert in (await api.get_status())["alerts"]:
+            if alert["name"] == "changes_wrong":
+                return f"{alert['text']}; {alert['action']}"
+    return None
+
+
+async def wait_for_restore_test(
+    api: BackupApi, name: str, *, node: str, until_s: float = math.inf
+) -> RestoreTestJson:
+    """Wait for the result of a restore test.
+
+    `api` must reach only the node that runs the test, because no other knows whether it is still
+    running. `node` describes that node in an error.
+    """
+    last_seen_s = monotonic()
+    while True:
+        try:
+            tests = await api.list_backup_tests()
+        except Unreachable as error:
+            error.hint = TEST_LOST_HINT
+            raise
+        if results := [item for item in tests["items"] if item["name"] == name]:
+            return results[0]
+        if tests.get("running", name) == name:  # A node before 0.8.0 does not report this.
+            last_seen_s = monotonic()
+        # Behind a load balancer, some responses may come from other nodes.
+        elif monotonic() - last_seen_s > TEST_LOST_AFTER_S:
+            raise DrillNoVerdict(
+                f"the restore test has no result, and {node} is not running it", hint=TEST_LOST_HINT
+            )
+        if _is_last_poll(until_s):
+            raise OutcomeUnknown(
+                "the restore test has not finished within the timeout",
+                hint="it continues: see its result later with heroctl backup test",
+            )
+        await sleep(_POLL_S)
+
+
+def check_restore_test_passed(test: RestoreTestJson) -> None:
+    """Raise DrillFailed if the backup is bad, or DrillNoVerdict if the test could not tell."""
+    if test["verdict"] == "failed":
+        raise DrillFailed(
+            "the backup failed the restore test", hint="create a new backup: heroctl backup run"
+        )
+    if test["verdict"] != "passed":
+        raise DrillNoVerdict(f"the restore test was inconclusive: {test['error']}")

@@ -1,0 +1,115 @@
+"""`cp.backups.run`, `status`, `flush` and `test` on a real node and through its clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import heroctl_core
+from heroctl_core import AsyncClient, Client, ControlPlane, generate_key_file
+from heroctl_core.backup.runs.scheduler import RunPlanner
+from heroctl_core.errors import DrillNoVerdict, NodeFault, PartialCopy, UsageError
+from tests.harness.blocking_adapter import BlockingAdapter
+from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.worker_nodes import stop_node
+
+
+def build_arguments(directory: Path) -> dict[str, Any]:
+    generate_key_file(directory / "key")
+    (directory / "backups").mkdir()
+    return {
+        "data_dir": directory / "state",
+        "key_file": directory / "key",
+        "backup": directory / "backups",
+    }
+
+
+@pytest.fixture(params=["node", "async", "connect"])
+def cp(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
+    arguments = build_arguments(tmp_path)
+    if request.param == "connect":
+        try:
+            with heroctl_core.connect(**arguments) as client:
+                yield client
+        finally:
+            stop_node(tmp_path / "state")
+        return
+    with ControlPlane.open(**arguments) as node:
+        if request.param == "node":
+            yield node
+            return
+        with (
+            closing(asyncio.new_event_loop()) as loop,
+            BlockingAdapter(AsyncClient(node.address), loop) as client,
+        ):
+            yield client
+
+
+def test_backup_is_taken_flushed_tested_and_reported(cp: Any, tmp_path: Path) -> None:
+    written = cp.settings.put("a", 1)
+    result = cp.backups.run()
+    [stored] = (tmp_path / "backups").rglob(Path(result.archive).name)
+    assert stored.stat().st_size == result.size_bytes
+    assert set(result.copies.values()) == {"ok"}
+
+    later = cp.settings.put("b", 2)
+    [(destination, revision)] = cp.backups.flush().stored.items()
+    assert revision >= later.revision
+
+    test = cp.backups.test()
+    [recorded] = cp.backups.restore_tests()
+    assert (test.verdict, test.name, test.checks) == ("passed", recorded.name, recorded.checks)
+    assert test.started_ms <= test.ended_ms <= recorded.ended_ms
+
+    status = cp.backups.status()
+    # The first scheduled run may come at any moment.
+    [snapshot] = [snapshot for snapshot in status.snapshots if snapshot.name == result.archive]
+    assert snapshot.copies == result.copies and snapshot.revision >= written.revision
+    assert status.last_run_state in ("running", "done") and status.last_test_verdict == "passed"
+    assert not status.meets_3_2_1 and status.shortfalls
+    assert list(status.lag_s) == [destination]
+    assert status.recovery_point_s is not None and status.next_run_ms > status.last_run_ms
+
+
+def test_lost_destination_raises_partial_copy(tmp_path: Path) -> None:
+    with ControlPlane.open(**build_arguments(tmp_path)) as node, Client(node.address) as client:
+        node.backups.run()
+        node.settings.put("a", 1)
+        node.backups.flush()
+        (tmp_path / "backups").rename(tmp_path / "unmounted")
+        for cp in (node, client):
+            with pytest.raises(PartialCopy, match="some changes are not stored at"):
+                cp.backups.flush()
+        with pytest.raises(PartialCopy, match="the backup was saved, but not stored at"):
+            node.backups.run()
+        wait(lambda: "the newest snapshot at" in " ".join(node.backups.status().warnings))
+
+
+def test_node_without_backups_says_so(tmp_path: Path) -> None:
+    with ControlPlane.open(data_dir=tmp_path) as node:
+        for call in (node.backups.run, node.backups.flush):
+            with pytest.raises(UsageError):
+                call()
+        with pytest.raises(DrillNoVerdict):
+            node.backups.test()
+        status = node.backups.status()
+        assert (status.snapshots, status.next_run_ms, status.recovery_point_s) == ((), None, None)
+
+
+def test_closing_the_node_ends_the_wait_for_a_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RunPlanner, "run_due", lambda _: None)
+    with ThreadPoolExecutor(1) as pool, ControlPlane.open(**build_arguments(tmp_path)) as node:
+        running = pool.submit(node.backups.run)
+        wait(node.backups.runs)
+        node.close()
+        assert isinstance(running.exception(DEADLINE_S), NodeFault)
+        with pytest.raises(NodeFault):
+            node.backups.test()
