@@ -206,17 +206,25 @@ def test_printed_commands_recover_members_with_new_addresses(
     printed = "".join(capsys.readouterr())
     assert warning in printed
     assert "server.yaml" not in printed
-    config = site.directory / "restore.yaml"
-    config.write_text(
-        f"node: {{data_dir: {site.directory / 'new-1'}}}\n"
-        f"backup: {{encryption_key_file: {site.key}, "
-        f"storage: {{type: local, path: {site.bucket}}}}}"
-    )
-    monkeypatch.setenv("HEROCTL_CONFIG", str(config))
     assert main.run([*force.split(), "--yes", "--confirm-cluster", "heroctl"]) == 0
     assert main.run(resume.split()) == 0
     for node in nodes:
         assert wait(lambda node=node: node.settings.get("greeting")).value == "hello"  # type: ignore[misc]
+
+
+def test_stopped_node_is_restored_and_confirms_itself(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.lose_standalone_node()
+    (site.bucket / SIGN).unlink()
+    site.open("new", wait_s=0).close()
+    monkeypatch.setenv("HEROCTL_DATA_DIR", str(site.directory / "new"))
+    command = "snapshot restore --latest --force-bootstrap --others-destroyed"
+    assert main.run([*command.split(), "--yes", "--confirm-cluster", "heroctl"]) == 0
+    node = site.open("new")
+    assert node.settings.get("greeting").value == "hello"
+    wait((site.bucket / SIGN).exists)
+    assert list(site.bucket.glob("claims/*.claim"))
 
 
 def test_open_blocks_until_a_manual_recovery_is_confirmed(
