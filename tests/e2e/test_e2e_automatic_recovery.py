@@ -56,7 +56,7 @@ class Site:
         wait(lambda: node.settings.put("greeting", "hello"))
         generation = node.status().raft.lineage[-1].number
         wait(lambda: list(self.bucket.glob(f"*g{generation}*.tar.gz")))
-        wait(node.continuous_backup.flush)
+        wait(lambda: not node.continuous_backup.flush().behind)
 
     def lose_standalone_node(self) -> None:
         """Leave the backups and the sign of a node that no longer runs."""
