@@ -96,6 +96,7 @@ def build_raft_settings(
         peers=raft.peers,
         expect=config.expected_voters,
         old_backups=old_backups,
+        is_from_arguments=config._is_from_arguments,
         recovers=config.cluster.recover,
         election_timeout_s=raft.election_timeout_ms / 1000,
         extensions=tuple(extensions),

@@ -21,7 +21,7 @@ KEY_STATE_FILE: Final = "keys.json"
 RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
-    *("left", "frozen", "suspect", "contested", "confirmed", "parent_left"),
+    *("left", "frozen", "suspect", "contested", "confirmed", "parent_left", "separate"),
     *("join", "removed", "capabilities", "locks", "copy"),
 )
 _CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")

@@ -44,7 +44,14 @@ GENERATION_RECEIPT_FILE: Final = (
     "restore.json"  # The copy of the restore receipt inside its generation.
 )
 # Markers that apply only to the generation in which they were written.
-_PER_GENERATION_MARKERS: Final = ("frozen", "contested", "confirmed", "removed", "locks")
+_PER_GENERATION_MARKERS: Final = (
+    "frozen",
+    "contested",
+    "confirmed",
+    "removed",
+    "locks",
+    "separate",
+)
 
 
 class DataDirectory:

@@ -26,7 +26,7 @@ from ..members.reachability import Reachability
 from ..network.authentication import Greeting
 from ..network.handshake import Hello, PeerClassification, Relation
 from ..node import RaftNode
-from . import markers, messages, rules
+from . import markers, messages, rules, standalone
 from .lock_pause import LockPause
 from .messages import summarize_abandoned_commands
 from .neighbours import PeerTracker, RaftSettings
@@ -87,6 +87,7 @@ class GenerationActions:
         self.hold = Hold() if settings.recovers and directory.header is None else None
         self.is_restoring = False  # A forced bootstrap is writing to this empty node's directory.
         self._split_brain_warning: str | None = None
+        self._separate_peer: Hello | None = None  # A configured peer that has its own cluster.
         self._is_new = False  # This node bootstrapped the cluster.
         self._removed: Mapping[str, int] = {}
 
@@ -113,6 +114,7 @@ class GenerationActions:
 
     def apply_rules(self, now_s: float) -> None:
         """Refresh the peer state, then decide on and execute the next step."""
+        self._check_no_separate_peer()
         self.refresh_peer_state(now_s)
         peers = {
             peer.member_id: peer for peer in self.neighbours.get_hellos_by_relation(Relation.PEER)
@@ -121,8 +123,24 @@ class GenerationActions:
         situation = self.collect_rule_inputs(now_s)
         self._report_split_brain(rules.find_split_brain_node(situation))
         step = self._decide(situation)
+        if step.kind is StepKind.VOTE and self.directory.read_marker(standalone.MARKER):
+            if standalone.must_wait_for_peers(situation, self.settings):
+                return
+            self.directory.clear_marker(standalone.MARKER)
         if step.kind is not StepKind.WAIT:
             self._execute_generation_step(step, now_s)
+
+    def _check_no_separate_peer(self) -> None:
+        """Raise NodeFault if this node was standalone, and a peer has a cluster of its own."""
+        peer = self._separate_peer
+        self._separate_peer = None
+        header = self.directory.header
+        node = self.host.node
+        if peer is None or header is None or node is None:
+            return
+        if standalone.was_always_alone(header, node.configuration, self.settings):
+            self.directory.write_marker(standalone.MARKER, {"peer": peer.address})
+            raise standalone.build_separate_cluster_error(self.directory.path, peer)
 
     def _report_split_brain(self, other: Hello | None) -> None:
         """Log a new split brain with `other`, which only an operator can resolve."""
@@ -185,6 +203,9 @@ class GenerationActions:
         """Process another node's hello and return its relation to this node."""
         judgement = self.neighbours.record_hello(address, remote, judgement, now_s)
         if judgement.relation is Relation.REFUSED:
+            # The node stops only after the handshake, so that the peer learns of the conflict too.
+            if standalone.is_separate_peer(self.build_hello(), remote, address, self.settings):
+                self._separate_peer = remote
             return judgement
         if remote.left:
             self.directory.record_departures(remote.left)

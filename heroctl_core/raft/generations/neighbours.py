@@ -91,6 +91,7 @@ class RaftSettings:
     extensions: tuple[Extension, ...] = ()
     voter_key_id: str = ""  # The key that a learner must have proved before it is promoted.
     key_count: int = 0  # The number of keys in the node's key file.
+    is_from_arguments: bool = False  # `open` or `connect` got no configuration.
     recovers: bool = False  # The value of cluster.recover.
 
 
