@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 from dataclasses import MISSING, fields, is_dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum, EnumType
 from functools import partial
@@ -24,6 +24,8 @@ from .model_loading import (
     load_skipping_unknown,
 )
 from .quoting import quote
+from .set_order import sort_set
+from .unknown_fields import has_named_fields, sort_dumped_sets
 
 # What loading does with a field that its class lacks. With "by_class", a dataclass refuses it, and
 # a pydantic model follows its `extra` setting.
@@ -60,14 +62,35 @@ _TEXT_TYPES: Final[dict[type, Converter]] = {
 }
 
 
+def _dump_timedelta(value: object) -> list[int]:
+    """Return the three parts of a duration. A float would round it, and an integer overflow."""
+    duration = _require_exact_class(value, timedelta)
+    return [duration.days, duration.seconds, duration.microseconds]
+
+
+def _load_timedelta(plain: object) -> timedelta:
+    parts = _require_items(plain, 3, timedelta)
+    try:
+        return timedelta(*parts)
+    except OverflowError as error:
+        raise ValueError(f"{quote(parts)} is too long for a timedelta") from error
+
+
 def build_converter(
-    annotation: Any, *, is_init_only: bool = False, on_unknown: OnUnknown = "by_class"
+    annotation: Any,
+    *,
+    is_init_only: bool = False,
+    on_unknown: OnUnknown = "by_class",
+    is_basic: bool = False,
 ) -> Converter:
     """Build the converter for `annotation`, or raise TypeError if it is not supported.
 
-    With `is_init_only`, the fields of a dataclass that have `init=False` are dropped.
+    With `is_init_only`, the fields of a dataclass that have `init=False` are dropped. With
+    `is_basic`, only the types that release 0.8.0 can load are supported.
     """
-    build = partial(build_converter, is_init_only=is_init_only, on_unknown=on_unknown)
+    build = partial(
+        build_converter, is_init_only=is_init_only, on_unknown=on_unknown, is_basic=is_basic
+    )
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if kind is Any:
         return Converter(lambda value: value, lambda value: value)
@@ -109,26 +132,99 @@ def build_converter(
     if isinstance(kind, EnumType):
         return Converter(lambda value: _require_instance(value, kind, kind).value, kind)
     if hasattr(kind, "model_validate"):
-        return _build_model_converter(kind, on_unknown)
+        return _build_model_converter(kind, on_unknown, is_basic=is_basic)
     if isinstance(kind, type) and is_dataclass(kind):
-        return _build_dataclass_converter(kind, on_unknown, is_init_only=is_init_only)
+        return _build_dataclass_converter(kind, build, on_unknown, is_init_only=is_init_only)
+    if not is_basic and (converter := _build_further_converter(kind, arguments, build)):
+        return converter
     raise TypeError(f"{annotation!r} cannot be stored")
 
 
-def _build_model_converter(kind: Any, on_unknown: OnUnknown) -> Converter:
-    _check_model_serializes_losslessly(kind, kind.__name__, set())
+def _build_further_converter(
+    kind: Any, arguments: tuple[Any, ...], build: Callable[[Any], Converter]
+) -> Converter | None:
+    """Build the converter for a type that is not basic, or return None if it is not supported."""
+    if kind is timedelta:
+        return Converter(_dump_timedelta, _load_timedelta)
+    if kind is tuple:
+        parts = list(map(build, arguments))
+        return _build_tuple_converter(parts) if parts else build(tuple[Any, ...])
+    if kind in (set, frozenset):
+        return _build_set_converter(kind, build(arguments[0] if arguments else Any))
+    if kind is dict and (key_type := _find_plain_key_type(arguments[0])):
+        return _build_keyed_converter(key_type, build(arguments[0]), build(arguments[1]))
+    return None
+
+
+def _build_tuple_converter(parts: list[Converter]) -> Converter:
+    def dump(value: Any) -> list[Any]:
+        items = _require_items(value, len(parts), tuple)
+        return [part.dump(item) for part, item in zip(parts, items, strict=True)]
+
+    def load(plain: Any) -> tuple[Any, ...]:
+        items = _require_items(plain, len(parts), tuple)
+        return tuple(part.load(item) for part, item in zip(parts, items, strict=True))
+
+    return Converter(dump, load)
+
+
+def _build_set_converter(kind: type, item: Converter) -> Converter:
+    def dump(value: Any) -> list[Any]:
+        return list(map(item.dump, sort_set(_require_instance(value, set | frozenset, kind))))
+
+    def load(plain: Any) -> Any:
+        return kind(map(item.load, _require_instance(plain, list, kind)))
+
+    return Converter(dump, load)
+
+
+def _find_plain_key_type(annotation: Any) -> type | None:
+    """Return `int` or `str` if all values of a type are dumped as that, and otherwise None."""
+    if annotation is int:
+        return int
+    if annotation in _TEXT_TYPES:
+        return str
+    if isinstance(annotation, EnumType):
+        members: list[Enum] = list(annotation)
+        kinds = {type(member.value) for member in members}
+        return kinds.pop() if kinds in ({int}, {str}) else None
+    return None
+
+
+def _build_keyed_converter(key_type: type, key: Converter, item: Converter) -> Converter:
+    """Build the converter for a dict whose keys must become text, as JSON requires."""
+
+    def dump(value: Any) -> dict[str, Any]:
+        return {str(key.dump(name)): item.dump(each) for name, each in value.items()}
+
+    def load(plain: Any) -> dict[Any, Any]:
+        names = sorted(_require_instance(plain, dict, dict), key=key_type)  # 2 comes before 10.
+        return {key.load(key_type(name)): item.load(plain[name]) for name in names}
+
+    return Converter(dump, load)
+
+
+def _build_model_converter(kind: Any, on_unknown: OnUnknown, *, is_basic: bool) -> Converter:
+    classes: set[type] = set()
+    _check_model_serializes_losslessly(kind, kind.__name__, classes)
+    has_sets = any(issubclass(each, Set) for each in classes)
+    if has_sets and is_basic:
+        raise TypeError(f"{kind.__name__} holds a set")
     loaders = {
         "skip": partial(load_skipping_unknown, kind),
         "refuse": partial(load_refusing_unknown, kind),
         "by_class": kind.model_validate,
     }
-    return Converter(
-        lambda value: dump_model(_require_exact_class(value, kind)), loaders[on_unknown]
-    )
+
+    def dump(value: Any) -> Any:
+        plain = dump_model(_require_exact_class(value, kind))
+        return sort_dumped_sets(value, plain) if has_sets else plain
+
+    return Converter(dump, loaders[on_unknown])
 
 
 def _build_dataclass_converter(
-    kind: type, on_unknown: OnUnknown, *, is_init_only: bool
+    kind: type, build: Callable[..., Converter], on_unknown: OnUnknown, *, is_init_only: bool
 ) -> Converter:
     """Build the converter for a dataclass.
 
@@ -136,7 +232,6 @@ def _build_dataclass_converter(
     0.6.0 can therefore still load a value whose other fields determine it.
     """
     hints = get_type_hints(kind)
-    build = partial(build_converter, is_init_only=is_init_only, on_unknown=on_unknown)
     parts = {item.name: build(hints[item.name]) for item in fields(kind) if item.init}
     assigned = {item.name: item for item in fields(kind) if not (item.init or is_init_only)}
 
@@ -160,8 +255,10 @@ def _build_dataclass_converter(
             each = getattr(value, name, MISSING)
             is_generated = item.default_factory is not MISSING and bool(each)  # It may not repeat.
             if each is not MISSING and (is_generated or each != getattr(loaded, name, MISSING)):
+                # A cache, such as a set, was never stored, and release 0.8.0 could not load it.
+                build_field = build if item.compare else partial(build, is_basic=True)
                 try:
-                    plain[name] = build(hints[name]).dump(each)
+                    plain[name] = build_field(hints[name]).dump(each)
                 except TypeError:
                     if item.compare:  # Otherwise it is not part of the value, such as a lock.
                         raise
@@ -175,11 +272,14 @@ def _check_model_serializes_losslessly(annotation: Any, path: str, seen: set[typ
     for argument in get_args(annotation):
         _check_model_serializes_losslessly(argument, path, seen)
     kind = get_origin(annotation) or annotation
-    if not isinstance(kind, type) or kind in seen:
+    if not isinstance(kind, type):
+        return
+    # Sorting what pydantic has dumped would separate the objects from their unknown fields.
+    if issubclass(kind, Set) and has_named_fields(annotation):
+        raise TypeError(f"{path} holds a set of models or dataclasses; use a list or a dict")
+    if kind in seen:
         return
     seen.add(kind)
-    if issubclass(kind, Set):
-        raise TypeError(f"{path} holds a set, whose order differs between nodes; use a list")
     if hasattr(kind, "get_secret_value"):
         raise TypeError(f"{path} holds a secret, which pydantic replaces with asterisks")
     for name, field in getattr(kind, "model_fields", {}).items():
@@ -218,6 +318,12 @@ def _build_union_converter(members: list[Any], build: Callable[[Any], Converter]
 def _require_instance(value: Any, accepted: Any, kind: type) -> Any:
     if not isinstance(value, accepted):
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
+    return value
+
+
+def _require_items(value: Any, count: int, kind: type) -> Any:
+    if len(_require_instance(value, list | tuple, kind)) != count:
+        raise TypeError(f"expected a {kind.__name__} of {count} items, not {len(value)}")
     return value
 
 

@@ -16,10 +16,13 @@ from dataclasses import dataclass, field, fields, is_dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
+from .set_order import sort_set
+
 # What a converter, a validator or a codec raises for a value that it cannot handle.
 CONVERSION_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError)
 _CACHED_CLASSES: Final = 1024
 _SEQUENCES: Final = (list, tuple, deque)
+_SETS: Final = (set, frozenset)
 _SCALARS: Final = (str, bytes, int, float, type(None))
 
 
@@ -53,6 +56,7 @@ class LoadedObject:
         unknown: The items of `stored` that its class does not declare.
         children: The objects, dicts and lists that it held, by field name or key.
         items: For a list, its objects, dicts and lists, by the `repr` of their known fields.
+        twins: For a set, the stored items that loading has merged into an equal one, likewise.
     """
 
     value: Any
@@ -60,6 +64,7 @@ class LoadedObject:
     unknown: dict[str, Any] = field(default_factory=dict)
     children: dict[str, LoadedObject] = field(default_factory=dict)
     items: dict[str, list[LoadedObject]] = field(default_factory=dict)
+    twins: dict[str, list[Any]] = field(default_factory=dict)
 
 
 class UnknownFields:
@@ -128,8 +133,12 @@ class UnknownFields:
         stored = _strip_class_name(value, stored)
         dumped = _strip_class_name(value, dumped)
         value = _unwrap_root_model(value)
-        if isinstance(stored, list) and _is_dump_of_sequence(value, dumped):
-            return self._record_list(value, stored, dumped, has_typed_dict=has_typed_dict)
+        items = _order_if_set(value)
+        if isinstance(stored, list) and _is_dump_of_sequence(items, dumped):
+            loaded = self._record_list(items, stored, dumped, has_typed_dict=has_typed_dict)
+            if isinstance(value, _SETS) and len(stored) > len(dumped):
+                loaded.twins = _find_twins(stored, dumped)
+            return loaded
         if not (isinstance(stored, dict) and isinstance(dumped, dict)):
             return None
         loaded = self._by_id[id(value)] = LoadedObject(value, stored)
@@ -166,7 +175,7 @@ class UnknownFields:
     ) -> Any:
         """Return a copy of `dumped` with those unknown fields of `value` that are in `names`."""
         content = _strip_class_name(value, dumped)
-        value = _unwrap_root_model(value)
+        value = _order_if_set(_unwrap_root_model(value))
         merged: Any
         if _is_dump_of_sequence(value, content):
             originals = self._match_copied_items(value, content, replaced)
@@ -174,6 +183,8 @@ class UnknownFields:
                 self._merge(item, content[index], originals.get(index), names)
                 for index, item in enumerate(value)
             ]
+            if replaced is not None and replaced.twins:
+                merged += [twin for item in content for twin in replaced.twins.get(repr(item), ())]
         elif isinstance(content, dict):
             loaded = self._find_origin(value, replaced)
             merged = dict(content)
@@ -237,8 +248,46 @@ def iterate_parts(value: Any) -> Iterator[Any]:
         elif isinstance(part, dict):
             yield part
             pending += part.values()
-        elif isinstance(part, _SEQUENCES):
+        elif isinstance(part, _SEQUENCES + _SETS):
             pending += part
+
+
+def sort_dumped_sets(value: Any, dumped: Any) -> Any:
+    """Return what pydantic has dumped for `value`, with the same order of sets in every process."""
+    value = _unwrap_root_model(value)
+    if isinstance(dumped, dict):
+        parts = _name_parts(value, dumped)
+        return dumped | {name: sort_dumped_sets(parts[name], dumped[name]) for name in parts}
+    is_set = isinstance(value, _SETS)
+    if not _is_dump_of_sequence(list(value) if is_set else value, dumped):
+        return dumped
+    items = list(map(sort_dumped_sets, value, dumped))
+    return sorted(items, key=ascii) if is_set else items
+
+
+def _order_if_set(value: Any) -> Any:
+    """Return a set as a list in the order of its dump, and any other value as it is."""
+    return sort_set(value) if isinstance(value, _SETS) else value
+
+
+def _find_twins(stored: list[Any], dumped: list[Any]) -> dict[str, list[Any]]:
+    """Return the stored items of a set that differ from a loaded one only in unknown fields.
+
+    They are equal to the code that has loaded them, so the set holds only the first.
+    """
+    sources = set(map(id, _align_items(stored, dumped)))
+    names = _list_shared_scalar_fields([*stored, *dumped])
+    candidates: dict[object, list[Any]] = defaultdict(list)
+    for item in dumped:
+        candidates[_summarize(item, names)].append(item)
+    twins: dict[str, list[Any]] = {}
+    for item in stored:
+        if id(item) not in sources:
+            for known in candidates[_summarize(item, names)]:
+                if _has_same_values(item, known):
+                    twins.setdefault(repr(known), []).append(item)
+                    break
+    return twins
 
 
 def _is_record_class(kind: type) -> bool:

@@ -138,7 +138,7 @@ def test_rows_from_an_older_snapshot_are_upgraded(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"row_type": set[str]}, "cannot be stored"),
+        ({"row_type": dict[float, str]}, "cannot be stored"),
         ({"serialize": json.dumps}, "both serialize and deserialize"),
         ({"version": 2, "upgrade": max}, "previous="),
         ({"version": 3, "previous": V1, "upgrade": max}, "previous="),
@@ -151,8 +151,13 @@ def test_invalid_definition_is_refused(options: dict[str, Any], message: str) ->
         TypedExtension("counters", count, **options)
 
 
+class Tag(BaseModel, frozen=True):
+    name: str
+
+
 class Tagged(BaseModel):
-    tags: dict[str, set[str]] | None
+    names: set[str]
+    tags: dict[str, set[Tag]] | None
 
 
 class Login(BaseModel):
@@ -171,7 +176,7 @@ class Stamped(BaseModel):
 @pytest.mark.parametrize(
     ("model", "message"),
     [
-        (Tagged, "Tagged.tags holds a set"),
+        (Tagged, "Tagged.tags holds a set of models"),
         (Account, "Login.password holds a secret"),
         (Stamped, "Stamped.token is excluded"),
     ],

@@ -589,3 +589,32 @@ def test_row_without_unknown_fields_costs_no_more_work_per_object(kind: Any) -> 
     extension = TypedExtension("t", lambda rows, *_: {"a": rows["a"]}, row_type=list[kind])
     payload = extension.encode_command(None)
     assert count_extra_calls(100) <= count_extra_calls(1) + 100  # A model's loader is one call.
+
+
+@dataclass
+class Collections:
+    pair: tuple[int, User]
+    members: set[FrozenUser]
+    by_id: dict[int, User]
+
+
+def test_fields_survive_in_tuples_sets_and_dicts_with_integer_keys(replicas: Replicas) -> None:
+    def user(visits: int, plan: str) -> dict[str, Any]:
+        return {"visits": visits, "plan": plan}
+
+    def change(rows: Mapping[str, Any]) -> Any:
+        row = rows["a"]
+        row.pair[1].visits += 1
+        members = row.members - {FrozenUser(3)} | {FrozenUser(0)}
+        by_id = {1: User(), 10: row.by_id[10], 2: User(7)}
+        return {"a": replace(row, members=members, by_id=by_id)}
+
+    members = [user(3, "c"), user(2, "b"), user(1, "a"), user(2, "twin"), user(3, "removed twin")]
+    by_id = {"2": user(2, "two"), "10": user(10, "ten")}
+    replicas.store(a={"pair": [1, user(0, "paid")], "members": members, "by_id": by_id})
+    replicas.change(Collections, change)
+    assert replicas.read()["a"] == {
+        "pair": [1, user(1, "paid")],
+        "members": [{"visits": 0}, user(1, "a"), user(2, "b"), user(2, "twin")],
+        "by_id": {"1": {"visits": 0}, "2": user(7, "two"), "10": user(10, "ten")},
+    }

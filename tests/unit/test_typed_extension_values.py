@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -221,15 +222,15 @@ def test_unreturned_change_that_repr_hides_is_refused(bind: Bind, item: object) 
 
 @dataclass
 class Tagged:
-    tags: set[str] = field(default_factory=set, init=False)
+    tags: deque[str] = field(default_factory=deque, init=False)
     guard: object = field(default_factory=threading.Lock, init=False, compare=False)
 
 
 def test_field_that_cannot_be_stored_is_refused_once_it_matters() -> None:
     extension, value = TypedExtension("tags", lambda *_: {}, command_type=Tagged), Tagged()
     assert extension.encode_command(value) == pack_canonical({})
-    value.tags.add("new")
-    with pytest.raises(Invalid, match=r"set\[str\] cannot be stored"):
+    value.tags.append("new")
+    with pytest.raises(Invalid, match=r"deque\[str\] cannot be stored"):
         extension.encode_command(value)
 
 
