@@ -13,6 +13,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Self
 
+from .base.blocks import OpenBlocks
 from .base.clock import Clock, SystemClock
 from .base.deadlines import check_timeout
 from .base.properties import atomic_cached_property
@@ -116,6 +117,7 @@ class ControlPlane(NodeCoordination):
         self._config_file: Path | None = None  # `heroctl server` reloads it.
         self._pid = os.getpid()
         self._serving = ApiListeners(self, config.socket_path())
+        self._blocks = OpenBlocks()
         self._close_lock = threading.RLock()
         self._closing_thread: threading.Thread | None = None
         self._is_closed = False
@@ -377,6 +379,7 @@ class ControlPlane(NodeCoordination):
 
         A call that runs out of time raises NotApplied, or OutcomeUnknown if it has proposed a
         write. Without a quorum it may fail sooner. Snapshots and restores are not limited.
+        Leaving the view's `with` block closes the node, unless another block of it is open.
 
         Args:
             seconds: The longest time that each call may take, up to one day.
@@ -760,6 +763,7 @@ class ControlPlane(NodeCoordination):
         return f"<ControlPlane {self.config.node.name} of cluster {self.config.cluster.name}>"
 
     def __enter__(self) -> Self:
+        self._blocks.enter()
         return self
 
     def __exit__(
@@ -768,6 +772,7 @@ class ControlPlane(NodeCoordination):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._blocks.exit()
         self.close()
 
     def _build_periodic_tasks(self) -> PeriodicRunner:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Self, TypeVar
 
+from ..base.coroutines import refuse_coroutine
 from .contents import OnChange
 from .follower import CacheSource
 from .mapping import CachedRows
@@ -42,13 +43,17 @@ class AsyncLocalCopy(CachedRows[T]):
         self.close()
 
 
+def _call_on_change(on_change: OnChange[T], name: str, value: T | None) -> None:
+    refuse_coroutine("on_change", on_change(name, value))
+
+
 async def open_cache(
     noun: str, source: CacheSource[T], on_change: OnChange[T] | None, timeout_s: float = math.inf
 ) -> AsyncLocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     if on_change is not None:
         schedule: Callable[..., object] = asyncio.get_running_loop().call_soon_threadsafe
-        on_change = partial(schedule, on_change)
+        on_change = partial(schedule, _call_on_change, on_change)
     copy = AsyncLocalCopy(noun, source, on_change)
     copy._follower.resumes_unread = False  # The callback's event loop does not survive a fork.
     try:

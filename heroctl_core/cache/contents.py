@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from ..base.callbacks import log_callback_error
+from ..base.coroutines import refuse_coroutine
 from ..base.portable import seconds_since_boot
 from ..errors import HeroctlError
 from .frozen import freeze, register_yaml_representers
@@ -127,7 +128,7 @@ class CacheContents(Generic[T]):
             return
         for name, value in changes:
             try:
-                self._on_change(name, value)
+                refuse_coroutine("on_change", self._on_change(name, value))
             except BaseException as error:  # noqa: BLE001 - it must not make the cache stale
                 log_callback_error(log, f"the on_change callback for {name}", error)
 

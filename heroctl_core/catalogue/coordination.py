@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sized
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from ..locks.session import LockService, LockSession
     from ..tasks.runner import ActiveRun, TaskRunner, TaskService
     from ..values.rows import Change
+    from .declarations import Declarations
 
     class _Dataclass(Protocol):
         __dataclass_fields__: ClassVar[dict[str, Any]]
@@ -64,6 +65,7 @@ class _ForkReset:
             "_elections",
             "_controllers",
             "_task_runners",
+            "_declarations",
             "_remote_tasks",
         ):
             self._attributes.pop(name, None)
@@ -75,6 +77,7 @@ class CoordinationMixin:
     _get_lock_service: Callable[[], LockService]
     _get_task_service: Callable[[], TaskService]
     _is_closing = False
+    _runs_newest_task = False  # Whether a task yields to a later one of its name in this process.
     _timeout_s: float = math.inf  # The time limit of each call; see `within`.
 
     @atomic_cached_property
@@ -104,12 +107,43 @@ class CoordinationMixin:
     def _task_runners(self) -> dict[str, TaskRunner]:
         return {}
 
+    @atomic_cached_property
+    def _declarations(self) -> dict[str, Declarations]:
+        return {}
+
+    def _identify_cluster(self) -> Hashable:
+        """Return a value that this process's other clients of the same cluster share."""
+        return id(self)
+
+    def _get_declarations(self, label: str) -> Declarations:
+        from .declarations import find_declarations
+
+        declarations = find_declarations(self._identify_cluster(), label)
+        self._declarations[label] = declarations
+        return declarations
+
+    def _list_running(self) -> set[str]:
+        """Name the tasks, elections, controllers and locks that `close` would end."""
+        detect_fork()
+        controllers = vars(self).get("_controllers", ())
+        running = {f"controller {each._spec.name}" for each in controllers if not each._is_closed}
+        if "_lock_session" not in vars(self):
+            return running
+        elections = {each._name for each in self._elections if each._is_open()}
+        for name in elections:
+            task = name.removeprefix(TASK_LOCK_PREFIX)
+            running.add(f"election {name}" if task == name else f"task {task}")
+        locks = self._lock_session.list_held_names() - elections
+        return running | {f"lock {name}" for name in locks}
+
     def _get_lock_session(self) -> LockSession:
         detect_fork()
         return self._lock_session
 
     def _acquire(self, request: LockRequest) -> Lock:
-        return self._get_lock_session().acquire_request(request)
+        from ..base.blocking_handles import abandon_if_cancelled
+
+        return abandon_if_cancelled(self._get_lock_session().acquire_request(request))
 
     def _register_election(self, election: Election) -> None:
         self._elections.append(election)
@@ -228,14 +262,19 @@ class CoordinationMixin:
         """
         if not callable(work):
             raise UsageError(f"the election's work is {quote(work)}, not a function")
+        from ..base.blocking_handles import abandon_if_cancelled
         from ..locks.election import Election
         from ..locks.work import adapt_blocking_work
+        from .declarations import Declaration
 
-        work = adapt_blocking_work(f"election {quote(name)}", work)
+        call = adapt_blocking_work(f"election {quote(name)}", work)
         session, get_lock = self._get_lock_session(), self._get_held_lock
-        election = Election(session, name, work, ttl_s=ttl_s, note=note, get_lock=get_lock)
+        election = Election(session, name, call, ttl_s=ttl_s, note=note, get_lock=get_lock)
         self._register_election(election)
-        return election
+        declarations = self._get_declarations(f"election {name}")
+        declarations.end_redefined(work)
+        declarations.add(Declaration(work, election._is_open, election._withdraw_candidacy))
+        return abandon_if_cancelled(election)
 
     def task(
         self,
@@ -255,7 +294,8 @@ class CoordinationMixin:
         """Return a decorator that runs a function on a schedule, once across the cluster.
 
         One of the processes that register the task calls the function in a thread, with an
-        ActiveRun if it takes an argument. Pass exactly one of `cron`, `every` and `at`.
+        ActiveRun if it takes an argument. Pass exactly one of `cron`, `every` and `at`. If the
+        function's definition runs again, as in a notebook, the new function replaces the old one.
 
         ```python
         @cp.task("invoices", "0 3 * * *", zone="Europe/Berlin")
@@ -301,12 +341,29 @@ class CoordinationMixin:
                 raise UsageError(f"task {name} cannot be registered: this control plane is closed")
             call, service = adapt_blocking_work(f"task {name}", work), self._get_task_service()
             runner = TaskRunner(name, call, plan, max_s, service, self._holder_name, grace_s)
-            if self._task_runners.setdefault(name, runner) is not runner:
-                raise UsageError(f"task {name} is already registered in this process")
-            self.elect(runner.lock, runner.run_while_held)
+            self._start_task(name, work, runner)
             return work
 
         return register_task_function
+
+    def _start_task(self, name: str, work: object, runner: TaskRunner) -> None:
+        from .declarations import Declaration
+
+        declarations = self._get_declarations(f"task {name}")
+        declarations.end_redefined(work)
+        if self._task_runners.setdefault(name, runner) is not runner:
+            raise UsageError(f"task {name} is already registered in this process")
+        election = self.elect(runner.lock, runner.run_while_held)
+
+        def retire_task() -> None:
+            runner.stop()  # A run in progress continues, and then the lock is released.
+            election._stop_running_again()
+            self._task_runners.pop(name, None)
+
+        declaration = Declaration(work, election._is_open, retire_task)
+        declarations.add(declaration)
+        if self._runs_newest_task:
+            runner.stop(when=lambda: declarations.has_successor(declaration))
 
     def control(
         self,
@@ -345,8 +402,10 @@ class CoordinationMixin:
             Invalid: The name is not valid.
             UsageError: Another argument is not valid, or `close()` was called.
         """
+        from ..base.blocking_handles import abandon_if_cancelled
         from ..controller.controller import Controller
         from ..controller.loop import ControllerSpec
+        from .declarations import Declaration
         from .values import check_new_name
 
         check_new_name("controller", name)
@@ -355,9 +414,14 @@ class CoordinationMixin:
         spec = ControllerSpec(name, reconcile, keys, watch, resync_s, workers, _row_filters)
         if self._is_closing:
             raise UsageError(f"controller {name} cannot be started: this control plane is closed")
+        declarations = self._get_declarations(f"controller {name}")
+        declarations.end_redefined(reconcile)
         controller = Controller(cast("Any", self), spec, self.elect if elect else None)
         self._controllers.append(controller)
-        return controller
+        declarations.add(
+            Declaration(reconcile, lambda: not controller._is_closed, controller.close)
+        )
+        return abandon_if_cancelled(controller)
 
     def _close_locks(self) -> None:
         """Let controllers and task runs finish, close all elections and stop renewing lock leases.

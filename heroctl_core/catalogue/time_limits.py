@@ -55,7 +55,9 @@ class _TimeLimitedView:
         return repr(self._target)
 
     def __enter__(self) -> Self:
+        self._target._blocks.enter(self._target._list_running)
         return self
 
-    def __exit__(self, *error: object) -> None:
-        self._target.__exit__(*error)
+    def __exit__(self, *_: object) -> None:
+        if self._target._blocks.exit_view(self._target._list_running):
+            self._target.close()

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Self
 
+from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
 from ..base.threads import create_library_thread
@@ -20,7 +21,7 @@ LOCK_PREFIX: Final = "controller/"
 _CLOSE_TIMEOUT_S: Final = 15.0
 
 
-class Controller:
+class Controller(BlockingHandle):
     """A running reconcile loop, as returned by `control`. Thread-safe, and a context manager."""
 
     def __init__(
@@ -79,6 +80,9 @@ class Controller:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _abandon(self) -> None:
         self.close()
 
     def _start_loop(self, lock: Lock | None) -> ReconcileLoop | None:

@@ -7,8 +7,9 @@ import math
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, Self
 
+from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
 from ..base.threads import create_library_thread
@@ -23,8 +24,8 @@ _PAUSE_S: Final = 1.0  # A pause after the work ends gives another process a cha
 log = logging.getLogger("heroctl.locks")
 
 
-class Election:
-    """This process's candidacy in a leader election.
+class Election(BlockingHandle):
+    """This process's candidacy in a leader election. Leaving its `with` block closes it.
 
     A background thread waits for the lock and runs the work while it holds it. When the work ends
     or the lock is lost, the thread waits for the lock again.
@@ -72,6 +73,20 @@ class Election:
             return self._get_lock(self._name)
         except NotFound:
             return None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _abandon(self) -> None:
+        self.close()
+
+    def _stop_running_again(self) -> None:
+        """End the candidacy, but let running work keep its lock until it returns."""
+        self._closed.set()
+        self._session.wake()
 
     def _withdraw_candidacy(self) -> None:
         self._closed.set()

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from .. import limits
+from ..base.blocking_handles import BlockingHandle, abandon_if_cancelled
 from ..base.forks import detect_fork
 from ..base.quoting import quote
 from ..base.service import Service
@@ -42,7 +43,7 @@ class GroupMember:
     data: dict[str, Any]
 
 
-class Membership:
+class Membership(BlockingHandle):
     """This process's membership in a group. Leaving its `with` block leaves the group.
 
     If the membership expires, for example without a quorum, a background thread joins again.
@@ -81,6 +82,9 @@ class Membership:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.leave()
+
+    def _abandon(self) -> None:
         self.leave()
 
     def _rejoin_group_until_left(self, request: LockRequest) -> None:
@@ -130,9 +134,8 @@ class Groups(Service):
             TooLarge: `data` is too large.
             NotApplied: The cluster has no quorum.
         """
-        return Membership(
-            self._get_session(), build_join_request(group, data, ttl_s, self._timeout_s)
-        )
+        request = build_join_request(group, data, ttl_s, self._timeout_s)
+        return abandon_if_cancelled(Membership(self._get_session(), request))
 
     def members(self, group: str) -> list[GroupMember]:
         """Return the members of a group, in the order in which they joined.

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
+from ..base.blocking_handles import BlockingHandle
 from ..base.deprecation import DeprecatedAlias
 from ..base.forks import detect_fork
 from ..base.portable import seconds_since_boot
@@ -42,7 +43,7 @@ def require_fencing_token(under: FencedLock | HeldLock) -> int:
     return under.fence
 
 
-class Lock:
+class Lock(BlockingHandle):
     """A distributed lock that this process holds, as returned by `cp.lock`.
 
     Leaving its `with` block releases it. If it cannot be renewed in time, it expires by this
@@ -137,6 +138,10 @@ class Lock:
 
     def __exit__(self, error_type: object = None, *_: object) -> None:
         self.exit_block(has_failed=error_type is not None)
+
+    def _abandon(self) -> None:
+        if not self.is_entered:  # Otherwise its block still relies on it, and will release it.
+            self.release()
 
     # Methods for the lock session and the asyncio client.
 

@@ -117,6 +117,10 @@ class LockSession:
         finally:
             acquisition.cancel()
 
+    def list_held_names(self) -> set[str]:
+        """Return the names of the locks that this process holds."""
+        return {lock.name for lock in self._held.copy().values() if lock.is_held}
+
     def wake(self) -> None:
         """Wake all waiters, so that each checks whether it should keep waiting."""
         with self._lock:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
+from ..base.blocking_handles import ASYNC_CLIENT_HINT
+from ..base.coroutines import run_to_completion
 from ..base.quoting import quote
 from ..errors import UsageError
 
@@ -20,20 +22,12 @@ def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[An
     if not callable(work) or inspect.iscoroutinefunction(work) or is_lazy:
         raise UsageError(
             f"{label}: {quote(work)} is not a synchronous function",
-            hint="for a coroutine function, use AsyncClient or: lambda x: asyncio.run(work(x))",
+            hint=f"{ASYNC_CLIENT_HINT}; or pass lambda x: asyncio.run(work(x))",
         )
     call = adapt_arguments(label, work)
 
     def run_work_to_completion(argument: object) -> None:
-        # A decorator can hide what kind of function it wraps, so the result is checked as well.
-        result = call(argument)
-        if inspect.isawaitable(result):
-            import asyncio
-
-            if not asyncio.isfuture(result):  # A future already runs, on its own event loop.
-                asyncio.run(_await_as_coroutine(result))
-        elif inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise UsageError(f"{label}: the function returned a generator instead of running")
+        run_to_completion(label, call(argument))
 
     return run_work_to_completion
 
@@ -68,7 +62,3 @@ def _accepts_argument_count(
     except ValueError:
         pass  # Some built-in functions have no signature.
     return True
-
-
-async def _await_as_coroutine(awaitable: Awaitable[object]) -> None:
-    await awaitable

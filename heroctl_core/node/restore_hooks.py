@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from ..base.callbacks import log_callback_error
+from ..base.coroutines import run_to_completion
 from ..base.files import write_atomic
 from ..errors import Busy, FileFault
 from ..state.extensions import Extension, _do_nothing
@@ -66,10 +67,10 @@ def record_baseline(data_dir: Path, restored_revision: int) -> None:
         _write_revision(directory / _BASELINE, restored_revision)
 
 
-def call_hook(extension: Extension, hook: Callable[[], None]) -> bool:
+def call_hook(extension: Extension, hook: Callable[[], object]) -> bool:
     """Call a hook, log its exception if it raises one, and return whether it succeeded."""
     try:
-        hook()
+        run_to_completion(f"extension {extension.name}", hook())
     except BaseException as error:  # noqa: BLE001 - it must not stop the node or other extensions
         log_callback_error(log, f"a hook of extension {extension.name}", error)
         return False

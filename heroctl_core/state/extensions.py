@@ -153,7 +153,8 @@ class Extension:
     Increase `version` when the format of the rows changes. The first call of a version is refused
     while a connected voter registers an older one, so it can migrate the rows.
 
-    The hooks run on this node's threads and concern only this node. See docs/how-to/extensions.md.
+    The hooks run on this node's threads and concern only this node. An `async def` hook gets an
+    event loop of its own. See docs/how-to/extensions.md.
 
     Attributes:
         name: The name of the extension. Its table is called ext-NAME.
@@ -171,10 +172,10 @@ class Extension:
     name: str
     apply: Apply
     version: int = 1
-    before_save: Callable[[], None] = _do_nothing
-    after_save: Callable[[int], None] = _do_nothing
-    after_restore: Callable[[], None] = _do_nothing
-    on_mode_change: Callable[[str], None] = _do_nothing
+    before_save: Callable[[], object] = _do_nothing
+    after_save: Callable[[int], object] = _do_nothing
+    after_restore: Callable[[], object] = _do_nothing
+    on_mode_change: Callable[[str], object] = _do_nothing
 
     def __post_init__(self) -> None:
         if type(self.name) is not str or not is_extension_name(self.name):
@@ -200,6 +201,10 @@ class Extension:
     def _read_call_version(self, _payload: bytes) -> int:
         """Return the version that a call needs, and in whose format it writes rows."""
         return self.version
+
+    def _get_user_apply(self) -> object:
+        """Return the `apply` that the user has passed, without any wrapper of this library."""
+        return self.apply
 
     def _get_apply(self, _rules: CallRules) -> Apply:
         return self.apply

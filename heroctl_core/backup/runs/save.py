@@ -18,6 +18,7 @@ from typing import BinaryIO, Final
 
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.codec import pack, unpack
+from ...base.coroutines import run_to_completion
 from ...catalogue.access_control.authorization import (
     OPERATOR,
     Actor,
@@ -133,7 +134,7 @@ class SnapshotSaver:
         started_s = time.monotonic()
         for extension in self._extensions:
             try:
-                extension.before_save()
+                run_to_completion(f"extension {extension.name}", extension.before_save())
             except BaseException as error:
                 if isinstance(error, HeroctlError) or is_process_exit(error):
                     raise
@@ -162,12 +163,13 @@ class SnapshotSaver:
             overwrite=overwrite,
             pause=AdaptivePause(lambda: self._replicator.machine.revision),
         )
-        tables = {kind: view.count(kind) for kind in view.kinds if is_extension(kind)}
-        counts = count_objects(view) | {kind: count for kind, count in tables.items() if count}
+        counts = count_saved_objects(view)
         view.release(yield_gil)
         for extension in self._extensions:
             try:
-                extension.after_save(view.revision)
+                run_to_completion(
+                    f"extension {extension.name}", extension.after_save(view.revision)
+                )
             except BaseException as error:  # noqa: BLE001 - it must not discard the archive
                 log_callback_error(log, f"the after_save hook of extension {extension.name}", error)
         return Snapshot(
@@ -322,6 +324,12 @@ def count_objects(view: View) -> dict[str, int]:
         "acl_rules": sum(len(policy["rules"]) for policy in policies),
         "nodes": view.count("nodes"),
     }
+
+
+def count_saved_objects(view: View) -> dict[str, int]:
+    """Return `count_objects`, and the rows of each further table that has any, such as settings."""
+    tables = {kind: view.count(kind) for kind in view.kinds if is_extension(kind)}
+    return count_objects(view) | {kind: count for kind, count in tables.items() if count}
 
 
 def unwrap_keyring(view: View, keys: Sequence[BackupKey]) -> Keyring | None:

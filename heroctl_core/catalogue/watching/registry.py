@@ -6,6 +6,7 @@ matching watches. A watcher that falls behind is disconnected without affecting 
 
 from __future__ import annotations
 
+import inspect
 import logging
 import threading
 from collections import Counter, defaultdict, deque
@@ -17,8 +18,10 @@ from operator import itemgetter
 from typing import Final, TypeVar
 
 from ... import limits
+from ...base.blocking_handles import ASYNC_CLIENT_HINT
 from ...base.callbacks import log_callback_error
 from ...base.codec import pack
+from ...base.coroutines import refuse_coroutine
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
 from ...base.service import Service
@@ -93,7 +96,7 @@ class Watches(Service):
         *,
         since: str | None = None,
         actor: Actor = OPERATOR,
-        notify: Callable[[], None] | None = None,
+        notify: Callable[[], object] | None = None,
     ) -> Watch:
         """Open a watch on the changes under a prefix.
 
@@ -127,7 +130,7 @@ class Watches(Service):
         *,
         since: str | None = None,
         actor: Actor = OPERATOR,
-        notify: Callable[[], None] | None = None,
+        notify: Callable[[], object] | None = None,
     ) -> Watch:
         """Open a watch that brings a client's cache up to date from the cache's cursor.
 
@@ -222,10 +225,12 @@ class Watches(Service):
         key_range: KeyRange,
         since: str | None,
         actor: Actor,
-        notify: Callable[[], None] | None,
+        notify: Callable[[], object] | None,
     ) -> Watch:
         if not (notify is None or callable(notify)):
             raise UsageError(f"notify is {quote(notify)}, not a function")
+        if inspect.iscoroutinefunction(notify):
+            raise UsageError("notify must not be an async function", hint=ASYNC_CLIENT_HINT)
         watch = Watch(self, key_range, actor, notify)
         cursor = None if since is None else self._wait_for_cursor(*parse_cursor(since))
         # The watch would otherwise report old changes as new ones.
@@ -357,7 +362,7 @@ class Watches(Service):
             watch = self._to_notify.popleft()
             try:
                 if watch.notify is not None and not watch.is_closed:
-                    watch.notify()
+                    refuse_coroutine("notify", watch.notify())
             # The callback is user code; for example, its event loop may be closed.
             except BaseException as error:  # noqa: BLE001
                 log_callback_error(log, f"notifying a watcher of {watch.place}", error)

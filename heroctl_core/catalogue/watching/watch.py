@@ -52,7 +52,7 @@ class Watch:
         hub: WatchRegistry,
         place: tuple[str, str],
         actor: Actor,
-        notify: Callable[[], None] | None,
+        notify: Callable[[], object] | None,
     ) -> None:
         self.place = place  # A table and a key prefix; ("", "") covers everything.
         self._registry = hub

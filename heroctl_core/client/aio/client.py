@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 from weakref import WeakKeyDictionary
 
+from ...base.blocks import OpenBlocks
 from ...base.deadlines import check_timeout
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
@@ -45,7 +46,7 @@ S = TypeVar("S")
 # The results of `within` share these methods, or `close` would miss their locks and threads.
 _SHARED_METHODS: Final = (
     *("_get_lock_session", "_get_blocking", "_register_election"),
-    *("task", "control", "_end_coordination"),
+    *("task", "control", "_end_coordination", "_list_running", "_get_declarations"),
 )
 
 
@@ -145,11 +146,16 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         self._timeout_s = FAIL_FAST_TIMEOUT_S if fail_fast else REQUEST_TIMEOUT_S
         self._streaming = set()
         self._pipelines = {}
+        self._blocks = OpenBlocks()
+        self._is_view = False
         # Each open watch, and the process that owns its connection.
         self._watches: WeakKeyDictionary[Watch, object] = WeakKeyDictionary()
 
     def within(self, seconds: float) -> Self:
         """Return a client with a different timeout that shares this client's connections.
+
+        Closing the result closes this client. So does leaving the result's block, unless another
+        block of this client is open.
 
         Args:
             seconds: The longest time that each call may take, up to one day.
@@ -161,6 +167,7 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         client = copy(self)
         client._timeout_s = seconds
         client._has_default_timeout = False
+        client._is_view = True
         for name, member in vars(AsyncClient).items():
             if isinstance(member, LazyService):  # A service is bound to the client that created it.
                 vars(client).pop(name, None)
@@ -325,7 +332,12 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         return f"<{type(self).__name__} of {self._addresses}>"
 
     async def __aenter__(self) -> Self:
+        self._blocks.enter(self._list_running if self._is_view else frozenset)
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        if not self._is_view:
+            self._blocks.exit()
+        elif not self._blocks.exit_view(self._list_running):
+            return
         await self.close()

@@ -8,17 +8,17 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import wait
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypedDict, TypeVar, Unpack, cast
 
 from ...base.properties import atomic_cached_property
 from ...base.service import attach_service
 from ...errors import LockLost, NotFound, UsageError
 from ..blocking.calls import ClientTransport
+from .locks import AsyncHandle, PendingEntry, acquire_lock, await_in_thread
 from .locks import AsyncLock as AsyncLock
-from .locks import PendingEntry, acquire_lock, await_in_thread
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta, timezone
@@ -55,8 +55,11 @@ class _TaskOptions(TypedDict, total=False):
     grace_s: float
 
 
-class AsyncElection:
-    """This process's candidacy in a leader election, which lasts until it is closed."""
+class AsyncElection(AsyncHandle):
+    """This process's candidacy in a leader election, which lasts until it is closed.
+
+    Leaving its `async with` block closes it. Awaiting it is allowed, as for a lock, but not needed.
+    """
 
     def __init__(self, election: Election, get_lock: Callable[[], Awaitable[HeldLock]]) -> None:
         self._election, self._get_lock = election, get_lock
@@ -80,10 +83,23 @@ class AsyncElection:
         """Withdraw from the election, cancel any running work and wait for it. Idempotent."""
         await await_in_thread(self._election.close)
 
+    def _abandon(self) -> None:
+        self._election.close()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
 
 class ClientCoordination:
     """The `lock`, `elect` and `task` methods of the asyncio client."""
 
+    _addresses: str
     _background_calls: ClientTransport
     _timeout_s: float
 
@@ -92,6 +108,7 @@ class ClientCoordination:
         from ..blocking.coordination import ClientCoordination as Threads
 
         threads = Threads()
+        threads._addresses = self._addresses
         threads._background_calls = self._background_calls
         return threads
 
@@ -100,6 +117,9 @@ class ClientCoordination:
 
     def _get_lock_session(self) -> LockSession:
         return self._blocking._get_lock_session()
+
+    def _list_running(self) -> set[str]:
+        return self._blocking._list_running() if "_blocking" in vars(self) else set()
 
     def _acquire(self, request: LockRequest) -> PendingEntry[AsyncLock]:
         return PendingEntry(partial(acquire_lock, self._get_lock_session(), request))
@@ -213,13 +233,16 @@ class ClientCoordination:
         Raises:
             UsageError: `work` is not a coroutine function, or no event loop is running.
         """
+        from ...catalogue.declarations import AdaptedFunction
+
         _require_coroutine_function(work)
         loop = _get_running_loop(f"election {name}")
 
         def run_as_leader(lock: Lock) -> None:
             _run_while_lock_held(loop, lock, lambda: work(AsyncLock(lock)))
 
-        election = self._get_blocking().elect(name, run_as_leader, ttl_s=ttl_s, note=note)
+        adapted = AdaptedFunction(work, run_as_leader)
+        election = self._get_blocking().elect(name, adapted, ttl_s=ttl_s, note=note)
         return AsyncElection(election, lambda: cast("Any", self).locks.get(name))
 
     def task(
@@ -239,6 +262,7 @@ class ClientCoordination:
             Invalid: The name, the schedule or an option is not valid.
             UsageError: The function is not a coroutine function, or no event loop is running.
         """
+        from ...catalogue.declarations import AdaptedFunction
         from ...locks.work import adapt_arguments
         from ..async_run import AsyncActiveRun
 
@@ -252,7 +276,7 @@ class ClientCoordination:
             def run_task(active: ActiveRun) -> None:
                 _run_while_lock_held(loop, active.lock, lambda: call(AsyncActiveRun(active)))
 
-            register_blocking(run_task)
+            register_blocking(AdaptedFunction(work, run_task))
             self._blocking._task_runners[name].stop(when=loop.is_closed)
             return work
 

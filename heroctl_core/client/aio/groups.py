@@ -17,7 +17,7 @@ from ...locks.groups import (
     parse_members,
 )
 from ..threads import start_in_thread
-from .locks import PendingEntry, await_in_thread
+from .locks import AsyncHandle, PendingEntry, await_in_thread
 
 if TYPE_CHECKING:
     from ...locks.session import LockSession
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from .watching import Watch
 
 
-class AsyncMembership:
+class AsyncMembership(AsyncHandle):
     """This process's membership in a group. Leaving its `async with` block leaves the group.
 
     Attributes:
@@ -37,6 +37,9 @@ class AsyncMembership:
 
     def __repr__(self) -> str:
         return repr(self._membership).replace("<", "<Async", 1)
+
+    def _abandon(self) -> None:
+        self._membership.leave()
 
     async def leave(self) -> None:
         """Leave the group. Idempotent."""

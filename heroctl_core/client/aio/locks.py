@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, cast
 
 from ...errors import UsageError
 from ..threads import start_in_thread
@@ -126,7 +126,25 @@ class LostEvent(threading.Event):
         return self.is_set()
 
 
-class AsyncLock:
+class AsyncHandle:
+    """A base class for the handles of the asyncio API, which a plain `with` ends.
+
+    That statement fails, and would otherwise leave a lock that nothing can release.
+    """
+
+    def _abandon(self) -> None:
+        """End what the handle stands for. This blocks."""
+        raise NotImplementedError
+
+    def _refuse_plain_with(self, *_: object) -> NoReturn:
+        start_in_thread(self._abandon)
+        raise UsageError(f"{self!r} does not support a plain `with`", hint="use `async with`")
+
+    if not TYPE_CHECKING:  # Type checkers must still report this mistake.
+        __enter__ = __exit__ = _refuse_plain_with
+
+
+class AsyncLock(AsyncHandle):
     """A distributed lock for asyncio. Leaving its `async with` block releases it; see `Lock`.
 
     Attributes:
@@ -148,6 +166,9 @@ class AsyncLock:
     def is_held(self) -> bool:
         """Whether this process still holds the lock, judged by the local clock. Never blocks."""
         return self._lock.is_held
+
+    def _abandon(self) -> None:
+        self._lock._abandon()
 
     async def release(self) -> None:
         """Release the lock, so that another process can acquire it. Idempotent."""

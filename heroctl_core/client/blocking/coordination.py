@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 class ClientCoordination(CoordinationMixin):
     """The `lock`, `elect` and `task` methods of `CoordinationMixin`, backed by HTTP."""
 
+    _addresses: str
     _background_calls: ClientTransport
 
     @atomic_cached_property
@@ -22,6 +23,9 @@ class ClientCoordination(CoordinationMixin):
         from ..remote_locks import RemoteLocks
 
         return RemoteLocks(self._background_calls)
+
+    def _identify_cluster(self) -> str:
+        return self._addresses
 
     def _get_lock_service(self) -> RemoteLocks:
         return self._remote_locks

@@ -51,6 +51,8 @@ log = logging.getLogger("heroctl.workers")
 class _WorkerClient(Client):
     """A client that calls the `after_restore` hooks of its extensions until it is closed."""
 
+    _runs_newest_task = True  # A notebook calls `connect` again without closing the first client.
+
     def __init__(self, address: str) -> None:
         super().__init__([address])
         self._restore_monitor = RestoreMonitor(self.restored_revision)

@@ -26,6 +26,7 @@ from heroctl_core import (
     OutcomeUnknown,
     Unreachable,
     UsageError,
+    generate_key_file,
 )
 from heroctl_core.base.deadlines import deadline_scope, limit_wait
 from heroctl_core.server.http.dispatcher import RequestDispatcher
@@ -142,7 +143,9 @@ def test_election_keeps_the_timeout_and_ends_with_its_owner(cp: Any, node: Contr
     assert repr(election) == "<Election pool, closed>"
 
 
-def test_view_of_a_node_stands_for_the_node(node: ControlPlane) -> None:
+def test_view_of_a_node_stands_for_the_node(tmp_path: Path) -> None:
+    generate_key_file(tmp_path / "key")
+    node = ControlPlane.open(data_dir=tmp_path / "state", key_file=tmp_path / "key")
     with pytest.raises(UsageError):
         node.within(0)
     with node.within(1e-9).within(60) as view:
@@ -152,6 +155,41 @@ def test_view_of_a_node_stands_for_the_node(node: ControlPlane) -> None:
         node.within(1e-9).snapshot.save(io.BytesIO())
         lock = view.lock("a")
     assert not lock.is_held
+
+
+def test_view_closes_nothing_that_is_inside_another_block(node: ControlPlane) -> None:
+    address = f"unix:{node.config.socket_path()}"
+    with Client(address) as client, Client(address).within(60) as view:
+        for cp in (node, client, view):
+            with cp.lock("a") as lock:
+                with cp.within(60) as quick:
+                    quick.settings.list()
+                assert lock.is_held
+        lock = view.lock("a")
+    assert not lock.is_held
+
+
+def test_async_view_closes_only_as_the_outermost_block(node: ControlPlane) -> None:
+    async def main() -> None:
+        async with AsyncClient(f"unix:{node.config.socket_path()}").within(60) as cp:
+            lock = await cp.lock("a")
+            async with cp.within(60):
+                pass
+            assert lock.is_held
+        assert not lock.is_held
+
+    asyncio.run(main())
+
+
+def test_view_warns_if_it_ends_what_was_started_outside(
+    node: ControlPlane, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = Client(f"unix:{node.config.socket_path()}")
+    client.task("mails", "0 3 * * *")(print)
+    client.lock("outside")
+    with client.within(60) as view:
+        view.lock("inside")
+    assert "closes cp, which ends lock outside, task mails;" in caplog.text
 
 
 def test_thread_does_not_inherit_the_deadline() -> None:
