@@ -237,6 +237,9 @@ class TypedExtension(Extension, Generic[C, R, T]):
         version, _ = _split_version_prefix(payload)
         return min(max(version, 1), self.version)  # The call refuses any other version.
 
+    def _get_user_apply(self) -> object:
+        return self._functions["apply"]
+
     def _get_apply(self, rules: CallRules) -> Apply:
         return partial(self._apply_encoded_command, rules=rules)
 

@@ -42,6 +42,7 @@ _INCLUDED: Final = {  # These are always plural, because scripts parse the line.
     "nodes": "nodes",
 }
 _INCLUDED_IF_ANY: Final = {table: kind.name for table, kind in EXTRA_SECTIONS.items()}
+_OWN_TABLES: Final = (*EXTRA_SECTIONS, "ext-heroctl-cluster")  # They are named like extensions.
 _VERBOSE: Final = "heroctl.restore.verbose"
 _REHEARSAL: Final = "rehearsal: this cluster never writes to a destination or sends alerts"
 _BRIEF_FACTS: Final = ("snapshot", "saved", "state", "made of", "age", "restores")
@@ -368,7 +369,12 @@ def format_resource_counts(counts: Mapping[str, int]) -> str:
     optional = [
         format_count(counts[k], noun) for k, noun in _INCLUDED_IF_ANY.items() if counts.get(k)
     ]
-    return ", ".join([*standard, *optional])
+    extensions = [
+        format_count(count, f"{table} row")
+        for table, count in sorted(counts.items())
+        if count and table.startswith("ext-") and table not in _OWN_TABLES
+    ]
+    return ", ".join([*standard, *optional, *extensions])
 
 
 def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:

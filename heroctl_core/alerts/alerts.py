@@ -49,7 +49,7 @@ class LogChannel:
     name: Final = "log"
 
     def send(self, message: AlertMessage) -> None:
-        """Log each notice at the level that matches its severity."""
+        """Log each notice at the level of its severity, and a critical one with its remedy."""
         for notice in message.notices:
             alert, is_over = notice.alert, notice.event is Event.ENDED
             is_critical = alert.severity is Severity.CRITICAL
@@ -59,6 +59,8 @@ class LogChannel:
                 if is_over
                 else f"{alert.name}: {to_single_line(alert.text)}"
             )
+            if is_critical and not is_over:  # An embedded node may have no other channel.
+                line += f"; {to_single_line(alert.action)}"
             log.log(level, "%s", line)
 
 

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import BinaryIO
 
-from ..backup.runs.save import count_objects, unwrap_keyring, write_view
+from ..backup.runs.save import count_saved_objects, unwrap_keyring, write_view
 from ..base.clock import Clock, SystemClock
 from ..base.files import chown_to_match_owner
 from ..base.user import find_temp_dir
@@ -166,7 +166,7 @@ def save(
             overwrite=overwrite,
         )
     duration_s = time.monotonic() - started_s
-    counts = count_objects(view)
+    counts = count_saved_objects(view)
     size_bytes, sha256 = saved.size_bytes, saved.sha256
     warning = "; ".join(filter(None, (_describe_unapplied_log_entries(stored), left_out))) or None
     return OfflineSnapshot(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import operator
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,6 +11,7 @@ from typing import Any, Final, TypeVar
 from .. import limits
 from ..base.quoting import escape_surrogates, quote
 from ..base.redaction import redact
+from ..base.tracebacks import locate_user_error
 from .commands import CallExtension, CommitEffects
 from .effects import digest_row
 from .envelope import replace_command
@@ -70,6 +70,7 @@ class CallRun:
         has_read_revision: Whether the run used `stamp.revision`, which was only a guess.
         has_reply: Whether `apply` returned a Reply.
         failure: The exception that `apply` raised.
+        function: The `apply` that the user wrote.
     """
 
     effects: CommitEffects
@@ -77,6 +78,7 @@ class CallRun:
     has_read_revision: bool
     has_reply: bool
     failure: BaseException | None
+    function: object = None
 
 
 def run_call(
@@ -136,7 +138,8 @@ def run_call(
         origin=b"",
         turn_ms=0,
     )
-    return CallRun(effects, fingerprint, "revision" in used, has_reply, failure)
+    function = extension._get_user_apply()
+    return CallRun(effects, fingerprint, "revision" in used, has_reply, failure, function)
 
 
 def encode_if_fits(submitted: bytes, effects: CommitEffects) -> bytes | None:
@@ -176,8 +179,7 @@ def describe_failure(run: CallRun) -> CallFailure | None:
     message = detail = run.effects.refusal[1]
     with suppress(Exception):  # The exception's `__repr__` is user code too.
         detail = redact(_format_failure(run.effects.name, quote(run.failure, _FAILURE_CHARACTERS)))
-    *_, (frame, line) = traceback.walk_tb(run.failure.__traceback__)
-    location = f"{frame.f_code.co_filename}, line {line}"
+    location = locate_user_error(run.failure, run.function)
     return CallFailure(message, escape_surrogates(detail), escape_surrogates(location))
 
 

@@ -57,7 +57,9 @@ class CallResult(Written, Generic[_T_co]):
         return isinstance(other, Written) and self.revision == other.revision
 
     def __repr__(self) -> str:
-        return repr(Written(self.revision))
+        if self._result is None:
+            return repr(Written(self.revision))
+        return f"CallResult(revision={self.revision}, result={self._result!r})"
 
     __hash__ = Written.__hash__
 

@@ -176,19 +176,23 @@ def check_all_changes_stored(api: BackupApi, behind: Sequence[str]) -> None:
     if behind:
         raise PartialCopy(
             f"some changes are not stored at {', '.join(behind)}",
-            hint=_describe_collision(api)
+            hint=_describe_upload_hold(api)
             or "find the cause with heroctl backup doctor; if objects were lost, run heroctl "
             "backup verify and heroctl backup run; if the cluster is paused, run heroctl cluster "
             "resume",
         )
 
 
-def _describe_collision(api: BackupApi) -> str | None:
-    """Return the collision that stops all uploads and its ways out, if the status shows one."""
+def _describe_upload_hold(api: BackupApi) -> str | None:
+    """Return what stops all uploads and its ways out, if the status shows such a cause."""
     with suppress(HeroctlError):  # The flush's own result decides which error is raised.
-        for alert in (api.get_status())["alerts"]:
+        status = api.get_status()
+        for alert in status["alerts"]:
             if alert["name"] == "changes_wrong":
                 return f"{alert['text']}; {alert['action']}"
+        for warning in status["warnings"]:
+            if warning.startswith("UNCONFIRMED: "):  # It ends with the command that confirms.
+                return f"this cluster was restored, and is still {warning}"
     return None
 
 

@@ -53,6 +53,7 @@ class Reachability:
         self._settings = settings
         self._address = address
         self._failures: dict[str, _DialFailure] = {}
+        self._reported: set[str] = set()  # The peers' addresses that were logged as unreachable.
         self._incoming: set[str] = set()  # The members that have a connection to this node.
         self._reached_s = -math.inf
         self.reaches_itself = False  # Dialing the advertised address reached this process.
@@ -85,6 +86,10 @@ class Reachability:
             )
         else:
             self._failures.pop(address, None)
+            if address in self._reported:
+                self._reported.remove(address)
+                # This has the level of the warning that it ends, so that one log shows both.
+                log.warning("%s is reachable again at %s", remote.name, address)
             self.reaches_itself |= is_itself and address == self._address
 
     def on_incoming_opened(self, member_id: str) -> None:
@@ -134,6 +139,7 @@ class Reachability:
                 name = names.get(address, "" if _is_member(node) else "a member")
                 if name and address != self._address and now_s - failure.since_s >= _GRACE_S:
                     advice = self._advise_removal(node, name) if node else ""
+                    self._reported.add(address)
                     yield f"{name} is unreachable at {address}: {failure.reason}{advice}"
 
     def _advise_removal(self, node: RaftNode, name: str) -> str:
@@ -206,7 +212,8 @@ def iter_duplicate_name_warnings(
             continue  # The previous process at this address is gone, despite recent contact.
         if other != member_id and member_id in alive and other in alive | {node.member_id}:
             yield (
-                f"{remote.name} also runs at {remote.address}: two nodes have the same node.name. "
+                f"{remote.name} also runs at {remote.address}: two nodes have the same node.name, "
+                "but each member needs its own name, also in open(name=...) and connect(name=...). "
                 "Rename or stop the newer one; otherwise it will replace the other once that one "
                 f"has been silent for {node.timing.missing_s:g} s"
             )

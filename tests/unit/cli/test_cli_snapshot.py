@@ -15,12 +15,14 @@ from typing import Any
 import pytest
 
 from heroctl_cli.backups import saves
+from heroctl_cli.backups.restores import format_resource_counts
 from heroctl_core import Download, limits
 from heroctl_core.crypto.recipients import Recipient
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Damaged
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.commands import PutSecret
+from heroctl_core.state.extensions import SHARED_CONFIG
 from tests.harness.memory_node import KEY, ServedNode
 
 THREE_LINES = re.compile(
@@ -50,6 +52,12 @@ def test_save_counts_settings_if_there_are_any(
     served.node.settings.put("limit", 30)
     done = cli("snapshot", "save", tmp_path / "snap.tar.gz")
     assert "included: 0 jobs, 0 secrets, 0 acl rules, 0 nodes, 1 setting\n" in done.out
+
+
+def test_summary_counts_the_rows_of_extensions() -> None:
+    counts = {"jobs": 0, "secrets": 0, "acl_rules": 0, "nodes": 0}
+    counts |= {"ext-users": 2, "ext-flags": 1, "ext-empty": 0, SHARED_CONFIG: 1}
+    assert format_resource_counts(counts).endswith("0 nodes, 1 ext-flags row, 2 ext-users rows")
 
 
 def test_save_prints_three_summary_lines_and_writes_a_private_file(

@@ -41,6 +41,9 @@ def test_unreachable_member_is_reported_after_a_grace_period(
     reachability.record_hello("b:1", hello("b", G1), 4.0, is_itself=False)
     reachability.update_warnings(node, {}, 4.0)
     assert reachability.warnings == ()
+    reachability.record_dial_failure("b:1", "connection refused", 5.0)  # This one is too short.
+    reachability.record_hello("b:1", hello("b", G1), 5.1, is_itself=False)
+    assert caplog.messages[1:] == [f"{hello('b', G1).name} is reachable again at b:1"]
 
 
 def test_alternating_causes_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
@@ -123,7 +126,7 @@ def test_duplicate_node_name_is_reported() -> None:
     reachability.update_warnings(node, peers, now_s)
     assert len(reachability.warnings) == 1
     assert reachability.warnings[0].startswith(
-        "node-c also runs at d:1: two nodes have the same node.name"
+        "node-c also runs at d:1: two nodes have the same node.name, but each member needs its own"
     )
     reachability.update_warnings(node, {"d": replace(spare, address="c:1")}, now_s)
     assert reachability.warnings == ()  # With the same address, the old node must be gone.

@@ -1,0 +1,39 @@
+"""Find the line of a user's function that an exception should be reported at."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from types import FrameType
+from typing import Final
+
+_OWN_PACKAGE: Final = __name__.partition(".")[0]
+
+
+def locate_user_error(error: BaseException, function: object) -> str:
+    """Return the file and line at which the user's `function` has caused `error`.
+
+    The last line of the traceback is often in a library, as for a missing row. If the traceback has
+    no line of the user, the function has returned a wrong value, and its definition is given.
+    """
+    steps = list(traceback.walk_tb(error.__traceback__))
+    foreign = [(frame, line) for frame, line in steps if _is_foreign(frame)]
+    package = str(getattr(function, "__module__", "")).partition(".")[0]
+    in_package = [(frame, line) for frame, line in foreign if _get_package(frame) == package]
+    code = getattr(function, "__code__", None)
+    if code is not None and not foreign:
+        return f"{code.co_filename}, line {code.co_firstlineno}"
+    frame, line = (in_package or foreign or steps)[-1]
+    return f"{frame.f_code.co_filename}, line {line}"
+
+
+def _is_foreign(frame: FrameType) -> bool:
+    """Check whether a frame is neither HeroCtl's, the standard library's nor a dataclass's."""
+    code = frame.f_code
+    is_generated = code.co_filename == "<string>" and code.co_name.startswith("__")
+    package = _get_package(frame)
+    return not (is_generated or package == _OWN_PACKAGE or package in sys.stdlib_module_names)
+
+
+def _get_package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
