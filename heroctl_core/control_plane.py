@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, Self
 from .base.blocks import OpenBlocks
 from .base.clock import Clock, SystemClock
 from .base.deadlines import check_timeout
+from .base.hidden_names import UNLISTED
 from .base.properties import atomic_cached_property
 from .base.service import attach_service, attach_services
 from .base.threads import is_library_thread
@@ -66,9 +67,13 @@ class ControlPlane(NodeCoordination):
         config: The configuration in effect, including the shared configuration.
         local_config: The node's own configuration, as passed to `open` or `reload`.
         rotation: The service that rotates the key that encrypts secrets.
-        lifecycle: The service that restores state and changes the node's generation.
         alerts: The node's current alerts and their delivery state.
     """
+
+    _hidden_names = (
+        "api_tls continuous_backup doctor drill_host lifecycle planned repository restore_tests "
+        "spool_dir stored"
+    )
 
     def __init__(
         self,
@@ -167,7 +172,7 @@ class ControlPlane(NodeCoordination):
             self._reseal_shared_config,
         )
         self.config = config = self._add_shared_config(config)
-        self.lifecycle = Lifecycle(
+        self._lifecycle = Lifecycle(
             self._runtime, catalogue, self._data_dir, self._keys, config, clock, lambda: self.config
         )
         self._node_backups = NodeBackups(
@@ -179,7 +184,7 @@ class ControlPlane(NodeCoordination):
             keys=self._keys,
             data_dir=self._data_dir,
             clock=clock,
-            advance=self.lifecycle.advance_epoch,
+            advance=self._lifecycle.advance_epoch,
         )
         self._file_reporter = UnreadableFileReporter(
             self._runtime,
@@ -212,7 +217,7 @@ class ControlPlane(NodeCoordination):
         self._reseal_task = PeriodicRunner(
             NewMemberRecorder(self._runtime, catalogue, member_ids, config.raft.peers).record,
             *self._key_change.list_periodic_tasks(),
-            self.rotation.advance,
+            self.rotation._advance,
             every_s=INTERVAL_S / 5,
         )
         self._hooks = ExtensionHooks(self._runtime, extensions, catalogue, self._data_dir.path)
@@ -235,7 +240,7 @@ class ControlPlane(NodeCoordination):
 
             self._recovery = AutomaticRecovery(
                 self._runtime,
-                self.lifecycle,
+                self._lifecycle,
                 self._data_dir,
                 self._keys,
                 lambda: self.config,
@@ -251,9 +256,9 @@ class ControlPlane(NodeCoordination):
         record_arguments(self.local_config, self._data_dir.path, self._keys.wrapping)
         self._periodic_tasks.start()
         self._reseal_task.start()
-        self.alerts.start()
+        self.alerts._start()
         self._hooks.start()
-        self.lifecycle._confirmer.start()
+        self._lifecycle._confirmer.start()
         self._node_backups.start()
         for service in (self._sign_writer, self._recovery):
             if service is not None:
@@ -424,7 +429,7 @@ class ControlPlane(NodeCoordination):
         """The service that saves the state to an archive and restores it."""
         from .node.snapshots import Snapshots
 
-        snapshots = Snapshots(self._snapshot_saver, self.lifecycle, self._data_dir.spool)
+        snapshots = Snapshots(self._snapshot_saver, self._lifecycle, self._data_dir.spool)
         return attach_service(snapshots, self)
 
     @atomic_cached_property
@@ -492,7 +497,7 @@ class ControlPlane(NodeCoordination):
         return LocalBackupCommands(self, actor, self._runtime.check_running)
 
     @atomic_cached_property
-    def stored(self) -> StoredBackups:
+    def _stored(self) -> StoredBackups:
         """The backups stored at the destinations and in this node's data directory."""
         # This import loads the archive and storage code.
         from .node.destinations import open_stored_backups
@@ -501,30 +506,44 @@ class ControlPlane(NodeCoordination):
         stored = open_stored_backups(self.config, self._runtime, backups, self._data_dir, keys)
         return attach_service(stored, self)
 
-    @atomic_cached_property
-    def continuous_backup(self) -> ContinuousBackup:
-        """The service that flushes changes to the backup destinations and reports their lag."""
-        return attach_service(self._node_backups.open_continuous_backup(), self)
+    if UNLISTED:
+
+        @atomic_cached_property
+        def continuous_backup(self) -> ContinuousBackup:
+            """The service that flushes changes to the backup destinations and reports their lag."""
+            return attach_service(self._node_backups.open_continuous_backup(), self)
+
+        @property
+        def repository(self) -> BackupRepository:
+            """The backup repository, whose `recover` method performs point-in-time recovery."""
+            from .recovery.source.repository import BackupRepository
+
+            repository = BackupRepository.open(
+                self.config,
+                keys=self._keys.backup,
+                locate=self._node_backups.locate_for_recovery,
+                _locate_any=lambda flush: self._node_backups.locate_for_recovery(
+                    flush, needs_all=False
+                ),
+                _recorder=self._node_backups.open_damage_recorder(),
+                spool_dir=self._data_dir.spool,
+            )
+            return attach_service(repository, self)
+
+        @atomic_cached_property
+        def doctor(self) -> Doctor:
+            """The service that diagnoses this node's backup setup."""
+            from .node.doctor import Doctor
+
+            return attach_service(Doctor(self, clock=self._parts.clock), self)
+
+        @property
+        def restore_tests(self) -> RestoreTests:
+            """The service that restores backups to a scratch node or another cluster as a test."""
+            return attach_service(self._node_backups.restore_tests, self)
 
     @property
-    def repository(self) -> BackupRepository:
-        """The backup repository, whose `recover` method performs point-in-time recovery."""
-        from .recovery.source.repository import BackupRepository
-
-        repository = BackupRepository.open(
-            self.config,
-            keys=self._keys.backup,
-            locate=self._node_backups.locate_for_recovery,
-            _locate_any=lambda flush: self._node_backups.locate_for_recovery(
-                flush, needs_all=False
-            ),
-            _recorder=self._node_backups.open_damage_recorder(),
-            spool_dir=self._data_dir.spool,
-        )
-        return attach_service(repository, self)
-
-    @property
-    def planned(self) -> Planned:
+    def _planned(self) -> Planned:
         """The service for scheduled and manual backups, as configured on this node."""
         from .backup.runs.planned import Planned  # This import loads croniter.
         from .node.destinations import open_local_storage
@@ -539,13 +558,6 @@ class ControlPlane(NodeCoordination):
             _is_from_arguments=self.config._is_from_arguments,
         )
         return attach_service(planned, self)
-
-    @atomic_cached_property
-    def doctor(self) -> Doctor:
-        """The service that diagnoses this node's backup setup."""
-        from .node.doctor import Doctor
-
-        return attach_service(Doctor(self, clock=self._parts.clock), self)
 
     # -- Watches, restore tests and status
 
@@ -568,14 +580,14 @@ class ControlPlane(NodeCoordination):
         return self.watches.open(prefix, since=since, actor=actor)
 
     @atomic_cached_property
-    def drill_host(self) -> DrillHost:
+    def _drill_host(self) -> DrillHost:
         """The service that runs other clusters' restore tests, if this cluster may be wiped."""
         from .node.restore_test_host import DrillHost
 
         host = DrillHost(
             lambda: self.config,
             self._runtime,
-            self.lifecycle,
+            self._lifecycle,
             self._catalogue,
             self._keys.all_keys,
         )
@@ -585,15 +597,10 @@ class ControlPlane(NodeCoordination):
         from .catalogue.records import TEST_HOST
 
         if TEST_HOST.read(self.backups):  # Otherwise the restore test code is never imported.
-            self.drill_host.finish()
+            self._drill_host.finish()
 
     @property
-    def restore_tests(self) -> RestoreTests:
-        """The service that tests backups by restoring them to a scratch node or another cluster."""
-        return attach_service(self._node_backups.restore_tests, self)
-
-    @property
-    def spool_dir(self) -> Path:
+    def _spool_dir(self) -> Path:
         """The directory for temporary files. It is emptied when the node starts."""
         return self._data_dir.spool
 
@@ -635,7 +642,7 @@ class ControlPlane(NodeCoordination):
         return self._runtime.machine.revision
 
     @property
-    def api_tls(self) -> ssl.SSLContext | None:
+    def _api_tls(self) -> ssl.SSLContext | None:
         """The TLS context of the HTTP API, or None if the node has no TLS credentials."""
         return None if self._credentials is None else self._credentials.contexts.api
 
@@ -678,11 +685,11 @@ class ControlPlane(NodeCoordination):
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
         self._file_reporter.examine()
-        self.__dict__.pop("stored", None)  # The next access rebuilds it with the new destinations.
+        self.__dict__.pop("_stored", None)  # The next access rebuilds it with the new destinations.
         if have_channels_changed:
-            self.alerts.close()
+            self.alerts._close()
             self.alerts = self._build_alerts()
-            self.alerts.start()
+            self.alerts._start()
         self._periodic_tasks.close()
         try:
             self._node_backups.apply_config(config)
@@ -745,14 +752,14 @@ class ControlPlane(NodeCoordination):
         for service in (self._recovery, self._sign_writer):
             if service is not None:
                 service.close()
-        self.lifecycle._confirmer.close()
+        self._lifecycle._confirmer.close()
         self._serving.close()
         self.watches.close(self.fault)
         self._hooks.close()
         if self.config.cluster.shared:
             self._shared_replica.close()
         if hasattr(self, "alerts"):  # The start may have failed before they were built.
-            self.alerts.close()  # They would report the closed parts as failures.
+            self.alerts._close()  # They would report the closed parts as failures.
         self._node_backups.close()
         self._runtime.close()
         self._periodic_tasks.close()

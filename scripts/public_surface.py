@@ -27,6 +27,7 @@ import heroctl_core
 from heroctl_cli.main import heroctl
 from heroctl_core import AsyncClient, Client, ControlPlane, errors, toolkit
 from heroctl_core.base.deprecation import DeprecatedAlias
+from heroctl_core.base.hidden_names import HiddenAlias, HidesNames
 from heroctl_core.config.keys import KEYS
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.server.openapi import build_openapi_document
@@ -106,7 +107,7 @@ class Name:
 def names() -> Iterator[Name]:
     """Yield every documented public name of the library."""
     with tempfile.TemporaryDirectory() as folder, ControlPlane.open(data_dir=folder) as opened:
-        found = {name: getattr(opened, name) for name in dir(opened) if name[0] != "_"}
+        found = {name: getattr(opened, name) for name in list_public_attributes(opened)}
     parts = {
         name: part
         for name, part in found.items()
@@ -145,8 +146,8 @@ def reachable_names(root: object) -> Iterator[Name]:
     pending, visited = deque([(type(root).__name__, root)]), {id(root): root}
     while pending:
         path, owner = pending.popleft()
-        for name in dir(owner):
-            if name.startswith("_") or (isinstance(owner, tuple) and hasattr(tuple, name)):
+        for name in list_public_attributes(owner):
+            if isinstance(owner, tuple) and hasattr(tuple, name):
                 continue
             with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
                 value = getattr(owner, name)  # Deprecated aliases are public too.
@@ -154,6 +155,12 @@ def reachable_names(root: object) -> Iterator[Name]:
             if _has_public_members(value) and id(value) not in visited:
                 visited[id(value)] = value
                 pending.append((f"{path}.{name}", value))
+
+
+def list_public_attributes(owner: object) -> list[str]:
+    """Return the attributes without an underscore, including those that `dir` hides."""
+    attributes = object.__dir__(owner) if isinstance(owner, HidesNames) else dir(owner)
+    return sorted(name for name in attributes if not name.startswith("_"))
 
 
 def _has_public_members(value: object) -> bool:
@@ -179,7 +186,7 @@ def members(path: str, of: type, *, without: Collection[str] = ()) -> Iterator[N
     for name in dict.fromkeys(written):
         if not name.startswith("_") and name not in without:
             value = inspect.getattr_static(of, name, None)
-            if isinstance(value, DeprecatedAlias):
+            if isinstance(value, DeprecatedAlias | HiddenAlias):
                 value = getattr(of, name)
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
 

@@ -17,6 +17,7 @@ from public_surface import Name, list_public_parameters, names
 
 import heroctl_core
 from heroctl_core import errors
+from heroctl_core.base.hidden_names import list_hidden_names
 from heroctl_core.catalogue import reads, writes
 
 # The names that most programs need, and what each is for.
@@ -63,6 +64,7 @@ TOPICS: Final = {
 # Classes that a program reaches as attributes of a control plane.
 PARTS: Final = {
     "ControlPlane": "cp",
+    "ControlPlane.repository": "BackupRepository",  # It is also used without a node.
     "ExtensionTable": 'cp.extensions["NAME"]',
     "Policies": "cp.acl.policies",
     "Roles": "cp.acl.roles",
@@ -91,17 +93,22 @@ INTERNAL: Final = {
     *("View.release", "TableView.release", "RestoreTest.name_of"),
     *(f"Lock.{method}" for method in ("enter_block", "exit_block", "lose", "nest", "renewed")),
     *("add_missed", "confirm_renewal", "is_unfiltered", "schedule_notification"),
-    *("tell", "to_json", "wants", "Watch.begin", "Watch.end", "ControlPlane.alerts.start"),
-    *(f"ControlPlane.{part}.close" for part in ("alerts", "restore_tests", "watches")),
+    *("tell", "to_json", "wants", "Watch.begin", "Watch.end"),
     *("list_managed", "list_managed_statuses", "list_warnings", "run_created_at", "unreadable"),
     *("open_catalog", "read_file_key", "find_abandoned_snapshots", "fetch_segments", "locate"),
     *("from_json", "from_config", "build_denial", "depends_on", "encode_command", "member_name"),
-    *("ControlPlane.watches.mark", "ControlPlane.watches.rows", "ControlPlane.watches.resume"),
     *("Watch.needs_rows", "BackupKey.wrap", "BackupKey.unwrap", "BackupKey.derive"),
     "ControlPlane.backups.damage",
 }
 # Exported classes that only a node's own parts and the command line use.
 INTERNAL_CLASSES: Final = {"DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
+# Exported classes of the services that a node hides, and the attributes that hold them.
+HIDDEN_SERVICES: Final = {
+    "ContinuousBackup": "continuous_backup",
+    "Doctor": "doctor",
+    "RestoreTests": "restore_tests",
+    "Watches": "watches",
+}
 INTRODUCTION: Final = """\
 Import every name from `heroctl_core`. On this page, `cp` is a `ControlPlane`; a `Client` has
 [the same calls](../how-to/clients.md#one-interface). See also the
@@ -137,6 +144,8 @@ _SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?: +
 def python_page(listed: Collection[str]) -> str:
     """Return the page without its title. It has only names from `listed`, the public list."""
     paths = {line.removeprefix("python ").partition("(")[0] for line in listed} - INTERNAL_CLASSES
+    hidden = tuple(f"ControlPlane.{attribute}." for attribute in HIDDEN_SERVICES.values())
+    paths = {path for path in paths - {*HIDDEN_SERVICES} if not path.startswith(hidden)}
     sections = collect_sections(paths)
     lines = [INTRODUCTION, *list_names(sections, paths), CONVENTIONS]
     lines += ["## Functions", *sections.pop(""), "\n## ControlPlane", *sections.pop("cp")]
@@ -236,7 +245,10 @@ def format_option(part: Any) -> str:
 
 def is_internal(name: Name) -> bool:
     """Return whether the page leaves out `name` because only HeroCtl itself uses it."""
-    return bool({name.path, name.path.rpartition(".")[2]} & INTERNAL)
+    owner, _, last = name.path.rpartition(".")
+    kind = getattr(heroctl_core, owner, None)
+    is_hidden = inspect.isclass(kind) and last in list_hidden_names(kind)
+    return is_hidden or bool({name.path, last} & INTERNAL)
 
 
 def entry(name: Name) -> str:

@@ -66,7 +66,7 @@ def test_types_returned_by_control_plane_are_exported(tmp_path: Path) -> None:
     with ControlPlane.open(
         data_dir=tmp_path / "node", key_file=tmp_path / "key", extensions=[table]
     ) as cp:
-        parts = [getattr(cp, name) for name in dir(cp) if not name.startswith("_")]
+        parts = [getattr(cp, name) for name in object.__dir__(cp) if not name.startswith("_")]
         parts += [cp.extensions["flags"], cp.acl.policies, cp.acl.roles, cp.acl.tokens]
     pending = [type(part) for part in parts if type(part).__module__.startswith("heroctl_core")]
     public = [getattr(heroctl_core, name) for name in heroctl_core.__all__]
@@ -110,7 +110,7 @@ def test_docstrings_state_timeout_and_errors(tmp_path: Path) -> None:
     checked = 0
     for call in filter(inspect.ismethod, calls):
         arguments, text = inspect.signature(call).parameters, inspect.getdoc(call) or ""
-        if call.__name__.startswith("_") or call.__name__ in ("expire", "put_first"):
+        if call.__name__.startswith("_"):
             continue
         if {"request_id", "consistency"} & {*arguments}:
             checked += 1
@@ -123,7 +123,8 @@ def test_docstrings_state_timeout_and_errors(tmp_path: Path) -> None:
 def list_shared_calls(node: object, client: object, path: str = "cp") -> list[str]:
     """Return a call, with its required arguments, of each method that both objects have."""
     calls = []
-    for name in sorted({*dir(node)} & {*dir(client)}):
+    unlisted = {"continuous_backup", "restore_tests"} if path == "cp" else set()
+    for name in sorted({*dir(node)} & {*dir(client)} | unlisted):
         if name.startswith("_") or isinstance(
             inspect.getattr_static(node, name), DeprecatedAlias | type
         ):

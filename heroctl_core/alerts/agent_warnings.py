@@ -21,11 +21,11 @@ def read_agent_warnings(catalogue: Catalogue, now_ms: int) -> dict[str, list[str
 
     warnings: dict[str, list[str]] = {}
     # A catalog without jobs to run may be large, and has no agents.
-    for node in catalogue.nodes._list_local() if catalogue.jobs.list_managed() else ():
+    for node in catalogue.nodes._list_local_rows() if catalogue.jobs._list_managed() else ():
         match node.state, node.status:
             case "ready", {"drivers": list(), "warnings": [_, *_] as texts}:
                 warnings[node.name] = list(map(str, texts))
-    for row in catalogue.settings._list_local(RUNNING_PREFIX):
+    for row in catalogue.settings._list_local_rows(RUNNING_PREFIX):
         machine, _, name = row.name.removeprefix(RUNNING_PREFIX).rpartition("/")
         is_recent = now_ms - row.modified_ms < _RIVAL_REFRESHES * RIVAL_REFRESH_S * 1000
         if name == RIVAL_NAME and is_recent:

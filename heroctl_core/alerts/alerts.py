@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ..backup.runs.rehearsal import refuse_in_rehearsal
 from ..base.clock import Clock
@@ -83,6 +83,8 @@ def choose_notification_sender(status: RaftStatus, leaderless_s: float) -> str |
 class Alerts(Service):
     """The alerts of one node and their delivery to notification channels. Thread-safe."""
 
+    _hidden_names = "close evaluate list_warnings look start"
+
     def __init__(
         self,
         replicator: Replicator,
@@ -124,11 +126,11 @@ class Alerts(Service):
             for notifier in self._notifiers
         ]
         evaluation_thread = PeriodicRunner(
-            self.evaluate, self._end_resolved_acknowledgements, every_s=every_s
+            self._evaluate, self._end_resolved_acknowledgements, every_s=every_s
         )
         self._threads = [evaluation_thread, *delivery_threads]
 
-    def start(self) -> None:
+    def _start(self) -> None:
         """Start evaluating rules and sending notifications in the background.
 
         Each channel has its own thread, so a slow channel does not delay the others.
@@ -136,7 +138,7 @@ class Alerts(Service):
         for thread in self._threads:
             thread.start()
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """Stop the background threads without waiting for a delivery in progress.
 
         No file is written after this returns.
@@ -167,7 +169,7 @@ class Alerts(Service):
         """
         return [*visible_alerts(self.current, actor)]
 
-    def list_warnings(self) -> builtins.list[str]:
+    def _list_warnings(self) -> builtins.list[str]:
         """List the alerting threads that are failing, which means that alerts may be missing.
 
         Returns:
@@ -175,12 +177,12 @@ class Alerts(Service):
         """
         return [warning for thread in self._threads for warning in thread.list_warnings()]
 
-    def evaluate(self) -> None:
+    def _evaluate(self) -> None:
         """Evaluate the alert rules now, update `current`, and log new alerts."""
         with self._evaluation_lock:  # Otherwise an older evaluation could replace a newer one.
-            self._evaluate()
+            self._evaluate_rules()
 
-    def _evaluate(self) -> None:
+    def _evaluate_rules(self) -> None:
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
         if status.leader_id is not None:
             self._leader_seen_s = now_s
@@ -203,10 +205,12 @@ class Alerts(Service):
             facts.now_ms, active, own_id, sender_id, frozenset(others) - {own_id}
         )
 
-    def look(self) -> None:
-        """Evaluate the alert rules now. Deprecated: use `evaluate`."""
-        warn_renamed("alerts.look()", "alerts.evaluate()")
-        self.evaluate()
+    if not TYPE_CHECKING:
+
+        def look(self) -> None:
+            """Evaluate the alert rules now. Deprecated: use `evaluate`."""
+            warn_renamed("alerts.look()", "alerts.evaluate()")
+            self._evaluate()
 
     def acknowledge(self, name: str, subject: str = "", *, actor: Actor = OPERATOR) -> Alert:
         """Acknowledge an active alert on every node, replacing any earlier acknowledgement.

@@ -37,7 +37,7 @@ class CapacityReader:
     def _scan_tokens(self) -> Iterator[ExpiringToken]:
         # A write that keeps the expiry is not a renewal, so it must not shorten the notice.
         known = {(token.name, token.expires_ms): token for token in self._tokens[1]}
-        for token in self._acl.tokens._list_local():
+        for token in self._acl.tokens._list_local_rows():
             if token.expires_ms is None:
                 continue
             if (token.name, token.expires_ms) in known:

@@ -139,7 +139,7 @@ class Observer:
             refused_requests=self.count_refusals(),
             backups=read_fact_or_last_value("backups", self._gather_backup_facts, None),
             tests=read_fact_or_last_value("restore tests", self._gather_restore_test_facts, None),
-            tasks=read_fact_or_last_value("tasks", self.scheduled.list_local, ()),
+            tasks=read_fact_or_last_value("tasks", self.scheduled._list_local, ()),
             unheld=read_fact_or_last_value(
                 "task holders", self._measure_task_seconds_without_holder, {}
             ),
@@ -148,7 +148,7 @@ class Observer:
             agent_warnings=read_fact_or_last_value(
                 "agents", lambda: self.agent_warnings(now_ms), {}
             ),
-            unreadable_records=self.records.unreadable(),
+            unreadable_records=self.records._unreadable(),
             failures=isolation.failures,
         )
 
@@ -164,7 +164,7 @@ class Observer:
     def _measure_task_seconds_without_holder(self) -> Mapping[str, float]:
         """Return, by scheduled task, how many seconds no process has held the task's lock."""
         now_s, machine = self.uptime_s(), self.replicator.machine
-        names = [task.name for task in self.scheduled.list_local()]
+        names = [task.name for task in self.scheduled._list_local()]
         unheld_names = [
             name for name in names if machine.get(LOCKS, TASK_LOCK_PREFIX + name) is None
         ]

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 __all__ = ["atomic_cached_property"]
 
-if TYPE_CHECKING:  # Type checkers treat only the standard decorator as a property.
-    from functools import cached_property as atomic_cached_property
+if TYPE_CHECKING:  # Static tools know only the standard decorators, and jedi only this one.
+    from builtins import property as atomic_cached_property
 else:
 
     class atomic_cached_property(cached_property):  # noqa: N801

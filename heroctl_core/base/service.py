@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from .hidden_names import HidesNames
 
-class Service:
+
+class Service(HidesNames):
     """A base class whose `repr` names the service and the node or client that it belongs to."""
 
     _service_owner: object = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ..base.hidden_names import UNLISTED, HidesNames
 from ..kinds import KINDS
 from .access_control.authorization import OPERATOR, Actor
 
@@ -13,12 +14,15 @@ if TYPE_CHECKING:
     from ..state.commands import Command
     from ..state.outcome import Outcome
     from .catalogue import Catalogue, ResourceServices
+    from .watching.registry import Watches
 else:
     ResourceServices = object  # It has only annotations, and importing it would load every service.
 
 
-class CatalogueParts(ResourceServices):
+class CatalogueParts(HidesNames, ResourceServices):
     """A mixin that exposes each service of a catalogue under the same attribute name."""
+
+    _hidden_names = "leases watches"
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
@@ -27,16 +31,22 @@ class CatalogueParts(ResourceServices):
         self._refusals = catalogue.refusals
         for kind in KINDS.values():
             setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))
-        self.leases = catalogue.leases
+        self._leases = catalogue.leases
         self.members = catalogue.members
         self.backups = catalogue.backups
         self.audit = catalogue.audit
-        self.watches = catalogue.watches
         self.extensions = catalogue.extensions
         self.view = catalogue.view
         self.restored_revision = catalogue.restored_revision
         self.upgraded_revision = catalogue.upgraded_revision
         self.transaction = catalogue.transaction
+
+    if UNLISTED:
+
+        @property
+        def watches(self) -> Watches:
+            """The registry of this node's watches. `watch` opens one."""
+            return self._catalogue.watches
 
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None

@@ -54,6 +54,8 @@ class Backups(BackupActions):
     The history comes from this node's local state, so reading it works without a quorum.
     """
 
+    _hidden_names = "change change_archive put_run record records run_created_at unreadable"
+
     def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer
         self._reader = reader
@@ -62,7 +64,7 @@ class Backups(BackupActions):
         self._cache: dict[str, tuple[int, dict[str, Any]]] = {}
         # The creation revision and parsed record of each stored row, by prefix.
         self._parsed_rows: dict[str, dict[bytes, tuple[int, Any]]] = {}
-        self._unreadable: dict[str, tuple[str, ...]] = {}  # Record names, by prefix.
+        self._unreadable_names: dict[str, tuple[str, ...]] = {}  # Record names, by prefix.
 
     def _require_complete_state(self) -> None:
         """Raise NoLeader if the history that a user asks for would look empty by mistake."""
@@ -119,7 +121,7 @@ class Backups(BackupActions):
         """Return the acknowledgements of all alerts, including resolved ones."""
         return [*self._load_backup_records(ACKNOWLEDGEMENTS).values()]
 
-    def run_created_at(self, revision: int) -> Run | None:
+    def _run_created_at(self, revision: int) -> Run | None:
         """Return the run whose record was created at `revision`, or None.
 
         Args:
@@ -131,7 +133,7 @@ class Backups(BackupActions):
                 return parse_run(unpack(fields["record"]))
         return None
 
-    def put_run(
+    def _put_run(
         self,
         run: Run,
         before: Run | None = None,
@@ -156,9 +158,9 @@ class Backups(BackupActions):
                 raise CommandRejected("conflict", f"backup run {run.name} was changed concurrently")
             return run
 
-        self.change(RUNS[run.name].name, replace_run_if_unchanged, actor, request_id=request_id)
+        self._change(RUNS[run.name].name, replace_run_if_unchanged, actor, request_id=request_id)
 
-    def change_archive(
+    def _change_archive(
         self, name: str, change: Callable[[Archive | None], Archive | None], actor: Actor = LEADER
     ) -> None:
         """Update the record of an archive, and wait for a quorum.
@@ -171,18 +173,18 @@ class Backups(BackupActions):
         """
         ARCHIVES[name].change(self, change, actor)
 
-    def record(self, name: str) -> dict[str, Any] | None:
+    def _record(self, name: str) -> dict[str, Any] | None:
         """Return the backup record called `name` as JSON data, or None. Never blocks."""
         row = self._reader.find(BACKUPS, name, LOCAL)
         return None if row is None else unpack(row["record"])
 
-    def records(self, sort: str) -> dict[str, dict[str, Any]]:
+    def _records(self, sort: str) -> dict[str, dict[str, Any]]:
         """Return the backup records with the name prefix `sort` as JSON, oldest first."""
         return {name: unpack(record) for name, record in self._read_encoded_backup_records(sort)}
 
-    def unreadable(self) -> tuple[str, ...]:
+    def _unreadable(self) -> tuple[str, ...]:
         """Return the names of the backup records that could not be parsed when last read."""
-        return tuple(name for names in tuple(self._unreadable.values()) for name in names)
+        return tuple(name for names in tuple(self._unreadable_names.values()) for name in names)
 
     def _read_encoded_backup_records(self, prefix: str) -> list[tuple[str, bytes]]:
         encoded_rows = self._reader.view(LOCAL).by_name(BACKUPS, prefix)
@@ -211,11 +213,11 @@ class Backups(BackupActions):
                 rows[name.removeprefix(prefix)] = row
             except (AttributeError, KeyError, TypeError, ValueError):
                 unreadable.append(name)
-        self._parsed_rows[prefix], self._unreadable[prefix] = parsed, tuple(unreadable)
+        self._parsed_rows[prefix], self._unreadable_names[prefix] = parsed, tuple(unreadable)
         keys = sorted(rows, key=lambda key: parsed[rows[key]][0])
         return {key: parsed[rows[key]][1] for key in keys}
 
-    def change(
+    def _change(
         self,
         name: str,
         change: Callable[[dict[str, Any] | None], object | None],

@@ -125,10 +125,10 @@ class Catalogue(ResourceServices):
             *(self.acl.policies, self.acl.roles, self.acl.tokens, self.locks, self.tasks),
             *self.extensions.values(),
         ]
-        self.watches = Watches(replicator, kinds, self.acl.time_ms)
+        self.watches = Watches(replicator, kinds, self.acl._time_ms)
         followers = LocalCacheFactory(replicator, self.watches)
         for kind in kinds:
-            kind.followers = followers
+            kind._followers = followers
 
     @document_write
     def transaction(

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ..base.deprecation import DeprecatedAlias
+from ..base.hidden_names import HidesNames
 from ..base.quoting import quote
 from ..cache.blocking_cache import LocalCopy
 from ..cache.contents import OnChange
@@ -27,13 +28,15 @@ from .writes import CommandWriter, document_write
 T = TypeVar("T")
 
 
-class ExtensionTable:
+class ExtensionTable(HidesNames):
     """The table of one extension. Thread-safe."""
 
-    right = "extension"
-    prefix = ""
-    keyed_by_name = True
-    followers: LocalCacheFactory  # Set by the catalogue.
+    _hidden_names = "collection decode_row followers keyed_by_name may_see noun prefix right table"
+
+    _right = "extension"
+    _prefix = ""
+    _keyed_by_name = True
+    _followers: LocalCacheFactory  # Set by the catalogue.
     _calls: CallQueue  # Set by the catalogue.
 
     def __init__(
@@ -44,7 +47,7 @@ class ExtensionTable:
         reader: StateReader,
     ) -> None:
         self._extension = extension
-        self.noun = self.table = self.collection = extension.section
+        self._noun = self._table = self._collection = extension.section
         self._replicator = replicator
         self._writer = writer
         self._reader = reader
@@ -69,7 +72,7 @@ class ExtensionTable:
             NotApplied: The call is the first of its version, and a connected voter has an older
                 one.
         """
-        check_permission(actor, "write", self.right, self._extension.name)
+        check_permission(actor, "write", self._right, self._extension.name)
         self._calls.check_may_wait()
         queued = self._calls.enqueue(self._build_call(payload), actor, request_id)
         outcome = self._writer.wait_for_outcome(queued.write, queued.future)
@@ -115,10 +118,10 @@ class ExtensionTable:
         Returns:
             The row, or None if it does not exist.
         """
-        check_permission(actor, "read", self.right, self._extension.name)
+        check_permission(actor, "read", self._right, self._extension.name)
         self._reader.wait_for_barrier(consistency)
         try:
-            return self._check_version(self._replicator.machine.get(self.table, key))
+            return self._check_version(self._replicator.machine.get(self._table, key))
         except (AttributeError, UnicodeEncodeError) as error:
             raise UsageError(f"key is {quote(key)}, not text") from error
 
@@ -142,11 +145,11 @@ class ExtensionTable:
             actor: The caller whose permissions are checked.
         """
         check_actor_type(actor)
-        if not actor.may_see(self.right, self._extension.name):
-            raise actor.build_denial(f"list {self.right} {self._extension.name}")
+        if not actor.may_see(self._right, self._extension.name):
+            raise actor.build_denial(f"list {self._right} {self._extension.name}")
         validate_page_arguments(prefix, after, limit)
         return self._check_version(
-            self._reader.read_page(self.table, prefix, after, limit, consistency, self.decode_row)
+            self._reader.read_page(self._table, prefix, after, limit, consistency, self._decode_row)
         )
 
     def follow(
@@ -166,29 +169,30 @@ class ExtensionTable:
     def _follow_decoded(
         self, decode: Callable[[bytes], T], prefix: str, on_change: OnChange[T] | None
     ) -> LocalCopy[T]:
-        return self.followers.follow(
+        return self._followers.follow(
             self, lambda row: decode(self._check_version(row.row)), prefix, on_change
         )
 
     def __repr__(self) -> str:
-        return f"<ExtensionTable {self.table}>"
+        return f"<ExtensionTable {self._table}>"
 
-    def may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
+    def _may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
         """Return whether `actor` may watch this extension; one permission covers all rows."""
-        return actor.may_see(self.right, self._extension.name)
+        return actor.may_see(self._right, self._extension.name)
 
-    def decode_row(self, key: str, row: bytes) -> ExtensionRow:
+    def _decode_row(self, key: str, row: bytes) -> ExtensionRow:
         """Wrap the stored `row` and its `key` in the value that watchers receive."""
-        return ExtensionRow(self.table, key, row)
+        return ExtensionRow(self._table, key, row)
 
     def _check_version(self, row: T) -> T:
         """Return a row that was just read, unless a newer version of the extension has written."""
         name, version = self._extension.name, self._extension.version
-        if (written := self._replicator.machine.get_extension_version(self.table)) > version:
+        if (written := self._replicator.machine.get_extension_version(self._table)) > version:
             raise UnsupportedVersion(
                 f"version {written} of extension {name} wrote its rows, not {version}",
                 hint="upgrade this program",
             )
         return row
 
-    of_bytes = DeprecatedAlias("decode_row")
+    if not TYPE_CHECKING:
+        of_bytes = DeprecatedAlias("decode_row")

@@ -40,7 +40,7 @@ _GRACE_S: Final = 1.0
 class Locks(ReadOnlyResource[HeldLock], kind="lock"):
     """The locks that are currently held: get, list, hold, release and break them. Thread-safe."""
 
-    value = HeldLock
+    _value = HeldLock
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
@@ -123,7 +123,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         """Return the lock if `holder` has it."""
         self._authorize_hold(name, holder, actor)
         row = self._read_hold(name, holder, "linearizable")
-        return None if row is None else self.build_value(name, row)
+        return None if row is None else self._build_value(name, row)
 
     def _renew_hold(self, name: str, holder: str, actor: Actor) -> HeldLock | None:
         """Renew and return the lock if `holder` has it and it is not broken."""
@@ -136,15 +136,15 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
             if (row := self._read_hold(name, holder, "linearizable")) is None:
                 return None
             if row["lease"] == renewed_lease:
-                return self.build_value(name, row)
+                return self._build_value(name, row)
         return None
 
     def _authorize_hold(self, name: str, holder: str, actor: Actor) -> None:
-        check_permission(actor, "write", self.right, check_name("lock", name))
+        check_permission(actor, "write", self._right, check_name("lock", name))
         check_hold(name, holder)
 
     def _read_hold(self, name: str, holder: str, consistency: ReadLevel) -> Fields | None:
-        row = self._reader.find(self.table, name, consistency)
+        row = self._reader.find(self._table, name, consistency)
         return row if row is not None and is_hold_of(row, holder) else None
 
     def _renew_at_leader(self, leases: Collection[bytes]) -> Renewal:
@@ -180,7 +180,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         Returns:
             The revision of the write.
         """
-        check_permission(actor, "write", self.right, as_text(name))
+        check_permission(actor, "write", self._right, as_text(name))
         return self._writer.write(
             self.drop_command(name, now=now, expect=expect), actor, request_id
         )
@@ -205,7 +205,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         validate_expected_revision(expect)
         return BreakLock(name, now, expect)
 
-    def build_value(self, name: str, fields: Fields) -> HeldLock:
+    def _build_value(self, name: str, fields: Fields) -> HeldLock:
         """Build the lock called `name` from the decoded `fields` of its row."""
         ttl_s, is_broken = fields["ttl_ms"] / 1000, "broken_ms" in fields
         return build_row_value(

@@ -59,7 +59,7 @@ class CatalogueMaintenance:
         if before_ms == self._expired_ms or self._replicator.status().role != "leader":
             return
         if self._replicator.machine.count("metrics"):
-            self._catalogue.metrics.expire(before_ms)
+            self._catalogue.metrics._expire(before_ms)
         self._expired_ms = before_ms
 
     def expire_tokens(self) -> None:

@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 class Metrics(Service):
     """The metric history: append, query, list, delete and expire time series. Thread-safe."""
 
+    _hidden_names = "expire"
+
     def __init__(self, writer: CommandWriter, reader: StateReader, shares: SeriesShares) -> None:
         self._writer = writer
         self._reader = reader
@@ -270,7 +272,7 @@ class Metrics(Service):
         check_permission(actor, "delete", "metrics", as_text(series))
         return self._writer.write(self.delete_command(series, labels=labels), actor, request_id)
 
-    def expire(
+    def _expire(
         self,
         before_ms: int,
         *,

@@ -42,13 +42,13 @@ T = TypeVar("T")
 class RecordTable(Protocol):
     """The untyped methods of `Backups`."""
 
-    def record(self, name: str) -> dict[str, Any] | None:
+    def _record(self, name: str) -> dict[str, Any] | None:
         """Return one record, or None."""
 
-    def records(self, sort: str) -> dict[str, dict[str, Any]]:
+    def _records(self, sort: str) -> dict[str, dict[str, Any]]:
         """Return the records with a name prefix."""
 
-    def change(self, name: str, change: Callable[[Any], object], actor: Actor) -> None:
+    def _change(self, name: str, change: Callable[[Any], object], actor: Actor) -> None:
         """Update one record with compare-and-swap."""
 
 
@@ -74,7 +74,7 @@ class Record(Generic[T]):
 
     def read(self, table: RecordTable) -> T | None:
         """Return the value, or None if there is none. Never blocks."""
-        return self._parse_optional(table.record(self.name))
+        return self._parse_optional(table._record(self.name))
 
     def read_state(self, state: StateMachine | View) -> T | None:
         """Return the value in the given state, or None if there is none."""
@@ -85,11 +85,11 @@ class Record(Generic[T]):
         self, table: RecordTable, update: Callable[[T | None], T | None], actor: Actor = LEADER
     ) -> None:
         """Write the result of `update`, which is called again after a concurrent write."""
-        table.change(self.name, lambda stored: update(self._parse_optional(stored)), actor)
+        table._change(self.name, lambda stored: update(self._parse_optional(stored)), actor)
 
     def write(self, table: RecordTable, value: T | None, actor: Actor = LEADER) -> None:
         """Replace the value, even a malformed one. None deletes the record."""
-        table.change(self.name, lambda _: value, actor)
+        table._change(self.name, lambda _: value, actor)
 
     def delete(self, table: RecordTable, actor: Actor = LEADER) -> None:
         """Delete the record if it exists."""
@@ -116,13 +116,13 @@ class RecordFamily(Generic[T]):
 
     def read_all(self, table: RecordTable) -> dict[str, T]:
         """Return the values by key, oldest first."""
-        records = table.records(self.prefix).items()
+        records = table._records(self.prefix).items()
         return {name.removeprefix(self.prefix): self.parse(stored) for name, stored in records}
 
     def copy(self, table: RecordTable, source: str, target: str) -> None:
         """Copy the record with the key `source` unchanged, if it exists."""
-        if (stored := table.record(self.prefix + source)) is not None:
-            table.change(self.prefix + target, lambda _: stored, LEADER)
+        if (stored := table._record(self.prefix + source)) is not None:
+            table._change(self.prefix + target, lambda _: stored, LEADER)
 
 
 # The history.

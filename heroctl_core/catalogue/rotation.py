@@ -128,6 +128,8 @@ class Rotation(Service):
     Any node can start a rotation, and the leader carries it out.
     """
 
+    _hidden_names = "advance look"
+
     def __init__(
         self,
         replicator: Replicator,
@@ -194,7 +196,7 @@ class Rotation(Service):
             is_done=False,
         )
 
-    def advance(self) -> None:
+    def _advance(self) -> None:
         """Perform the next step of a rotation, if this node is the leader. Not thread-safe."""
         keyring = self._keyring.get_stored_keyring()
         if keyring is None or not keyring.has_old_keys:
@@ -214,10 +216,12 @@ class Rotation(Service):
             wrapped = self._keyring.wrap(keyring.with_new_key())
             self._writer.write(PutKeyring(wrapped, row["revision"]), OPERATOR)
 
-    def look(self) -> None:
-        """Call `advance`. This name is deprecated."""
-        warn_renamed("rotation.look()", "rotation.advance()")
-        self.advance()
+    if not TYPE_CHECKING:
+
+        def look(self) -> None:
+            """Call `advance`. This name is deprecated."""
+            warn_renamed("rotation.look()", "rotation.advance()")
+            self._advance()
 
     def _reencrypt_secrets(self, view: View, keyring: Keyring) -> bool:
         """Re-encrypt the secrets that use an old key, and return whether there were any.

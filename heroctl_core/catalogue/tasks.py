@@ -52,7 +52,9 @@ _MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 class Tasks(Resource[Task], kind="task"):
     """The scheduled tasks: get, list, trigger, pause and delete them. Thread-safe."""
 
-    deletion, value = DeleteTask, Task
+    _hidden_names = "claim list_local measure_idle record_end"
+
+    _deletion, _value = DeleteTask, Task
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
@@ -60,15 +62,15 @@ class Tasks(Resource[Task], kind="task"):
         # The table's fingerprint, and the task that each (name, row) was decoded to.
         self._cache: tuple[int, dict[tuple[str, bytes], Task]] = (0, {})
 
-    def list_local(self) -> tuple[Task, ...]:
+    def _list_local(self) -> tuple[Task, ...]:
         """Return all tasks from this node's local state, without their `process` field.
 
         Alerts and metrics call this every few seconds, so only changed rows are decoded again.
         """
-        fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self.table), self._cache
+        fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self._table), self._cache
         if fingerprint != known_fingerprint:
-            rows = self._reader.view(LOCAL).by_name(self.table)
-            tasks = {row: tasks.get(row) or self.decode_row(*row) for row in rows}
+            rows = self._reader.view(LOCAL).by_name(self._table)
+            tasks = {row: tasks.get(row) or self._decode_row(*row) for row in rows}
             self._cache = fingerprint, tasks
         return tuple(tasks.values())
 
@@ -224,7 +226,7 @@ class Tasks(Resource[Task], kind="task"):
             )
         return super().delete(name, expect=expect, request_id=request_id, actor=actor)
 
-    def claim(
+    def _claim(
         self, name: str, plan: TaskPlan, holder: TaskHolder, *, actor: Actor = OPERATOR
     ) -> TaskRun | None:
         """Claim the next due run for the process that holds the task's lock.
@@ -247,13 +249,13 @@ class Tasks(Resource[Task], kind="task"):
         status, machine = self._replicator.status(), self._replicator.machine
         if status.fencing != "serving" or machine.is_paused:
             return None
-        row = self._reader.find(self.table, name, LOCAL)
+        row = self._reader.find(self._table, name, LOCAL)
         before = None if row is None else _decode_task_record(name, row)
         record = claim_next_run(before, plan, holder, self._reader.clock_ms(), machine.epoch)
         if record != before:
             if row is None:
-                check_new_name(self.noun, name)
-                _check_task_limit(machine.count(self.table))
+                check_new_name(self._noun, name)
+                _check_task_limit(machine.count(self._table))
             expect = 0 if row is None else row["revision"]
             note = NoteTask(name, _encode_task_record(name, record), expect, holder.fence)
             try:
@@ -267,14 +269,14 @@ class Tasks(Resource[Task], kind="task"):
         elif record.find_active_run(holder.fence) is not None:
             # Either the response to an earlier claim was lost, or the run has ended and this node
             # is behind.
-            row = self._reader.find(self.table, name, "linearizable")
+            row = self._reader.find(self._table, name, "linearizable")
             if row is None:
                 return None
             record = _decode_task_record(name, row)
         run = record.find_active_run(holder.fence)
         return None if run is None else _redact_run(name, run, actor)
 
-    def measure_idle(
+    def _measure_idle(
         self, name: str, plan: TaskPlan, holder: TaskHolder, *, actor: Actor = OPERATOR
     ) -> tuple[int, float] | None:
         """Return a task's revision, and how long its holder can wait before polling again.
@@ -291,8 +293,8 @@ class Tasks(Resource[Task], kind="task"):
         from ..tasks.scheduling import claim_next_run, compute_idle_s  # Loads croniter.
 
         self._authorize_and_validate_write("write", name, None, actor)
-        row, now_ms = self._reader.find(self.table, name, LOCAL), self._reader.clock_ms()
-        if row is None or not actor.may_see(self.right, name):
+        row, now_ms = self._reader.find(self._table, name, LOCAL), self._reader.clock_ms()
+        if row is None or not actor.may_see(self._right, name):
             return None
         record, epoch = _decode_task_record(name, row), self._replicator.machine.epoch
         has_work = claim_next_run(record, plan, holder, now_ms, epoch) != record
@@ -300,7 +302,7 @@ class Tasks(Resource[Task], kind="task"):
             return None
         return row["revision"], compute_idle_s(record, now_ms)
 
-    def record_end(
+    def _record_end(
         self,
         name: str,
         run: TaskRun,
@@ -347,7 +349,7 @@ class Tasks(Resource[Task], kind="task"):
         """
         self._authorize_and_validate_write("write", name, expect, actor)
         for attempt in range(1, _MAX_ATTEMPTS + 1):
-            row = self._reader.find(self.table, name, "linearizable")
+            row = self._reader.find(self._table, name, "linearizable")
             if row is None:
                 raise CommandRejected("not_found", f"task {name} does not exist")
             before = _decode_task_record(name, row)
@@ -372,7 +374,7 @@ class Tasks(Resource[Task], kind="task"):
         row = self._replicator.machine.get(LOCKS, TASK_LOCK_PREFIX + name)
         return None if row is None else str(unpack(row)["holder"])
 
-    def build_value(self, name: str, fields: Fields) -> Task:
+    def _build_value(self, name: str, fields: Fields) -> Task:
         """Build the task called `name` from the decoded `fields` of its row."""
         from ..tasks.scheduling import (  # Loads croniter.
             find_stored_schedule_error,
@@ -392,8 +394,9 @@ class Tasks(Resource[Task], kind="task"):
         due = {"next_ms": None if problem else get_next_due_ms(record), "problem": problem}
         return build_row_value(Task, {**fields, **stored, **due, "name": name, "process": None})
 
-    here = DeprecatedAlias("list_local")
-    note_end = DeprecatedAlias("record_end")
+    if not TYPE_CHECKING:
+        here = DeprecatedAlias("list_local")
+        note_end = DeprecatedAlias("record_end")
 
 
 def _redact_run(name: str, run: TaskRun, actor: Actor) -> TaskRun:

@@ -51,6 +51,9 @@ class _TimeLimitedView:
         """The class of the target, so that `isinstance` accepts the view in its place."""
         return type(self._target)
 
+    def __dir__(self) -> list[str]:
+        return dir(self._target)
+
     def __repr__(self) -> str:
         return repr(self._target)
 

@@ -153,7 +153,7 @@ class RemoteTasks:
     def _send_write(self, path: str, body: object) -> Any:
         return self._calls.request(build_call("POST", path, body=body), REQUEST_TIMEOUT_S).body
 
-    def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
+    def _claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
         """Claim the task's next due run, or return None if none is due."""
         if self._idle.is_idle(name) and self._fences.get(name) == holder.fence:
             return None
@@ -175,7 +175,7 @@ class RemoteTasks:
             self._idle.mark_idle(name, idle["revision"], idle["seconds"])
         return None if response["run"] is None else parse_task_run(response["run"])
 
-    def record_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
+    def _record_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
         """Record the result of a claimed run."""
         body = {
             "due_ms": run.due_ms,

@@ -65,16 +65,16 @@ class LocalBackupCommands:
 
     def start_backup(self, *, accept_older: bool = False) -> BackupRunJson:
         self._check_running()
-        run = self._node.planned.request_run(accept_older=accept_older, actor=self._actor)
+        run = self._node._planned.request_run(accept_older=accept_older, actor=self._actor)
         return run.to_json()
 
     def list_backup_runs(self) -> ListJson[BackupRunJson]:
-        runs = self._node.planned.runs(actor=self._actor)
+        runs = self._node._planned.runs(actor=self._actor)
         return {"kind": "backup run", "items": [run.to_json() for run in runs]}
 
     def get_backup_run(self, name: str) -> BackupRunJson:
         self._check_running()
-        return self._node.planned.progress(name, actor=self._actor).to_json()
+        return self._node._planned.progress(name, actor=self._actor).to_json()
 
     def list_backup_tests(self) -> RestoreTestListJson:
         self._check_running()

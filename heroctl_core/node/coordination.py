@@ -26,7 +26,11 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
 
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)
-        self._holder_name = f"{node}, pid {os.getpid()}"
+        self._node_name = node
+
+    @property
+    def _holder_name(self) -> str:
+        return f"{self._node_name}, pid {os.getpid()}"
 
     if TYPE_CHECKING:
         # The commands of a `Cluster` have this union type, although a node builds no Part.
@@ -35,7 +39,7 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
         ) -> Future[Outcome]: ...
 
     def _get_lock_service(self) -> Leases:
-        return self.leases
+        return self._leases
 
     def _get_task_service(self) -> Tasks:
         if self._is_closing:

@@ -189,7 +189,7 @@ class DoctorNode(Protocol):
     @property
     def backups(self) -> Backups: ...
     @property
-    def planned(self) -> Planned: ...
+    def _planned(self) -> Planned: ...
     @property
     def alerts(self) -> Alerts: ...
     @property
@@ -220,7 +220,7 @@ def _observe_node(node: DoctorNode) -> _NodeFacts:
     node._file_reporter.examine()
     return _NodeFacts(
         config=node.config,
-        next_ms=node.planned.timetable().next_ms[0],
+        next_ms=node._planned.timetable().next_ms[0],
         failing={name: state.problem for name, state in deliveries.items() if state.problem},
         cluster_id=raft.cluster_id,
         members=[member.name for member in raft.members],

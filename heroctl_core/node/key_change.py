@@ -300,5 +300,5 @@ class KeyChange:
         if self._makes_backups:
             now_ms = self._replicator.clock_ms()
             run = Run(now_ms, now_ms, "", "", by_hand=True, by=_RUN_AUTHOR)
-            self._backups.put_run(replace(run, state=RunState.REQUESTED))
+            self._backups._put_run(replace(run, state=RunState.REQUESTED))
         RESEALED.write(self._backups, record)

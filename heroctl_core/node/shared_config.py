@@ -44,6 +44,8 @@ log = logging.getLogger("heroctl.config")
 class SharedConfigService(Service):
     """The `backup` and `alerts` blocks that the cluster replicates to all nodes. Thread-safe."""
 
+    _hidden_names = "list_warnings"
+
     def __init__(self, replica: SharedConfigReplica) -> None:
         self._replica = replica
 
@@ -90,7 +92,7 @@ class SharedConfigService(Service):
         actor.check_operator("the shared configuration can be read")
         return self._replica.read()
 
-    def list_warnings(self) -> list[str]:
+    def _list_warnings(self) -> list[str]:
         """Return the reasons why the shared configuration does not fully apply on this node."""
         return self._replica.list_warnings() + self._replica.describe_overrides()
 

@@ -45,7 +45,7 @@ def gather_status(
     tables = {kind: kind for kind in KINDS}
     tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
     tables[LOCKS] = LOCKS
-    tables |= {service.table: service.table for service in node.catalogue.extensions.values()}
+    tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
     lag = node.backups.lag_summary
     raft, records = node.runtime.status(), node.catalogue.backups
     earlier = read_earlier_cluster(records, machine.epoch)
@@ -90,7 +90,7 @@ def gather_status(
             *list_drop_warnings(),
             *accept_failures.list_warnings(),
             *(warning for runner in runners for warning in runner.list_warnings()),
-            *alerts.list_warnings(),
+            *alerts._list_warnings(),
         ),
     )
 

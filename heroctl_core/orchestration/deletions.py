@@ -40,7 +40,7 @@ class DeletionRecorder:
         """Return the jobs that HeroCtl has started or ceased to run."""
         # This is read first, because a later revision could be that of a restore.
         revision = self._cp.view(consistency="stale").revision
-        managed = dict.fromkeys((job.name for job in self._cp.jobs.list_managed()), revision)
+        managed = dict.fromkeys((job.name for job in self._cp.jobs._list_managed()), revision)
         changed = set(self._last_seen) ^ managed.keys()
         self._last_seen.update(managed)
         return changed

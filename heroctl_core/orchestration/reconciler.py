@@ -71,7 +71,7 @@ class JobReconciler:
                 with suppress(Invalid):  # The reconcile replaces a malformed allocation.
                     self._record_placement(name, Allocation.from_json(name, row.value))
                 self._jobs.setdefault(name, JobMemory())
-            return sorted({*self._jobs, *(job.name for job in self._cp.jobs.list_managed())})
+            return sorted({*self._jobs, *(job.name for job in self._cp.jobs._list_managed())})
 
     def _map_job_change(self, change: Change) -> list[str]:
         if change.action == "put" and change.revision != change.value.revision:

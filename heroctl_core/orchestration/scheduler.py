@@ -72,7 +72,7 @@ class Scheduler:
         cp, has_checked_allocations = self._cp, False
         while not self._closed.wait(_POLL_S):
             try:
-                if cp.jobs.list_managed():
+                if cp.jobs._list_managed():
                     return True
                 # The last job may have been deleted just before this node started.
                 if not has_checked_allocations and cp.status().is_ready:

@@ -52,8 +52,8 @@ class ClusterState:
 
     def find_managed_job(self, name: str) -> Job | None:
         """Return the job, or None if it does not exist or does not set `run_by: heroctl`."""
-        row = self.view.get(self.cp.jobs.table, name)
-        job = None if row is None else self.cp.jobs.decode_row(name, row)
+        row = self.view.get(self.cp.jobs._table, name)
+        job = None if row is None else self.cp.jobs._decode_row(name, row)
         return job if job and is_run_by_heroctl(job.spec) else None
 
     def observe(self, job: str, upgraded_revision: int) -> Observation:
@@ -114,12 +114,12 @@ class ClusterState:
                 yield version
 
     def _find_secret(self, name: str) -> Secret | None:
-        row = self.view.get(self.cp.secrets.table, name)
-        return None if row is None else self.cp.secrets.decode_row(name, row)
+        row = self.view.get(self.cp.secrets._table, name)
+        return None if row is None else self.cp.secrets._decode_row(name, row)
 
     def _find_setting(self, name: str) -> Setting | None:
-        row = self.view.get(self.cp.settings.table, name)
-        return None if row is None else self.cp.settings.decode_row(name, row)
+        row = self.view.get(self.cp.settings._table, name)
+        return None if row is None else self.cp.settings._decode_row(name, row)
 
 
 class ClusterReader:
@@ -149,8 +149,8 @@ class ClusterReader:
 
     def _read_routes(self, view: View) -> Mapping[str, JobProxies]:
         ingress, (known, by_job) = self._cp.ingress, self._routes
-        if known != (fingerprint := view.fingerprint(ingress.table)):
-            routes = [ingress.decode_row(*item) for item in view.items(ingress.table)]
+        if known != (fingerprint := view.fingerprint(ingress._table)):
+            routes = [ingress._decode_row(*item) for item in view.items(ingress._table)]
             revisions = {r.job: r.revision for r in sorted(routes, key=lambda r: r.revision)}
             ports: dict[str, dict[str, int]] = {job: {} for job in revisions}
             for route in routes:
@@ -161,20 +161,22 @@ class ClusterReader:
 
     def _read_proxies(self, view: View) -> dict[str, ProxyRecord]:
         settings = self._cp.settings
-        rows = [settings.decode_row(*item) for item in view.by_name(settings.table, PROXIES_PREFIX)]
+        rows = [
+            settings._decode_row(*item) for item in view.by_name(settings._table, PROXIES_PREFIX)
+        ]
         return {r.name.removeprefix(PROXIES_PREFIX): ProxyRecord.from_json(r.value) for r in rows}
 
     def _read_machines(self, view: View, restored: int) -> dict[str, Machine]:
         cp, known, parsed = self._cp, self._parsed, {}
         # Looking up the known names is much faster than iterating over a table.
-        rows = {name: row for name, *_ in known if (row := view.get(cp.nodes.table, name))}
-        if len(rows) != view.count(cp.nodes.table):
-            rows = dict(view.items(cp.nodes.table))
+        rows = {name: row for name, *_ in known if (row := view.get(cp.nodes._table, name))}
+        if len(rows) != view.count(cp.nodes._table):
+            rows = dict(view.items(cp.nodes._table))
         for name, row in rows.items():
-            is_drained = view.get(cp.settings.table, DRAINS_PREFIX + name) is not None
+            is_drained = view.get(cp.settings._table, DRAINS_PREFIX + name) is not None
             key = (name, row, restored, is_drained)
             parsed[key] = known.get(key) or Machine.from_node(
-                cp.nodes.decode_row(name, row), restored, is_drained=is_drained
+                cp.nodes._decode_row(name, row), restored, is_drained=is_drained
             )
         self._parsed = parsed
         return {key[0]: machine for key, machine in parsed.items()}

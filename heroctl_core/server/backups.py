@@ -47,20 +47,20 @@ _Destination = Annotated[str | None, DESTINATION]
 @operation("GET /v1/backup/schedule")
 def get_backup_schedule(node: ApiNode, actor: Actor) -> ScheduleJson:
     """Return a description of this node's backup schedule and the next run times."""
-    return node.planned.timetable(actor=actor).to_json()
+    return node._planned.timetable(actor=actor).to_json()
 
 
 @operation("GET /v1/backup/runs")
 def list_backup_runs(node: ApiNode, actor: Actor) -> ListJson[BackupRunJson]:
     """List the recorded backup runs and the copies that they made, newest first."""
-    items = [progress.to_json() for progress in node.planned.runs(actor=actor)]
+    items = [progress.to_json() for progress in node._planned.runs(actor=actor)]
     return {"kind": "backup run", "items": items}
 
 
 @operation("GET /v1/backup/runs/{name}")
 def get_backup_run(node: ApiNode, actor: Actor, name: str) -> BackupRunJson:
     """Return one backup run, or its latest attempt if it was restarted."""
-    return node.planned.progress(name, actor=actor).to_json()
+    return node._planned.progress(name, actor=actor).to_json()
 
 
 @operation("POST /v1/backup/runs", retry=Retry.WITH_KEY, body="backup run")
@@ -68,7 +68,7 @@ def start_backup(
     node: ApiNode, actor: Actor, request_id: bytes | None, *, accept_older: bool = False
 ) -> BackupRunJson:
     """Ask the leader to start a backup now."""
-    run = node.planned.request_run(accept_older=accept_older, request_id=request_id, actor=actor)
+    run = node._planned.request_run(accept_older=accept_older, request_id=request_id, actor=actor)
     return run.to_json()
 
 
@@ -83,7 +83,7 @@ def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
 
 
 def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
-    overview, schedule = node.stored.overview(actor=actor).to_json(), node.planned.timetable()
+    overview, schedule = node._stored.overview(actor=actor).to_json(), node._planned.timetable()
     status, damage = node.status(), list_damage(node.backups)
     lag, point = status.outlook, status.recovery_point
     return {
@@ -211,7 +211,7 @@ def record_backup_findings(
 @operation("GET /v1/backup/archives", is_bound=True)
 def list_backup_archives(node: ApiNode, actor: Actor, dest: _Destination) -> ArchiveListJson:
     """List the cluster's archives at one or all destinations, newest first."""
-    return node.stored.list(dest, actor=actor).to_json()
+    return node._stored.list(dest, actor=actor).to_json()
 
 
 @operation("POST /v1/backup/archives", body=IGNORED, is_bound=True)
@@ -220,7 +220,7 @@ def reconcile_backup_archives(node: ApiNode, actor: Actor) -> WarningsJson:
 
     Use this, for example, after providing another key for existing archives.
     """
-    return {"warnings": [*node.stored.reconcile(actor=actor)]}
+    return {"warnings": [*node._stored.reconcile(actor=actor)]}
 
 
 _Newest = Annotated[bool, flag("allow deleting the newest verified archive")]
@@ -232,7 +232,7 @@ def delete_backup_archive(
     node: ApiNode, actor: Actor, name: str, dest: _Destination, newest: _Newest
 ) -> dict[str, DeletionJson]:
     """Delete an archive from one destination, or from all that this node can reach."""
-    result = node.stored.delete(name, dest, newest=newest, actor=actor)
+    result = node._stored.delete(name, dest, newest=newest, actor=actor)
     return {destination: deleted.to_json() for destination, deleted in result.items()}
 
 
@@ -244,7 +244,7 @@ def get_backup_retention(
 
     With `versions`, the plan covers noncurrent object versions.
     """
-    by_destination = node.stored.plans(dest, versions=versions, actor=actor)
+    by_destination = node._stored.plans(dest, versions=versions, actor=actor)
     return {name: plan.to_json() for name, plan in by_destination.items()}
 
 
@@ -265,8 +265,8 @@ def prune_backups(
     segments as it can within a few seconds.
     """
     if changes is None:
-        return node.stored.prune(dest, delete, actor=actor).to_json()
-    return node.stored.prune_segments(dest, changes, versions=versions, actor=actor).to_json()
+        return node._stored.prune(dest, delete, actor=actor).to_json()
+    return node._stored.prune_segments(dest, changes, versions=versions, actor=actor).to_json()
 
 
 @operation("GET /v1/backup/tests")

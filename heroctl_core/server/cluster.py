@@ -145,7 +145,7 @@ def sync_time(node: ApiNode, actor: Actor) -> TimeSyncJson:
 )
 def join_cluster(node: ApiNode, *, address: str) -> JoiningJson:
     """Join the cluster of the member at `address`. This node's data directory must be empty."""
-    node.lifecycle.join(address)
+    node._lifecycle.join(address)
     return {"joining": address}
 
 
@@ -156,7 +156,7 @@ def _require_operator(actor: Actor) -> None:
 @operation("POST /v1/cluster/resume", body="resume", guard=_require_operator, is_bound=True)
 def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> StatusJson:
     """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
-    skipped = node.lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
+    skipped = node._lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
     status = node.status().to_json()
     return {**status, "skipped_checks": list(skipped)} if skipped else status
 
@@ -164,7 +164,7 @@ def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = Fals
 @operation("POST /v1/cluster/yield", body="yield", guard=_require_operator, is_bound=True)
 def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> YieldJson:
     """Resolve a split brain by abandoning this node's generation for that of the node `to`."""
-    return {"done": node.lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
+    return {"done": node._lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
 
 
 def _require_operator_for_shared_config(actor: Actor) -> None:
@@ -180,7 +180,7 @@ def get_shared_config(node: ApiNode, actor: Actor) -> SharedConfigJson:
             "the cluster has no shared configuration",
             hint="create it: heroctl config share FILE",
         )
-    return {**shared.to_json(), "warnings": node.shared_config.list_warnings()}
+    return {**shared.to_json(), "warnings": node.shared_config._list_warnings()}
 
 
 @operation(
@@ -194,7 +194,7 @@ def put_shared_config(
 ) -> SharedConfigJson:
     """Replace the `backup` and `alerts` blocks that all nodes share."""
     shared = node.shared_config.share({"backup": backup, "alerts": alerts}, actor=actor)
-    warnings = node.shared_config.list_warnings() + node._file_reporter.await_warnings()
+    warnings = node.shared_config._list_warnings() + node._file_reporter.await_warnings()
     return {**shared.to_json(), "warnings": warnings}
 
 

@@ -41,14 +41,14 @@ def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -
                 "key selects a single row and cannot be combined with prefix, limit or after"
             )
         row = table.get(query["key"], consistency=call.consistency, actor=actor)
-        items = [] if row is None else [ExtensionRow(table.table, query["key"], row)]
-        return ApiReply(encode_page(table.table, items, 2))
+        items = [] if row is None else [ExtensionRow(table._table, query["key"], row)]
+        return ApiReply(encode_page(table._table, items, 2))
 
     def read_rows(after: str | None, _: str | None, limit: int) -> list[ExtensionRow]:
         prefix, consistency = query.get("prefix", ""), call.consistency
         return table.list(prefix, limit=limit, after=after, consistency=consistency, actor=actor)
 
-    return build_list_reply(ListSource(table.table, table.right, read_rows), call)
+    return build_list_reply(ListSource(table._table, table._right, read_rows), call)
 
 
 @operation("POST /v1/extensions/{name}", retry=Retry.WITH_KEY, body="call", returns=CallResultJson)

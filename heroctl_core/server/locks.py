@@ -56,7 +56,7 @@ def acquire_lock(
     note: str | None = None,
 ) -> Command:
     """Acquire a lock, which the holder must then renew. The revision is its fencing token."""
-    return node.leases.take_command(name, _parse_hex_id("lease", lease), holder, ttl_s, note or "")
+    return node._leases.take_command(name, _parse_hex_id("lease", lease), holder, ttl_s, note or "")
 
 
 _Now = Annotated[bool, flag("free the lock immediately, although its holder may still be using it")]
@@ -95,10 +95,10 @@ def renew_locks(
         alive, may_try = (sorted(map(bytes.hex, ids)) for ids in (renewal.alive, renewal.may_try))
         return ApiReply(LockRenewalJson(alive=alive, may_try=may_try))
 
-    if call.may_be_behind and not node.leases._are_known(held):
+    if call.may_be_behind and not node._leases._are_known(held):
         # The dispatcher repeats a denied request once this node has caught up.
         raise actor.build_denial("renew a lease that this node does not know")
-    future = node.leases._renew_known(held, list(_parse_waiters(waiting or [])), actor)
+    future = node._leases._renew_known(held, list(_parse_waiters(waiting or [])), actor)
     return map_future(future, build_renewal_reply)
 
 
@@ -142,7 +142,7 @@ def await_lock_turn(
         return ApiReply(LockTurnJson(may_try=waiters, must_poll=must_poll, may_park=turn.may_park))
 
     parked = list(_parse_waiters(waiting or []))
-    turn = node.leases._poll_turn(bytes.fromhex(session), check_name("lock", lock), parked, actor)
+    turn = node._leases._poll_turn(bytes.fromhex(session), check_name("lock", lock), parked, actor)
     return map_future(turn, build_lock_turn_reply)
 
 
@@ -158,7 +158,7 @@ def withdraw_lock_waiters(
 ) -> Future[ApiReply]:
     """Remove waiters that have given up from their queues. `waiters` maps ids to lock names."""
     names = {_parse_hex_id("waiters", w): check_name("lock", name) for w, name in waiters.items()}
-    withdrawal = node.leases.withdraw(names, actor=actor)
+    withdrawal = node._leases.withdraw(names, actor=actor)
     return map_future(withdrawal, lambda _: ApiReply({"withdrawn": len(names)}))
 
 

@@ -104,8 +104,8 @@ def render_metrics_text(node: ApiNode, actor: Actor) -> str:
             "restore_tests": lambda: metrics.collect_restore_test_metrics(
                 node.backups.restore_tests(), now_ms
             ),
-            "tasks": lambda: metrics.collect_task_metrics(node.tasks.list_local()),
-            "jobs": lambda: metrics.collect_job_metrics(node.jobs.list_managed_statuses()),
+            "tasks": lambda: metrics.collect_task_metrics(node.tasks._list_local()),
+            "jobs": lambda: metrics.collect_job_metrics(node.jobs._list_managed_statuses()),
         }
     )
     return metrics.render_exposition(node_status, extra_metrics, actor)

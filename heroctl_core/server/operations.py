@@ -245,7 +245,7 @@ def check_operations(
     # Denied operations are rejected without reading any rows.
     allowed = [item for item in items if _is_operation_permitted(actor, item)]
     dry_run = create_dry_run_catalogue(
-        view, _select_affected_rows(view, allowed), node.acl.time_ms()
+        view, _select_affected_rows(view, allowed), node.acl._time_ms()
     )
     refused = {}
     warnings: list[str] = []

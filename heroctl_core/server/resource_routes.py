@@ -78,12 +78,12 @@ def declare_read_routes(
             )
 
         def count_rows() -> int | None:
-            is_filtered = call.selector or predicate or not actor.sees_all(service.right)
-            if is_filtered or not service.keyed_by_name:
+            is_filtered = call.selector or predicate or not actor.sees_all(service._right)
+            if is_filtered or not service._keyed_by_name:
                 return None
-            return node.view(consistency="stale").count(service.table, service.prefix + prefix)
+            return node.view(consistency="stale").count(service._table, service._prefix + prefix)
 
-        return build_list_reply(ListSource(kind, service.right, read_rows, count_rows), call)
+        return build_list_reply(ListSource(kind, service._right, read_rows, count_rows), call)
 
     @_declare_get_route(kind, document)
     def get_resource(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> ApiReply:

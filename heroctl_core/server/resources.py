@@ -245,7 +245,7 @@ def replace_token(
     else:
         written = tokens.replace(name, expect=expect, request_id=request_id, actor=actor)
     token, warnings = tokens.get(name, default=None, consistency="stale"), []
-    if token and token.expires_ms is not None and token.expires_ms <= node.acl.time_ms():
+    if token and token.expires_ms is not None and token.expires_ms <= node.acl._time_ms():
         command = f"heroctl acl token extend --expires 90d {quote_last_argument(name)}"
         warnings.append(f"token {name} has expired; to use it, run: {command}")
     return {**written.to_json(), "warnings": warnings}
@@ -257,7 +257,9 @@ def _parse_token_fields(
     """Return the policies, roles and expiry time of a token's document."""
     if policies is None and roles is None:
         raise documents.make_invalid_error("token: policies is missing")
-    expires_ms = None if expires is None else documents.parse_expiry_ms(expires, node.acl.time_ms())
+    expires_ms = (
+        None if expires is None else documents.parse_expiry_ms(expires, node.acl._time_ms())
+    )
     return [] if policies is None else policies, [] if roles is None else roles, expires_ms
 
 

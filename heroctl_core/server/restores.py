@@ -117,10 +117,10 @@ def save_snapshot(
         return path, saved, summary
     if not encrypted:
         raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
-    node.planned.check(actor)
+    node._planned.check(actor)
     saved = node.snapshot.save(path, actor=actor)
     try:
-        run = node.planned.record_snapshot(path, saved.warning, actor=actor).name
+        run = node._planned.record_snapshot(path, saved.warning, actor=actor).name
     except NotApplied:
         run = None
     return path, saved, {**summarize_snapshot(saved), "run": run}
@@ -131,7 +131,7 @@ def force_bootstrap(
 ) -> ApiReply:
     """Force a bootstrap from `archive`, or preview it with `dry_run`, and return the report."""
     options = parse_restore_options(actor, call, file_key)
-    return ApiReply(node.lifecycle.force_bootstrap(archive, options).to_json())
+    return ApiReply(node._lifecycle.force_bootstrap(archive, options).to_json())
 
 
 def restore_online(
@@ -139,7 +139,7 @@ def restore_online(
 ) -> ApiReply:
     """Restore `archive` into the running cluster, or preview it, and return the report."""
     options = parse_restore_options(actor, call, file_key)
-    return ApiReply(node.lifecycle.restore_online(archive, options, actor).to_json())
+    return ApiReply(node._lifecycle.restore_online(archive, options, actor).to_json())
 
 
 def parse_restore_options(
@@ -168,11 +168,11 @@ def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Jso
     """
     actor.check("restore", "snapshot", "*")
     options = parse_restore_options(actor, call)
-    with wrap_os_errors(node.spool_dir):
-        directory = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
+    with wrap_os_errors(node._spool_dir):
+        directory = TemporaryDirectory(prefix="api-", dir=node._spool_dir)
     with directory as path:
         archive = node.repository.fetch(name, Path(path))
-        return dict(node.lifecycle.restore_online(archive, options, actor).to_json())
+        return dict(node._lifecycle.restore_online(archive, options, actor).to_json())
 
 
 def export_backed_up_state(

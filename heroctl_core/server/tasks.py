@@ -80,9 +80,9 @@ def claim_task(
     if fence < 1:
         raise documents.make_invalid_error("claim: fence must be the revision of the lock")
     holder = TaskHolder(runner, fence)
-    if claimed := node.tasks.claim(name, plan, holder, actor=actor):
+    if claimed := node.tasks._claim(name, plan, holder, actor=actor):
         return {"run": {"backoff_s": None, **serialize_run(claimed)}, "idle": None}
-    idle = node.tasks.measure_idle(name, plan, holder, actor=actor)
+    idle = node.tasks._measure_idle(name, plan, holder, actor=actor)
     return {"run": None, "idle": {"revision": idle[0], "seconds": idle[1]} if idle else None}
 
 
@@ -107,5 +107,5 @@ def end_task(
             "end: due_ms, attempt and fence must be those of the claimed run"
         )
     run = TaskRun(due_ms, due_ms, due_ms, attempt=attempt, fence=fence)
-    node.tasks.record_end(name, run, TaskRunState(state), error, actor=actor)
+    node.tasks._record_end(name, run, TaskRunState(state), error, actor=actor)
     return {}

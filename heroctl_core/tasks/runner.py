@@ -39,8 +39,8 @@ log = logging.getLogger("heroctl.tasks")
 class TaskService(Protocol):
     """The backend that claims runs and records their results; see catalogue/tasks.py."""
 
-    def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None: ...
-    def record_end(
+    def _claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None: ...
+    def _record_end(
         self, name: str, run: TaskRun, state: TaskRunState, error: str | None
     ) -> None: ...
 
@@ -139,7 +139,7 @@ class TaskRunner:
 
     def _try_claim_due_run(self, holder: TaskHolder) -> TaskRun | None:
         try:
-            run = self._service.claim(self._name, self._plan, holder)
+            run = self._service._claim(self._name, self._plan, holder)
         except HeroctlError as error:  # The next poll tries again.
             if error.message != self._last_error:
                 log.warning("task %s could not claim a run: %s", self._name, error)
@@ -211,7 +211,7 @@ class TaskRunner:
         state = TaskRunState.DONE if error is None else TaskRunState.FAILED
         while True:
             try:
-                return self._service.record_end(self._name, run, state, error)
+                return self._service._record_end(self._name, run, state, error)
             except (NotApplied, OutcomeUnknown, Unreachable) as failure:
                 log.info(
                     "could not record the result of task %s yet; retrying: %s", self._name, failure

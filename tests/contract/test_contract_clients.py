@@ -392,7 +392,9 @@ def test_clients_have_every_call_of_a_node(
     excluded = {*NODE_ONLY.get(path, "").split(), *ROW_DECODERS.split()}
     if client_class is AsyncClient:
         excluded.add("control")  # Controllers run on threads and make blocking calls.
-    names = [name for name in dir(ours) if not name.startswith("_") and name not in excluded]
+    names = [
+        name for name in object.__dir__(ours) if not name.startswith("_") and name not in excluded
+    ]
     methods = [name for name in names if inspect.isroutine(getattr(ours, name))]
     assert methods
     assert [name for name in methods if not hasattr(theirs, name)] == []
@@ -625,7 +627,9 @@ def test_every_service_names_its_node_or_client(planes: dict[str, Any]) -> None:
     client, member = planes["client"], planes["member"]
     for plane in (member, client, AsyncClient(member.config.api.listen)):
         parts = [
-            getattr(plane, name) for name in dir(plane) if not re.match("_|(local_)?config$", name)
+            getattr(plane, name)
+            for name in object.__dir__(plane)
+            if not re.match("_|(local_)?config$", name)
         ]
         services = [part for part in parts if type(part).__module__.startswith("heroctl_core")]
         assert plane.metrics in services

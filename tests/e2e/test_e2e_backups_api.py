@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -89,6 +90,19 @@ def test_lost_destination_raises_partial_copy(tmp_path: Path) -> None:
         with pytest.raises(PartialCopy, match="the backup was saved, but not stored at"):
             node.backups.run()
         wait(lambda: "the newest snapshot at" in " ".join(node.backups.status().warnings))
+
+
+def test_manual_undoes_a_mistake_from_python(tmp_path: Path) -> None:
+    page = (Path(__file__).parents[2] / "docs/how-to/restoring.md").read_text(encoding="utf-8")
+    blocks = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    [code] = [block for block in blocks if "def undo" in block]
+    names: dict[str, Any] = {}
+    exec(code, names)
+    with ControlPlane.open(**build_arguments(tmp_path)) as node:
+        node.backups.run()
+        node.settings.put("a", "good")
+        names["undo"](node, node.settings.put("a", "mistake").revision)
+        assert node.settings.get("a").value == "good"
 
 
 def test_node_without_backups_says_so(tmp_path: Path) -> None:

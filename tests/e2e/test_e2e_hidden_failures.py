@@ -50,9 +50,9 @@ def test_status_shows_that_alerts_cannot_be_evaluated(
         with monkeypatch.context() as broken:
             broken.setattr("heroctl_core.alerts.alerts.evaluate_rules", None)
             evaluation.run_all()
-            assert "Alerts.evaluate fails with TypeError" in read_warnings(plane)
+            assert "Alerts._evaluate fails with TypeError" in read_warnings(plane)
         evaluation.run_all()
-        assert "Alerts.evaluate" not in read_warnings(plane)
+        assert "Alerts._evaluate" not in read_warnings(plane)
 
 
 def test_a_periodic_failure_is_logged_only_when_it_changes(

@@ -53,11 +53,11 @@ def seed_backups(
         name = build_archive_name("memory", ID, 1, revision, made_ms, f"{ago:064x}")
         size = 4_800_000 - ago * 30_000
         archive = Archive(name, ID, 1, revision, made_ms, size, f"{ago:064x}", copies=copies)
-        node.backups.change_archive(name, partial(_replace_record, archive))
+        node.backups._change_archive(name, partial(_replace_record, archive))
         run = Run(made_ms, made_ms, made_by, "m1", state=RunState.DONE, archive=name)
-        node.backups.put_run(run)
+        node.backups._put_run(run)
         names.append(name)
-    node.backups.change(
+    node.backups._change(
         KEY_COPIES.prefix + KEY.key_id, lambda _: {"copied_at": rfc3339(made_ms), "by": "ana"}
     )
     return names[::-1]
@@ -92,7 +92,7 @@ def seed_restore_tests(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) ->
             destination="far" if number % 2 else "near",
             seconds={"restore": duration_s},
         )
-        node.backups.change(RESTORE_TESTS.prefix + test.name, partial(_replace_record, test))
+        node.backups._change(RESTORE_TESTS.prefix + test.name, partial(_replace_record, test))
 
 
 def seed_metrics(node: MemoryNode) -> None:

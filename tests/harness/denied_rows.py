@@ -77,9 +77,9 @@ def _plant_lock(node: MemoryNode, marker: str) -> None:
 def _plant_task(node: MemoryNode, marker: str) -> None:
     fence = node.locks.hold(f"task/{NAME}", holder="web-1", ttl_s=120).revision
     plan = build_plan(CRON, "UTC", None, "leave", 0, 1.0)
-    node.tasks.claim(NAME, plan, TaskHolder(marker, fence))
+    node.tasks._claim(NAME, plan, TaskHolder(marker, fence))
     node.tasks.run(NAME)
-    node.tasks.claim(NAME, plan, TaskHolder(marker, fence))
+    node.tasks._claim(NAME, plan, TaskHolder(marker, fence))
 
 
 # The functions that store a row of each kind, in the order of their dependencies.
@@ -121,5 +121,5 @@ def raise_alerts(node: MemoryNode) -> None:
         cluster=CLUSTER,
         node=CLUSTER,
     )
-    node.alerts.evaluate()
+    node.alerts._evaluate()
     assert {"agent_warning", "job_rollout_failed"} <= {each.name for each in node.alerts.current}

@@ -68,14 +68,14 @@ def install(offset_file: Path, constants: Mapping[str, object]) -> None:
 
 def _evaluate_alerts_when_read() -> None:
     """Make the status show the alerts of this moment instead of those of a few seconds ago."""
-    evaluate, lock = Alerts.evaluate, threading.Lock()
+    evaluate, lock = Alerts._evaluate, threading.Lock()
 
     def read_current(alerts: Alerts) -> tuple[Alert, ...]:
         with lock, suppress(HeroctlError):
             evaluate(alerts)
         return alerts._last_evaluation.alerts
 
-    for name, value in {"evaluate": read_current, "current": property(read_current)}.items():
+    for name, value in {"_evaluate": read_current, "current": property(read_current)}.items():
         setattr(Alerts, name, value)
 
 

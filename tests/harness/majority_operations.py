@@ -40,7 +40,7 @@ def _register_task(catalogue: Catalogue, name: str) -> bool:
     lease = catalogue.writer.new_request_id()
     fence = catalogue.leases.take(lock, lease, name, 15.0, "", catalogue.writer.new_request_id())
     is_renewed = lease in catalogue.leases.renew({lease: lock}).result().alive
-    catalogue.tasks.claim(name, _PLAN, TaskHolder(name, fence))
+    catalogue.tasks._claim(name, _PLAN, TaskHolder(name, fence))
     catalogue.leases.release(lock, lease).result()
     return is_renewed and catalogue.tasks.get(name, consistency="stale").name == name
 
@@ -57,8 +57,8 @@ def _call_extension_on_leader(catalogue: Catalogue, name: str) -> bool:
 
 
 def _write_backup_record(catalogue: Catalogue, name: str) -> bool:
-    catalogue.backups.change(f"simulation/{name}", lambda _: {"by": name})
-    return catalogue.backups.record(f"simulation/{name}") == {"by": name}
+    catalogue.backups._change(f"simulation/{name}", lambda _: {"by": name})
+    return catalogue.backups._record(f"simulation/{name}") == {"by": name}
 
 
 def _confirm_upgrade(catalogue: Catalogue, name: str) -> bool:

@@ -128,11 +128,13 @@ class MemoryNode(CatalogueParts):
     `replicator` can simulate a lost quorum or a lost response. `far` stores the backups.
     """
 
+    _hidden_names = "api_tls drill_host lifecycle planned spool_dir stored"
+
     def __init__(
         self, spool_dir: Path, *, clock: Clock | None = None, extensions: Iterable[Extension] = ()
     ) -> None:
-        self.spool_dir = spool_dir
-        self.api_tls: ssl.SSLContext | None = None
+        self._spool_dir = spool_dir
+        self._api_tls: ssl.SSLContext | None = None
         self._keys = NodeKeys([KEY], KEY)
         self.replicator = self._runtime = InMemoryReplicator(clock)
         clock = clock or SystemClock()
@@ -150,11 +152,11 @@ class MemoryNode(CatalogueParts):
             cluster=CLUSTER,
             node=CLUSTER,
         )
-        self.lifecycle = MemoryLifecycle(self.replicator)
+        self._lifecycle = MemoryLifecycle(self.replicator)
         block = Backup(enabled=True)  # Nothing executes the scheduled runs.
         own = MemoryStorage(LOCAL_PREFIX + CLUSTER, clock)
         self.config = config = Config(node=Node(data_dir=spool_dir.parent), backup=block)
-        self.planned = Planned(
+        self._planned = Planned(
             self.replicator, self.backups, block, node=CLUSTER, local=lambda: own
         )
         self._key_change = KeyChange(
@@ -184,7 +186,7 @@ class MemoryNode(CatalogueParts):
             lambda: None,
         )
         self.shared_config = SharedConfigService(replica)
-        self.drill_host = RefusingRestoreTestHost()
+        self._drill_host = RefusingRestoreTestHost()
         self.restore_tests = RestoreTests(
             self.replicator,
             self.backups,
@@ -209,7 +211,7 @@ class MemoryNode(CatalogueParts):
             "near": DestinationTraits("disk", False),
             "far": DestinationTraits("object store", offsite=True),
         }
-        self.stored = StoredBackups(self.replicator, self.backups, [retention], destinations)
+        self._stored = StoredBackups(self.replicator, self.backups, [retention], destinations)
         self.continuous_backup = ContinuousBackup(
             self.replicator, self.backups, lambda: None, clock
         )

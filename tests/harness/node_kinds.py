@@ -40,7 +40,7 @@ class _MemoryPlane(CoordinationMixin, MemoryNode):
         self.watch = self.watches.open
 
     def _get_lock_service(self) -> Leases:
-        return self.leases
+        return self._leases
 
     def _get_task_service(self) -> Tasks:
         return self.tasks

@@ -231,7 +231,7 @@ class SiteMachine:
         return status.raft.fencing == "serving" and not status.is_paused
 
     def read_alerts(self) -> tuple[Alert, ...]:
-        self.node.alerts.evaluate()
+        self.node.alerts._evaluate()
         return self.node.alerts.current
 
 

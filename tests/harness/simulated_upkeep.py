@@ -181,7 +181,7 @@ class UpkeepModel:
             self._run_tasks(_HOUR_S)
 
     def toggle_pause(self) -> None:
-        self._cluster.backups.change(PAUSED, lambda record: None if record else {"by": "restore"})
+        self._cluster.backups._change(PAUSED, lambda record: None if record else {"by": "restore"})
 
     def change_leader(self) -> None:
         self._cluster.start()
@@ -191,7 +191,7 @@ class UpkeepModel:
     def _recover_from_faults(self) -> None:
         self._log.append("calm")
         self._end_outage()
-        self._cluster.backups.change(PAUSED, lambda _: None)
+        self._cluster.backups._change(PAUSED, lambda _: None)
         if self._random.random() < 0.5:
             self._cluster.verify()
         for seconds in (25 * _HOUR_S, 70, 70) if self._is_damage_unknown else (_HOUR_S, 70, 70):

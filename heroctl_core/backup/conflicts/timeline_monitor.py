@@ -217,5 +217,5 @@ class TimelineMonitor:
             return
         now_ms, member_id = self._replicator.clock_ms(), self._replicator.status().member_id
         run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
-        self._backups.put_run(replace(run, state=RunState.REQUESTED))
+        self._backups._put_run(replace(run, state=RunState.REQUESTED))
         self._next_request_s = self._clock.monotonic_s() + CHECK_EVERY_S / 2

@@ -305,7 +305,7 @@ class SegmentWriter:
             log.info("requesting a snapshot: %s", reason)
             member_id = self._replicator.status().member_id
             run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
-            self._backups.put_run(replace(run, state=RunState.REQUESTED))
+            self._backups._put_run(replace(run, state=RunState.REQUESTED))
 
     def _release_restored_state(self) -> None:
         """Free the memory of the state that a restore left, once a snapshot has followed it."""

@@ -145,7 +145,7 @@ def forget_foreign_snapshots(backups: Backups, owner: Owner) -> None:
     for archive in backups.archives():
         parsed = parse_archive_name(archive.name)
         if parsed is not None and parsed.cluster != owner.cluster:
-            backups.change_archive(archive.name, lambda _: None)
+            backups._change_archive(archive.name, lambda _: None)
 
 
 def reconcile(
@@ -178,7 +178,7 @@ def reconcile(
             _move_copy_record_to_new_name(backups, storage, archive, new, now_ms)
     for name in difference.missing:
         if name not in renamed:
-            backups.change_archive(
+            backups._change_archive(
                 name, lambda kept: _mark_copy_missing(kept, storage.name, now_ms)
             )
     free_slots = max(_ADOPTION_LIMIT - len(archives), 0)
@@ -219,12 +219,12 @@ def _move_copy_record_to_new_name(
     if stored is not None and stored.cluster_id == old_archive.cluster_id:
         renamed = replace(stored, run=old_archive.run, accepts_older=old_archive.accepts_older)
         _record_found_copy(backups, renamed, storage.name, copy)
-    backups.change_archive(
+    backups._change_archive(
         old_archive.name, lambda kept: remove_copy_from_record(kept, storage.name)
     )
     for run in backups.runs():
         if run.archive == old_archive.name:
-            backups.put_run(replace(run, archive=new_name), run)
+            backups._put_run(replace(run, archive=new_name), run)
 
 
 def remove_copy_from_record(archive: Archive | None, destination: str) -> Archive | None:
@@ -259,7 +259,7 @@ def _record_found_copy(backups: Backups, archive: Archive, destination: str, cop
         known = record or archive
         return replace(known, copies={**known.copies, destination: copy})
 
-    backups.change_archive(archive.name, add_copy)
+    backups._change_archive(archive.name, add_copy)
 
 
 def read_archive_record(storage: BackupStorage, name: str) -> Archive | None:

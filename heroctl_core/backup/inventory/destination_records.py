@@ -162,7 +162,7 @@ def _move_records(backups: Backups, old: str, new: str) -> None:
         family.copy(backups, old, new)
     for archive in backups.archives():
         if old in archive.copies:
-            backups.change_archive(archive.name, partial(_rename_copy, old, new))
+            backups._change_archive(archive.name, partial(_rename_copy, old, new))
     for test in backups.restore_tests():
         if test.destination == old:
             RESTORE_TESTS[test.name].write(backups, replace(test, destination=new))
@@ -181,7 +181,7 @@ def _delete_records(backups: Backups, name: str) -> None:
         family[name].delete(backups)
     for archive in backups.archives():
         if name in archive.copies:
-            backups.change_archive(archive.name, lambda kept: remove_copy_from_record(kept, name))
+            backups._change_archive(archive.name, lambda kept: remove_copy_from_record(kept, name))
     if (hold := backups.retention_hold()) and name in hold.ended_at:
         others = tuple(other for other in hold.ended_at if other != name)
         HOLD.write(backups, replace(hold, ended_at=others))
@@ -201,4 +201,4 @@ def _request_snapshot(replicator: Replicator, backups: Backups, node: str) -> No
     run = Run(
         now_ms, now_ms, node, replicator.status().member_id, by_hand=True, by=DESTINATION_CHANGE
     )
-    backups.put_run(replace(run, state=RunState.REQUESTED))
+    backups._put_run(replace(run, state=RunState.REQUESTED))

@@ -271,7 +271,7 @@ class Retention:
 
     def _find_unreadable_records(self) -> list[str]:
         prefixes = (ARCHIVES.prefix, RUNS.prefix, RESTORE_TESTS.prefix)
-        return [name for name in self._backups.unreadable() if name.startswith(prefixes)]
+        return [name for name in self._backups._unreadable() if name.startswith(prefixes)]
 
     def _find_local_archives_also_at_destination(self) -> set[str]:
         """Return the archives in a node's backup directory that a destination also has.
@@ -511,7 +511,7 @@ class Retention:
 
         The record is deleted if no stored copy remains.
         """
-        self._backups.change_archive(
+        self._backups._change_archive(
             name, lambda record: remove_copy_from_record(record, self.name), actor
         )
 

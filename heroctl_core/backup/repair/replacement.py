@@ -106,7 +106,7 @@ class Replacer:
             if size_bytes != archive.size_bytes or not self._reader.is_intact(storage, name):
                 yield fault
             elif archive.copies[storage.name].state is not CopyState.OK:
-                self._backups.change_archive(name, partial(_confirm_recorded_copy, facts))
+                self._backups._change_archive(name, partial(_confirm_recorded_copy, facts))
 
     def _examine_segments(
         self, finding: DamageFinding, facts: RepairFacts
@@ -171,12 +171,12 @@ class Replacer:
         """Record that a rewrapped copy from elsewhere has taken the place of a snapshot."""
         copy = Copy(CopyState.OK, facts.now_ms, facts.now_ms, facts.now_ms)
         name, new = facts.destination, replace(new, accepts_older=old.accepts_older)
-        self._backups.change_archive(
+        self._backups._change_archive(
             new.name, lambda kept: replace_archive_copy(name, copy, kept or new)
         )
         if old.name in facts.listed:
             self._location.snapshots.delete(old.name)
-        self._backups.change_archive(old.name, lambda kept: remove_copy_from_record(kept, name))
+        self._backups._change_archive(old.name, lambda kept: remove_copy_from_record(kept, name))
 
     def _replace_segments(self, fault: DamageFinding, facts: RepairFacts) -> None:
         target, after, until = self._location.segments, fault.after, fault.revision

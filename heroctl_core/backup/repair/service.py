@@ -308,7 +308,7 @@ class SelfRepair:
                 log.warning("requesting a snapshot: %s", reason)
                 member_id = self._replicator.status().member_id
                 run = Run(now_ms, now_ms, node, member_id, by_hand=True, by=rules.REQUESTED_BY)
-                self._backups.put_run(replace(run, state=RunState.REQUESTED))
+                self._backups._put_run(replace(run, state=RunState.REQUESTED))
 
 
 def _list_holder_nodes(finding: DamageFinding, facts: RepairFacts) -> set[str]:

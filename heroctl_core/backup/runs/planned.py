@@ -225,7 +225,9 @@ class Planned(Service):
         if request_id is not None:
             request_id = parse_request_id(request_id)
             first = self._replicator.machine.remembered_outcome(scope_request_id(request_id, actor))
-            if isinstance(first, Applied) and (run := self._backups.run_created_at(first.revision)):
+            if isinstance(first, Applied) and (
+                run := self._backups._run_created_at(first.revision)
+            ):
                 return RunProgress(run)
             now_ms = request_stamp_ms(request_id, now_ms)
         for run in self._backups.runs():
@@ -234,7 +236,7 @@ class Planned(Service):
             if run.state in (RunState.REQUESTED, RunState.RUNNING):
                 raise _build_run_in_progress_error(run)
         run = replace(self._build_manual_run(now_ms, actor), accepts_older=accept_older)
-        self._backups.put_run(run, actor=actor, request_id=request_id)
+        self._backups._put_run(run, actor=actor, request_id=request_id)
         return RunProgress(run)
 
     def check(self, actor: Actor) -> None:
@@ -289,10 +291,10 @@ class Planned(Service):
         archive = store_snapshot_locally(
             path, requested, self._open_local_storage(), destinations, now_ms
         )
-        self._backups.change_archive(archive.name, lambda _: archive)
+        self._backups._change_archive(archive.name, lambda _: archive)
         done = replace(requested, state=RunState.DONE, ended_ms=now_ms, archive=archive.name)
         done = replace(done, error=warning and warning[:ERROR_CHARACTERS])
-        self._backups.put_run(done, actor=actor)
+        self._backups._put_run(done, actor=actor)
         return done
 
     ask = DeprecatedAlias("request_run")

@@ -142,7 +142,7 @@ class Runner:
             member=self._replicator.status().member_id,
             key_ids=self.key_ids,
         )
-        self._backups.put_run(run, None if is_new else requested)
+        self._backups._put_run(run, None if is_new else requested)
         return run
 
     def finish(self, run: Run) -> Run:
@@ -186,7 +186,7 @@ class Runner:
             path.unlink(missing_ok=True)
         # Record the snapshot before the run is marked as done. Otherwise, a crash between the two
         # steps would leave a completed run whose snapshot is never uploaded.
-        self._backups.change_archive(archive.name, lambda _: archive)
+        self._backups._change_archive(archive.name, lambda _: archive)
         return archive, saved.warning and saved.warning[:ERROR_CHARACTERS]
 
     def _store_restored_state(self, run: Run) -> None:
@@ -197,7 +197,7 @@ class Runner:
         try:
             if self._snapshots.save_restored_state(path):
                 archive = store_snapshot_locally(path, run, self._local, self._destinations, now_ms)
-                self._backups.change_archive(archive.name, lambda _: archive)
+                self._backups._change_archive(archive.name, lambda _: archive)
         except HeroctlError as error:  # The current state must be backed up regardless.
             log.warning("the states between the restore and this snapshot are lost: %s", error)
         finally:
@@ -207,7 +207,7 @@ class Runner:
         """Record the outcome and end time of a run."""
         ended_run = replace(ended_run, ended_ms=self._replicator.clock_ms())
         try:
-            self._backups.put_run(ended_run, run)
+            self._backups._put_run(ended_run, run)
         except (CommandRejected, NotApplied) as error:
             # The next leader has abandoned this run and retries it. A saved snapshot remains valid.
             log.warning("could not record the end of backup run %s: %s", run.name, error)
@@ -253,7 +253,7 @@ def check_copy_size_and_digest(storage: BackupStorage, archive: Archive) -> None
 def record_copy(backups: Backups, name: str, destination: str, copy: Copy) -> None:
     """Record the state of a copy, unless the snapshot's record has been deleted."""
     try:
-        backups.change_archive(name, partial(replace_archive_copy, destination, copy))
+        backups._change_archive(name, partial(replace_archive_copy, destination, copy))
     except HeroctlError as error:  # There is no quorum. The next attempt will find the same state.
         log.warning("could not record the copy of %s at %s: %s", name, destination, error)
 

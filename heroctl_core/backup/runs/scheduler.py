@@ -139,7 +139,7 @@ class RunPlanner:
                 continue
             log.error("backup run %s was abandoned: %s", run.name, error)
             ended = replace(run, state=RunState.ABANDONED, ended_ms=now_ms, error=error)
-            self._backups.put_run(ended, run)
+            self._backups._put_run(ended, run)
 
     def _fail_uploads_without_source_file(self, nodes: Container[str]) -> None:
         """Mark pending copies as failed if no member has the snapshot file any longer."""
@@ -151,7 +151,7 @@ class RunPlanner:
                 )
                 log.error("backup %s has no copy at %s: %s", archive.name, destination, error)
                 copy = Copy(CopyState.FAILED, self._replicator.clock_ms(), error=error)
-                self._backups.change_archive(
+                self._backups._change_archive(
                     archive.name, partial(replace_archive_copy, destination, copy)
                 )
 

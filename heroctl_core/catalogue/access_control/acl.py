@@ -43,6 +43,8 @@ class Acl(Service):
     `tokens`.
     """
 
+    _hidden_names = "catch_up recognise time_ms version"
+
     def __init__(
         self,
         writer: CommandWriter,
@@ -52,7 +54,7 @@ class Acl(Service):
     ) -> None:
         """Create the service. `time_ms` returns the time against which tokens expire."""
         self._reader = reader
-        self.time_ms = time_ms
+        self._time_ms = time_ms
         self.policies = Policies(writer, reader)
         self.put_policy = self.policies.put
         self.get_policy = self.policies.get
@@ -66,7 +68,7 @@ class Acl(Service):
         self.delete_token = self.tokens.delete
 
     @property
-    def version(self) -> int:
+    def _version(self) -> int:
         """A number that changes whenever a policy, role or token changes on this node."""
         return self._reader.fingerprint("acl")
 
@@ -90,7 +92,7 @@ class Acl(Service):
         check_actor_type(actor)
         actor.check_operator("the first token can be created")
         try:
-            return self.tokens.put_first(revoke=False, actor=actor)
+            return self.tokens._put_first(revoke=False, actor=actor)
         except CommandRejected as error:
             if error.reason == "conflict":
                 error.hint = (
@@ -118,7 +120,7 @@ class Acl(Service):
         check_actor_type(actor)
         actor.check_operator("all tokens can be revoked")
         try:
-            return self.tokens.put_first(revoke=True, actor=actor)
+            return self.tokens._put_first(revoke=True, actor=actor)
         except TooLarge as error:
             error.hint = (
                 "no token was revoked; delete data until two rows are free and try again, or "
@@ -142,12 +144,12 @@ class Acl(Service):
             NotApplied: The node could not catch up, because there is no leader or no quorum.
         """
         try:
-            return self.recognise(text, source=source)
+            return self._recognise(text, source=source)
         except (CommandRejected, NoLeader):
             self._reader.wait_for_barrier("linearizable")
-            return self.recognise(text, source=source)
+            return self._recognise(text, source=source)
 
-    def catch_up(self) -> Future[int]:
+    def _catch_up(self) -> Future[int]:
         """Start a read barrier, so that this node knows every token created so far.
 
         Until the barrier completes, `recognise` may reject a token that is in fact valid.
@@ -158,7 +160,7 @@ class Acl(Service):
         """
         return self._reader.catch_up()
 
-    def recognise(self, text: str, *, source: str = "") -> Actor:
+    def _recognise(self, text: str, *, source: str = "") -> Actor:
         """Return the actor that a token identifies, using only local state. Never blocks.
 
         Args:
@@ -180,7 +182,7 @@ class Acl(Service):
         if not hmac.compare_digest(sha256(secret).digest(), fields["secret_hash"]):
             raise _build_invalid_token_error()
         expires_ms = fields["expires_ms"]
-        if expires_ms is not None and self.time_ms() >= expires_ms:
+        if expires_ms is not None and self._time_ms() >= expires_ms:
             raise build_token_expired_error(fields["name"], expires_ms)
         policies, roles = (
             tuple(self._collect_token_policies(fields)),
@@ -209,7 +211,7 @@ class Acl(Service):
         fields = self._reader.find("acl", POLICY_PREFIX + ANONYMOUS, LOCAL)
         if fields is None:
             return ()
-        return tuple(list_anonymous_risks(self.policies.build_value(ANONYMOUS, fields)))
+        return tuple(list_anonymous_risks(self.policies._build_value(ANONYMOUS, fields)))
 
     @document_read
     def can(
@@ -308,7 +310,7 @@ class Acl(Service):
 
     def _list_distinct_actors(self) -> list[Actor]:
         """Return one actor for each combination of grants that a token has in the local state."""
-        tokens, actors = self.tokens._list_local(), []
+        tokens, actors = self.tokens._list_local_rows(), []
         for token in {(token.policies, token.roles): token for token in tokens}.values():
             grants = {"policies": token.policies, "roles": token.roles}
             # A token with too many rules, or one that was just deleted, may do nothing. Neither may
@@ -320,7 +322,7 @@ class Acl(Service):
     def _evaluate_token_permission(
         self, token: Token, action: str, resource: str, name: str
     ) -> Decision:
-        if token.expires_ms is not None and self.time_ms() >= token.expires_ms:
+        if token.expires_ms is not None and self._time_ms() >= token.expires_ms:
             return Decision(allowed=False, expired=True)
         by_role = {role: self._read_role(role)["policies"] for role in token.roles}
         policies = self._collect_token_policies({"policies": token.policies, "roles": token.roles})
@@ -351,7 +353,7 @@ class Acl(Service):
         return self._require_acl_row(ROLE_PREFIX + name)
 
     def _read_policy(self, name: str) -> Policy:
-        return self.policies.build_value(name, self._require_acl_row(POLICY_PREFIX + name))
+        return self.policies._build_value(name, self._require_acl_row(POLICY_PREFIX + name))
 
     def _require_acl_row(self, key: str) -> Fields:
         fields = self._find_acl_row(key)

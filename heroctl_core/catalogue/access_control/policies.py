@@ -49,7 +49,7 @@ class AclResource(Resource[V]):
 class Policies(AclResource[Policy], kind="policy"):
     """Access policies. One that a role or token uses cannot be deleted. Thread-safe."""
 
-    deletion, value = DeletePolicy, Policy
+    _deletion, _value = DeletePolicy, Policy
 
     @staticmethod
     def put_command(
@@ -108,7 +108,7 @@ class Policies(AclResource[Policy], kind="policy"):
                 log.warning("%s", warning)
         return written
 
-    def build_value(self, name: str, fields: Fields) -> Policy:
+    def _build_value(self, name: str, fields: Fields) -> Policy:
         """Build the policy called `name` from the decoded `fields` of its row."""
         return build_row_value(
             Policy, {**fields, "name": name, "rules": parse_stored_rules(fields["rules"])}
@@ -118,7 +118,7 @@ class Policies(AclResource[Policy], kind="policy"):
 class Roles(AclResource[Role], kind="role"):
     """Roles, which group policies. One that a token uses cannot be deleted. Thread-safe."""
 
-    deletion, value = DeleteRole, Role
+    _deletion, _value = DeleteRole, Role
 
     @staticmethod
     def put_command(name: str, policies: Iterable[str], *, expect: int | None = None) -> Command:
@@ -164,7 +164,7 @@ class Roles(AclResource[Role], kind="role"):
         check_permission(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, policies, expect=expect), actor, request_id)
 
-    def build_value(self, name: str, fields: Fields) -> Role:
+    def _build_value(self, name: str, fields: Fields) -> Role:
         """Build the role called `name` from the decoded `fields` of its row."""
         return build_row_value(
             Role, {**fields, "name": name, "policies": tuple(fields["policies"])}

@@ -55,8 +55,10 @@ class Tokens(AclResource[Token], kind="token"):
     A deleted token stops working on each node as soon as that node applies the deletion.
     """
 
-    keyed_by_name = False
-    deletion, value = DeleteToken, Token
+    _hidden_names = "expire put_first"
+
+    _keyed_by_name = False
+    _deletion, _value = DeleteToken, Token
 
     def __init__(
         self, writer: CommandWriter, reader: StateReader, entropy: Callable[[int], bytes]
@@ -221,7 +223,7 @@ class Tokens(AclResource[Token], kind="token"):
             expect = stored_token["revision"] if stored_token else 0
         return PutToken(accessor, name, secret_hash, grants[0], expires_ms, expect, grants[1]), text
 
-    def put_first(self, *, revoke: bool, actor: Actor) -> TokenWritten:
+    def _put_first(self, *, revoke: bool, actor: Actor) -> TokenWritten:
         """Create the bootstrap token, with a policy that allows everything.
 
         Args:
@@ -239,7 +241,7 @@ class Tokens(AclResource[Token], kind="token"):
         result = self._write(Bootstrap(accessor, secret_hash, revoke), actor, None)
         return TokenWritten(result.revision, accessor, text)
 
-    def expire(self, before_ms: int) -> None:
+    def _expire(self, before_ms: int) -> None:
         """Delete the tokens that expired at or before `before_ms`.
 
         A token that changes concurrently is kept.
@@ -319,7 +321,7 @@ class Tokens(AclResource[Token], kind="token"):
             if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
                 fields = unpack(row)
                 if fits is None or fits(fields):
-                    tokens.append(self.build_value(name, fields))
+                    tokens.append(self._build_value(name, fields))
         return tokens[::step]
 
     def _get_token_name_index(self, view: View) -> builtins.list[tuple[str, str]]:
@@ -331,18 +333,18 @@ class Tokens(AclResource[Token], kind="token"):
         fingerprint, index = self._by_name
         if fingerprint != view.fingerprint("acl"):
             rows = iter_cancellable(view.items("acl", TOKEN_PREFIX))
-            index = sorted((self.get_row_name(key, row), key) for key, row in rows)
+            index = sorted((self._get_row_name(key, row), key) for key, row in rows)
             self._by_name = view.fingerprint("acl"), index
         return index
 
     def _to_row_id(self, name: str) -> str:
         return derive_accessor(name)
 
-    def get_row_name(self, key: str, row: bytes) -> str:
+    def _get_row_name(self, key: str, row: bytes) -> str:
         """Return the token's name from its stored `row`; `key` holds only the token's id."""
         return str(unpack(row)["name"])
 
-    def build_value(self, name: str, fields: Fields) -> Token:
+    def _build_value(self, name: str, fields: Fields) -> Token:
         """Build the token called `name` from the decoded `fields` of its row."""
         grants = {kind: tuple(fields.get(kind, ())) for kind in ("policies", "roles")}
         return build_row_value(Token, {**fields, **grants, "accessor": derive_accessor(name)})

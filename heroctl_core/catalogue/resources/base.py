@@ -8,7 +8,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import ClassVar, Generic, overload
+from typing import TYPE_CHECKING, ClassVar, Generic, overload
 
 from ...base.codec import unpack
 from ...base.deprecation import DeprecatedAlias
@@ -43,22 +43,27 @@ from .selectors import SelectorTerm, parse_selector
 class ReadOnlyResource(Service, Generic[V]):
     """Read access to the resources of one type. Thread-safe."""
 
-    noun: ClassVar[str]  # For example "job", as in "job web does not exist".
-    right: ClassVar[str]  # The resource type in policy rules.
-    table: ClassVar[str]
-    collection: ClassVar[str]  # The table's public name, as in jobs/web.
-    prefix: ClassVar[str] = ""  # The prefix of this type's keys in the table.
-    keyed_by_name: ClassVar[bool] = True
-    value: type[V]
-    followers: LocalCacheFactory  # Set by the catalogue.
+    _hidden_names = (
+        "build_value collection decode_row followers get_row_name keyed_by_name may_see noun "
+        "prefix right table value"
+    )
+
+    _noun: ClassVar[str]  # For example "job", as in "job web does not exist".
+    _right: ClassVar[str]  # The resource type in policy rules.
+    _table: ClassVar[str]
+    _collection: ClassVar[str]  # The table's public name, as in jobs/web.
+    _prefix: ClassVar[str] = ""  # The prefix of this type's keys in the table.
+    _keyed_by_name: ClassVar[bool] = True
+    _value: type[V]
+    _followers: LocalCacheFactory  # Set by the catalogue.
 
     def __init_subclass__(cls, kind: str | None = None) -> None:
         """Set the subclass's table, key prefix and names from the declaration of `kind`."""
         super().__init_subclass__()
         if kind is not None:
             declared = KINDS[kind]
-            cls.noun, cls.right, cls.table = kind, declared.resource, declared.table
-            cls.collection, cls.prefix = declared.collection, declared.prefix
+            cls._noun, cls._right, cls._table = kind, declared.resource, declared.table
+            cls._collection, cls._prefix = declared.collection, declared.prefix
 
     def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer
@@ -91,7 +96,7 @@ class ReadOnlyResource(Service, Generic[V]):
             NotFound: It does not exist, and there is no `default`.
         """
         try:
-            resource = self.build_value(name, self._read_row(name, consistency, actor))
+            resource = self._build_value(name, self._read_row(name, consistency, actor))
             return self._add_unstored_fields([resource], consistency)[0]
         except NotFound:
             if default is NO_DEFAULT:
@@ -151,25 +156,31 @@ class ReadOnlyResource(Service, Generic[V]):
             actor: The caller whose permissions are checked.
         """
         validate_page_arguments(prefix, after, limit)
-        check_list_permission(actor, self.right, prefix)
+        check_list_permission(actor, self._right, prefix)
         check_type("before", before, str | None)
         terms = self._parse_selector(labels)
 
         def decode_row_if_matching(key: str, row: bytes) -> V | None:
-            name = key.removeprefix(self.prefix)
-            if not actor.may_see(self.right, name):
+            name = key.removeprefix(self._prefix)
+            if not actor.may_see(self._right, name):
                 return None
             fields = unpack(row)
             if terms and not all(term.matches(fields["labels"]) for term in terms):
                 return None
             if fits is not None and not fits({**fields, "name": name}):
                 return None
-            return self.build_value(name, fields)
+            return self._build_value(name, fields)
 
-        start = None if after is None else self.prefix + after
-        end = None if before is None else self.prefix + before
+        start = None if after is None else self._prefix + after
+        end = None if before is None else self._prefix + before
         resources = self._reader.read_page(
-            self.table, self.prefix + prefix, start, limit, consistency, decode_row_if_matching, end
+            self._table,
+            self._prefix + prefix,
+            start,
+            limit,
+            consistency,
+            decode_row_if_matching,
+            end,
         )
         return self._add_unstored_fields(resources, consistency)
 
@@ -187,12 +198,12 @@ class ReadOnlyResource(Service, Generic[V]):
             on_change: A function that receives the name and the new value, or None for a deletion,
                 of each later change. It runs on the cache's thread and delays further updates.
         """
-        return self.followers.follow(self, lambda value: value, prefix, on_change)
+        return self._followers.follow(self, lambda value: value, prefix, on_change)
 
-    def _list_local(self, prefix: str = "") -> builtins.list[V]:
+    def _list_local_rows(self, prefix: str = "") -> builtins.list[V]:
         """Return the resources that this node has, even if it lacks its state, for its services."""
         return self._reader.read_page(
-            self.table, self.prefix + prefix, None, None, LOCAL, self.decode_row
+            self._table, self._prefix + prefix, None, None, LOCAL, self._decode_row
         )
 
     def _add_unstored_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
@@ -201,8 +212,8 @@ class ReadOnlyResource(Service, Generic[V]):
 
     def _parse_selector(self, labels: Mapping[str, str] | str | None) -> tuple[SelectorTerm, ...]:
         """Parse a label selector. Raise UsageError if this resource type has no labels."""
-        if labels and "labels" not in self.value.__dataclass_fields__:
-            raise UsageError(f"a {self.noun} has no labels")
+        if labels and "labels" not in self._value.__dataclass_fields__:
+            raise UsageError(f"a {self._noun} has no labels")
         return parse_selector(labels)
 
     def expectation(self, name: str, revision: int) -> Expectation:
@@ -218,24 +229,26 @@ class ReadOnlyResource(Service, Generic[V]):
         Raises:
             Invalid: An argument is not valid.
         """
-        check_name(self.noun, name)
+        check_name(self._noun, name)
         validate_expected_revision(revision)
-        return Expectation(self.table, self.prefix + self._to_row_id(name), revision)
+        return Expectation(self._table, self._prefix + self._to_row_id(name), revision)
 
     def _read_row(self, name: str, consistency: Consistency, actor: Actor) -> Fields:
         try:
-            actor.check("read", self.right, name)
-            fields = self._reader.find(self.table, self.prefix + self._to_row_id(name), consistency)
+            actor.check("read", self._right, name)
+            fields = self._reader.find(
+                self._table, self._prefix + self._to_row_id(name), consistency
+            )
         except (AttributeError, KeyError, TypeError, UnicodeEncodeError):
             # Reads are a hot path, so the arguments are validated only after a failure.
             check_actor_type(actor)
-            check_name(self.noun, name)
+            check_name(self._noun, name)
             raise
         if fields is None:
             problem = find_character_error(name)  # A copied name may contain invisible characters.
             raise CommandRejected(
                 "not_found",
-                f"{self.noun} {name} does not exist",
+                f"{self._noun} {name} does not exist",
                 hint=None if problem is None else f"the name {problem}",
             )
         return fields
@@ -244,31 +257,34 @@ class ReadOnlyResource(Service, Generic[V]):
         """Return the part of a row's key that follows the prefix."""
         return name
 
-    def get_row_name(self, key: str, row: bytes) -> str:
+    def _get_row_name(self, key: str, row: bytes) -> str:
         """Return the name of the resource that is stored as `row` under `key`."""
-        return key.removeprefix(self.prefix)
+        return key.removeprefix(self._prefix)
 
-    def may_see(self, actor: Actor, key: str, row: bytes) -> bool:
+    def _may_see(self, actor: Actor, key: str, row: bytes) -> bool:
         """Return whether `actor` may see the stored `row` under `key` in a list or a watch."""
-        return actor.may_see(self.right, self.get_row_name(key, row))
+        return actor.may_see(self._right, self._get_row_name(key, row))
 
-    def decode_row(self, key: str, row: bytes) -> V:
+    def _decode_row(self, key: str, row: bytes) -> V:
         """Decode the stored `row` under `key` into a resource."""
-        return self.build_value(self.get_row_name(key, row), unpack(row))
+        return self._build_value(self._get_row_name(key, row), unpack(row))
 
-    def build_value(self, name: str, fields: Fields) -> V:
+    def _build_value(self, name: str, fields: Fields) -> V:
         """Build the resource called `name` from the decoded `fields` of its row."""
-        return build_row_value(self.value, {**fields, "name": name})
+        return build_row_value(self._value, {**fields, "name": name})
 
-    name_of = DeprecatedAlias("get_row_name")
-    of_bytes = DeprecatedAlias("decode_row")
-    of_row = DeprecatedAlias("build_value")
+    if not TYPE_CHECKING:
+        name_of = DeprecatedAlias("get_row_name")
+        of_bytes = DeprecatedAlias("decode_row")
+        of_row = DeprecatedAlias("build_value")
 
 
 class Resource(ReadOnlyResource[V]):
     """Get, list and delete for the resources of one type. Thread-safe."""
 
-    deletion: ClassVar[type[Deletion | DeleteToken]]
+    _hidden_names = "deletion"
+
+    _deletion: ClassVar[type[Deletion | DeleteToken]]
 
     @document_write
     def delete(
@@ -296,7 +312,7 @@ class Resource(ReadOnlyResource[V]):
         """
         self._authorize_and_validate_write("delete", name, expect, actor)
         with self._use_name_in_errors(name):
-            return self._write(self.deletion(self._to_row_id(name), expect), actor, request_id)
+            return self._write(self._deletion(self._to_row_id(name), expect), actor, request_id)
 
     def delete_command(self, name: str, *, expect: int | None = None) -> Command:
         """Build the command that deletes a resource, for `submit` or `transaction`.
@@ -311,16 +327,16 @@ class Resource(ReadOnlyResource[V]):
         Raises:
             Invalid: An argument is not valid.
         """
-        check_name(self.noun, name)
+        check_name(self._noun, name)
         validate_expected_revision(expect)
-        return self.deletion(self._to_row_id(name), expect)
+        return self._deletion(self._to_row_id(name), expect)
 
     def _authorize_and_validate_write(
         self, action: str, name: str, expect: int | None, actor: Actor
     ) -> None:
         """Check the permission before the arguments, so that a denied caller learns nothing."""
-        check_write_permission(actor, action, self.right, as_text(name))
-        check_name(self.noun, name)
+        check_write_permission(actor, action, self._right, as_text(name))
+        check_name(self._noun, name)
         validate_expected_revision(expect)
 
     @contextmanager

@@ -15,7 +15,7 @@ from .base import Resource
 class Ingress(Resource[IngressRoute], kind="ingress"):
     """Ingress routes: put, get, list and delete them. Thread-safe."""
 
-    deletion, value = DeleteIngress, IngressRoute
+    _deletion, _value = DeleteIngress, IngressRoute
 
     @staticmethod
     def put_command(

@@ -71,8 +71,10 @@ def _check_managed_spec(name: str, encoded: bytes) -> None:
 class Jobs(Versioned[Job], kind="job"):
     """Job definitions. A job that an ingress route uses cannot be deleted. Thread-safe."""
 
-    deletion, value = DeleteJob, Job
-    reversion = RevertJob
+    _hidden_names = "list_managed list_managed_statuses"
+
+    _deletion, _value = DeleteJob, Job
+    _reversion = RevertJob
     # The table's fingerprint and the time at the last scan, and the jobs that it found, by row.
     _last_scan: tuple[int, int, Mapping[tuple[str, bytes], Job]] = (0, 0, {})
 
@@ -178,31 +180,31 @@ class Jobs(Versioned[Job], kind="job"):
         check_permission(actor, "status", "job", as_text(name))
         return self._write(self.status_command(name, status), actor, request_id)
 
-    def list_managed(self) -> builtins.list[Job]:
+    def _list_managed(self) -> builtins.list[Job]:
         """Return the jobs with `run_by: heroctl` from this node's local state. For internal use.
 
         The scheduler and the alerts poll this. A large table without such jobs is therefore scanned
         less often, so its first one may appear late: by a second for every 50,000 jobs.
         """
         known_fingerprint, scanned_ms, jobs = self._last_scan
-        fingerprint, now_ms = self._reader.fingerprint(self.table), self._reader.clock_ms()
-        pause_ms = 0 if jobs else self._reader.count(self.table) // _ROWS_SCANNED_PER_MS
+        fingerprint, now_ms = self._reader.fingerprint(self._table), self._reader.clock_ms()
+        pause_ms = 0 if jobs else self._reader.count(self._table) // _ROWS_SCANNED_PER_MS
         if fingerprint != known_fingerprint and abs(now_ms - scanned_ms) >= pause_ms:
             candidates = _find_candidate_rows(self._reader.view(LOCAL))
-            jobs = {row: jobs.get(row) or self.decode_row(*row) for row in candidates}
+            jobs = {row: jobs.get(row) or self._decode_row(*row) for row in candidates}
             self._last_scan = fingerprint, now_ms, jobs
         return [job for job in jobs.values() if job.spec.get("run_by") == "heroctl"]
 
-    def list_managed_statuses(self) -> Mapping[str, JobStatus]:
+    def _list_managed_statuses(self) -> Mapping[str, JobStatus]:
         """Return the status of each job in `list_managed`, by name. For internal use."""
-        if not (jobs := self.list_managed()):
+        if not (jobs := self._list_managed()):
             return {}
         from ...values.job_status import derive_status
 
         restored_revision = find_milestone(self._reader.view(LOCAL), RESTORED)
         return {job.name: derive_status(job, restored_revision) for job in jobs}
 
-    def build_value(self, name: str, fields: Fields) -> Job:
+    def _build_value(self, name: str, fields: Fields) -> Job:
         """Build the job called `name` from the decoded `fields` of its row."""
         fields["name"] = name
         decode_stored_field(fields, "spec", is_map=True)

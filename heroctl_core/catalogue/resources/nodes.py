@@ -43,7 +43,9 @@ class Nodes(Resource[Node], kind="node"):
     `get` and `list` ask the leader for the latest heartbeats, which can take another 12 s.
     """
 
-    deletion, value = DeleteNode, Node
+    _hidden_names = "ages"
+
+    _deletion, _value = DeleteNode, Node
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
@@ -158,11 +160,11 @@ class Nodes(Resource[Node], kind="node"):
         check_permission(actor, "run", "node", as_text(name))
         return self._write(self.status_command(name, status), actor, request_id)
 
-    def build_value(self, name: str, fields: Fields) -> Node:
+    def _build_value(self, name: str, fields: Fields) -> Node:
         """Build the machine called `name` from the decoded `fields` of its row."""
         if "status" in fields:
             decode_stored_field(fields, "status", is_map=True)
-        return super().build_value(name, fields)
+        return super()._build_value(name, fields)
 
     def heartbeat(self, name: str, *, ttl_s: int | None = None, actor: Actor = OPERATOR) -> None:
         """Report that a machine is alive. Its agent calls this about every ten seconds.
@@ -182,7 +184,7 @@ class Nodes(Resource[Node], kind="node"):
         self._authorize_and_validate_write("status", name, None, actor)
         if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
             raise invalid_input(f"ttl_s is {quote(ttl_s)}, not a positive integer")
-        row = self._reader.find(self.table, name, "linearizable")
+        row = self._reader.find(self._table, name, "linearizable")
         if row is None:
             raise CommandRejected(
                 "not_found",
@@ -200,7 +202,7 @@ class Nodes(Resource[Node], kind="node"):
         """Add each machine's last heartbeat time from the leader, unless the read is stale."""
         if consistency == "stale" or not any(node.state for node in nodes):
             return nodes
-        ages, now_ms = self.ages(), self._replicator.time_ms()
+        ages, now_ms = self._ages(), self._replicator.time_ms()
         return [
             replace(node, seen_ms=now_ms - round(ages[node.name] * 1000))
             if node.name in ages
@@ -208,7 +210,7 @@ class Nodes(Resource[Node], kind="node"):
             for node in nodes
         ]
 
-    def ages(self) -> Mapping[str, float]:
+    def _ages(self) -> Mapping[str, float]:
         """Ask the leader for the seconds since each machine's last heartbeat. For internal use."""
         return exchange_heartbeats(self._replicator).ages
 

@@ -38,8 +38,8 @@ log = logging.getLogger("heroctl.secrets")
 class Secrets(Versioned[Secret], kind="secret"):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values. Thread-safe."""
 
-    deletion, value = DeleteSecret, Secret
-    reversion = RevertSecret
+    _deletion, _value = DeleteSecret, Secret
+    _reversion = RevertSecret
 
     def __init__(
         self, writer: CommandWriter, reader: StateReader, seals: Callable[[], Keyring]
@@ -122,7 +122,7 @@ class Secrets(Versioned[Secret], kind="secret"):
             The revision of the write.
         """
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
-        old = None if "jobs" in (metadata or {}) else self._reader.find(self.table, name, LOCAL)
+        old = None if "jobs" in (metadata or {}) else self._reader.find(self._table, name, LOCAL)
         written = self._write(command, actor, request_id)
         if old and (warning := describe_unsharing(name, old["metadata"])):
             log.warning("%s", warning)
@@ -142,7 +142,7 @@ class Secrets(Versioned[Secret], kind="secret"):
             from ..access_control.allocations import may_read_for_job
 
             view = self._reader.view(consistency)
-            row = view.get(self.table, name)
+            row = view.get(self._table, name)
             wanted = None if row is None else find_version(current := unpack(row), version)
             if wanted and may_read_for_job(actor, view, name, current, wanted):
                 return wanted
@@ -155,7 +155,7 @@ class Secrets(Versioned[Secret], kind="secret"):
     def _build_full_value(self, name: str, fields: Fields) -> Secret:
         """Build a secret with its decrypted value."""
         return replace(
-            self.build_value(name, fields), value=self._get_keyring().open(name, fields["sealed"])
+            self._build_value(name, fields), value=self._get_keyring().open(name, fields["sealed"])
         )
 
     def _encrypt_secret_value(self, name: str, value: bytes, actor: Actor) -> bytes:

@@ -20,8 +20,8 @@ from .versions import Versioned
 class Settings(Versioned[Setting], kind="setting"):
     """Configuration values: put, get, list and delete them. Thread-safe."""
 
-    deletion, value = DeleteSetting, Setting
-    reversion = RevertSetting
+    _deletion, _value = DeleteSetting, Setting
+    _reversion = RevertSetting
 
     @staticmethod
     def put_command(name: str, value: Any, *, expect: int | None = None) -> Command:
@@ -67,7 +67,7 @@ class Settings(Versioned[Setting], kind="setting"):
         check_write_permission(actor, "write", "setting", as_text(name))
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
-    def build_value(self, name: str, fields: Fields) -> Setting:
+    def _build_value(self, name: str, fields: Fields) -> Setting:
         """Build the setting called `name` from the decoded `fields` of its row."""
         fields = {**fields, "name": name}
         decode_stored_field(fields, "value", is_map=False)

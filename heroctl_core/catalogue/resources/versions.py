@@ -22,7 +22,9 @@ from .base import Resource
 class Versioned(Resource[V]):
     """A resource type that keeps the most recent versions of each row. Thread-safe."""
 
-    reversion: ClassVar[type[Reversion]]
+    _hidden_names = "reversion"
+
+    _reversion: ClassVar[type[Reversion]]
 
     @overload
     def get(
@@ -86,7 +88,9 @@ class Versioned(Resource[V]):
             actor: The caller whose permissions are checked.
         """
         fields = self._read_row(name, consistency, actor)
-        return [self.build_value(name, version_fields) for version_fields in _list_versions(fields)]
+        return [
+            self._build_value(name, version_fields) for version_fields in _list_versions(fields)
+        ]
 
     def revert_command(
         self, name: str, *, to: int | None = None, expect: int | None = None
@@ -104,16 +108,16 @@ class Versioned(Resource[V]):
         Raises:
             Invalid: An argument is not valid.
         """
-        check_name(self.noun, name)
+        check_name(self._noun, name)
         validate_expected_revision(expect)
         if to is not None and (type(to) is not int or to < 1):
             raise invalid_input(f"version is {quote(to)}, not a positive integer")
-        if (row := self._reader.find(self.table, name, LOCAL)) is not None:
+        if (row := self._reader.find(self._table, name, LOCAL)) is not None:
             expect = row["revision"] if expect is None else expect
             earlier = [each for each in _list_versions(row)[1:] if to in (None, each["version"])]
             if earlier and expect == row["revision"]:
                 self._check_reverted_version(name, earlier[0])
-        return self.reversion(name, to, expect)
+        return self._reversion(name, to, expect)
 
     def _check_reverted_version(self, name: str, fields: Fields) -> None:
         """Raise Invalid if a put would refuse the version that is about to be restored."""
@@ -150,8 +154,8 @@ class Versioned(Resource[V]):
         try:
             command = self.revert_command(name, to=to, expect=expect)
         except Invalid:
-            if actor._is_read_denied(self.right, name):  # The error may quote the earlier version.
-                raise invalid_input(f"{self.noun} {name}: that version is not valid") from None
+            if actor._is_read_denied(self._right, name):  # The error may quote the earlier version.
+                raise invalid_input(f"{self._noun} {name}: that version is not valid") from None
             raise
         return self._write(command, actor, request_id)
 
@@ -161,7 +165,7 @@ class Versioned(Resource[V]):
 
     def _build_full_value(self, name: str, fields: Fields) -> V:
         """Build the resource for `get`, including what lists omit, such as a secret's value."""
-        return self.build_value(name, fields)
+        return self._build_value(name, fields)
 
     def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor
@@ -170,7 +174,7 @@ class Versioned(Resource[V]):
         if fields := current if version is None else find_version(current, version):
             return fields
         missing = as_text(version)
-        raise CommandRejected("not_found", f"{self.noun} {name} has no version {missing} any more")
+        raise CommandRejected("not_found", f"{self._noun} {name} has no version {missing} any more")
 
 
 def find_version(fields: Fields, version: int | None) -> Fields | None:

@@ -24,7 +24,7 @@ _REFRESH_INTERVAL_S: Final = 1.0  # How often the age of an idle cache is refres
 class CacheableResource(WatchableResource, Protocol):
     """A resource type that supports local caches."""
 
-    followers: LocalCacheFactory
+    _followers: LocalCacheFactory
 
 
 class LocalCacheFactory:
@@ -43,8 +43,8 @@ class LocalCacheFactory:
     ) -> LocalCopy[T]:
         """Return a cache of the rows of `kind` under `prefix`, with `shown` applied to each."""
         check_follow_arguments(prefix, on_change)
-        source = _LocalSource(self, f"{kind.collection}/{prefix}", shown)
-        return open_cache(kind.noun, source, on_change, limit_wait(math.inf))
+        source = _LocalSource(self, f"{kind._collection}/{prefix}", shown)
+        return open_cache(kind._noun, source, on_change, limit_wait(math.inf))
 
 
 class _LocalSource(Generic[T]):

@@ -33,35 +33,35 @@ class WatchableResource(Protocol):
     """A resource type that can be watched: a Resource or an ExtensionTable."""
 
     @property
-    def noun(self) -> str: ...
+    def _noun(self) -> str: ...
     @property
-    def right(self) -> str: ...
+    def _right(self) -> str: ...
     @property
-    def table(self) -> str: ...
+    def _table(self) -> str: ...
     @property
-    def collection(self) -> str: ...
+    def _collection(self) -> str: ...
     @property
-    def prefix(self) -> str: ...
+    def _prefix(self) -> str: ...
     @property
-    def keyed_by_name(self) -> bool: ...
+    def _keyed_by_name(self) -> bool: ...
 
-    def may_see(self, actor: Actor, key: str, row: bytes) -> bool: ...
-    def decode_row(self, key: str, row: bytes) -> RowValue: ...
+    def _may_see(self, actor: Actor, key: str, row: bytes) -> bool: ...
+    def _decode_row(self, key: str, row: bytes) -> RowValue: ...
 
 
 class _StoredTable:
     """The table of an extension that only other members have registered."""
 
-    right, prefix, keyed_by_name = "extension", "", True
+    _right, _prefix, _keyed_by_name = "extension", "", True
 
     def __init__(self, table: str) -> None:
-        self.noun = self.table = self.collection = table
+        self._noun = self._table = self._collection = table
 
-    def may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
-        return actor.may_see(self.right, self.table.removeprefix(PREFIX))
+    def _may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
+        return actor.may_see(self._right, self._table.removeprefix(PREFIX))
 
-    def decode_row(self, key: str, row: bytes) -> ExtensionRow:
-        return ExtensionRow(self.table, key, row)
+    def _decode_row(self, key: str, row: bytes) -> ExtensionRow:
+        return ExtensionRow(self._table, key, row)
 
 
 class WatchableCollections:
@@ -82,7 +82,7 @@ class WatchableCollections:
     @property
     def _resources(self) -> tuple[WatchableResource, ...]:
         tables = {PREFIX + name for name in self._list_extensions()}
-        stored = sorted(tables.difference(resource.table for resource in self._registered))
+        stored = sorted(tables.difference(resource._table for resource in self._registered))
         return (*self._registered, *map(_StoredTable, stored))
 
     def resolve_prefix(self, prefix: str, actor: Actor) -> KeyRange:
@@ -95,20 +95,20 @@ class WatchableCollections:
         if not isinstance(prefix, str):
             raise invalid_input(f"the watch prefix is {quote(prefix)}, not text")
         if prefix == "":
-            if not any(may_list_any(actor, resource.right) for resource in self._resources):
+            if not any(may_list_any(actor, resource._right) for resource in self._resources):
                 raise CommandRejected("denied", f"{actor.name} may not list any resource")
             return "", ""
         collection, slash, rest = prefix.partition("/")
         for resource in self._resources:
-            if slash and resource.collection == collection:
-                check_list_permission(actor, resource.right, rest)
-                if rest and not resource.keyed_by_name:
+            if slash and resource._collection == collection:
+                check_list_permission(actor, resource._right, rest)
+                if rest and not resource._keyed_by_name:
                     raise invalid_input(
                         f'watch {prefix[:40]!r}: only the whole of "{collection}/" can be watched'
                     )
-                return resource.table, resource.prefix + rest
+                return resource._table, resource._prefix + rest
         allowed = ", ".join(
-            f'"{r.collection}/"' for r in self._resources if may_see_table(actor, r.collection)
+            f'"{r._collection}/"' for r in self._resources if may_see_table(actor, r._collection)
         )
         raise invalid_input(
             f'watch {prefix[:40]!r}: allowed: "", {allowed}, plus an optional name prefix'
@@ -117,7 +117,7 @@ class WatchableCollections:
     def may_see(self, event: Event, actor: Actor) -> bool:
         """Return whether the actor may see the row that an event changed."""
         _, table, key, row, _ = event
-        return self._find_resource_type_of_row(table, key).may_see(actor, key, row)
+        return self._find_resource_type_of_row(table, key)._may_see(actor, key, row)
 
     def identify_row(self, event: Event) -> tuple[str, str]:
         """Return the resource type and the name of the row that an event changed."""
@@ -128,9 +128,9 @@ class WatchableCollections:
         """Convert an event to a Change whose cursor is at revision `seen`."""
         revision, table, key, row, is_gone = event
         resource = self._find_resource_type_of_row(table, key)
-        value = resource.decode_row(key, row)
+        value = resource._decode_row(key, row)
         action: Literal["put", "delete"] = "delete" if is_gone else "put"
-        return Change(f"{epoch}.{seen}", revision, action, resource.noun, value.name, value)
+        return Change(f"{epoch}.{seen}", revision, action, resource._noun, value.name, value)
 
     def shared_change(self, epoch: int, event: Event, seen: int) -> Change:
         """Convert an event to a cached Change, which many watchers share and must not modify."""
@@ -149,7 +149,7 @@ class WatchableCollections:
         The rows come from `view`, a point-in-time view of the state.
         """
         only_table, prefix = place
-        tables = (only_table,) if only_table else dict.fromkeys(r.table for r in self._resources)
+        tables = (only_table,) if only_table else dict.fromkeys(r._table for r in self._resources)
         for table in tables:
             for key, row in view.items(table, prefix) if table in view.tables else ():
                 event: Event = (view.revision, table, key, row, False)
@@ -164,7 +164,7 @@ class WatchableCollections:
         if actor.operator:
             return None
         table, _ = place
-        resource_types = {r.right for r in self._resources if table in ("", r.table)}
+        resource_types = {r._right for r in self._resources if table in ("", r._table)}
         rules = {rule for each in resource_types for rule in collect_visibility_rules(actor, each)}
         entries = [list(rule) for rule in sorted(rules)]
         if any(list_read_denials(actor, each) for each in resource_types):
@@ -173,7 +173,7 @@ class WatchableCollections:
         return entries
 
     def _find_resource_type_of_row(self, table: str, key: str) -> WatchableResource:
-        found = (r for r in self._registered if r.table == table and key.startswith(r.prefix))
+        found = (r for r in self._registered if r._table == table and key.startswith(r._prefix))
         return next(found, None) or _StoredTable(table)
 
     named = DeprecatedAlias("identify_row")

@@ -22,7 +22,7 @@ log = logging.getLogger("heroctl.acl")
 class Policies(RemoteResource[Policy]):
     """Access policies. One that a role or token uses cannot be deleted."""
 
-    noun, place, value = "policy", "acl/policies", Policy
+    _noun, _place, _value = "policy", "acl/policies", Policy
 
     async def put(
         self,
@@ -65,7 +65,7 @@ class Policies(RemoteResource[Policy]):
 class Roles(RemoteResource[Role]):
     """Roles, which group policies. One that a token uses cannot be deleted."""
 
-    noun, place, value = "role", "acl/roles", Role
+    _noun, _place, _value = "role", "acl/roles", Role
 
     async def put(
         self,
@@ -104,7 +104,7 @@ class Roles(RemoteResource[Role]):
 class Tokens(RemoteResource[Token]):
     """Access tokens: put, get, list, replace and delete them."""
 
-    noun, place, value = "token", "acl/tokens", Token
+    _noun, _place, _value = "token", "acl/tokens", Token
 
     async def put(
         self,
@@ -171,7 +171,7 @@ class Tokens(RemoteResource[Token]):
             Unreachable: No node responded.
         """
         validate_expected_revision(expect)
-        path = build_path("token-replace", check_name(self.noun, name))
+        path = build_path("token-replace", check_name(self._noun, name))
         body = await self._send_request("POST", path, body={}, expect=expect, request_id=request_id)
         return TokenWritten(body["revision"], body["accessor"], body["token"])
 

@@ -23,7 +23,7 @@ log = logging.getLogger("heroctl.secrets")
 class Jobs(RemoteVersionedResource[Job]):
     """Job definitions. A job that an ingress route uses cannot be deleted."""
 
-    noun, place, value = "job", "jobs", Job
+    _noun, _place, _value = "job", "jobs", Job
 
     async def put(
         self,
@@ -115,7 +115,7 @@ class Jobs(RemoteVersionedResource[Job]):
 class Secrets(RemoteVersionedResource[Secret]):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values."""
 
-    noun, place, value = "secret", "secrets", Secret
+    _noun, _place, _value = "secret", "secrets", Secret
 
     async def put(
         self,
@@ -194,7 +194,7 @@ class Secrets(RemoteVersionedResource[Secret]):
 class Settings(RemoteVersionedResource[Setting]):
     """Configuration values: put, get, list and delete them."""
 
-    noun, place, value = "setting", "settings", Setting
+    _noun, _place, _value = "setting", "settings", Setting
 
     async def put(
         self,
@@ -246,7 +246,7 @@ class Settings(RemoteVersionedResource[Setting]):
 class Ingress(RemoteResource[IngressRoute]):
     """Ingress routes: put, get, list and delete them."""
 
-    noun, place, value = "ingress", "ingress", IngressRoute
+    _noun, _place, _value = "ingress", "ingress", IngressRoute
 
     async def put(
         self,
@@ -322,7 +322,7 @@ class Ingress(RemoteResource[IngressRoute]):
 class Nodes(RemoteResource[Node]):
     """The machines in the catalog, and their heartbeats."""
 
-    noun, place, value = "node", "nodes", Node
+    _noun, _place, _value = "node", "nodes", Node
 
     async def put(
         self,

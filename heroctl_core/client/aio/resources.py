@@ -84,9 +84,11 @@ class RemoteService(Service):
 class RemoteCollection(RemoteService, Generic[V]):
     """Read access to the resources of one type."""
 
-    noun: ClassVar[str]  # For example "job", in documents and in messages.
-    place: ClassVar[str]  # For example "jobs", as in /v1/jobs/web.
-    value: type[V]
+    _hidden_names = "noun place value"
+
+    _noun: ClassVar[str]  # For example "job", in documents and in messages.
+    _place: ClassVar[str]  # For example "jobs", as in /v1/jobs/web.
+    _value: type[V]
 
     @overload
     async def get(self, name: str, *, consistency: Consistency = ...) -> V: ...
@@ -159,9 +161,9 @@ class RemoteCollection(RemoteService, Generic[V]):
         check_type("before", before, str | None)
         query = {"prefix": prefix or None, "consistency": consistency, **build_label_query(labels)}
         documents = await fetch_all_pages(
-            self._client, f"/v1/{self.place}", after, limit, query, before
+            self._client, f"/v1/{self._place}", after, limit, query, before
         )
-        return [parse_value(self.value, document) for document in documents]
+        return [parse_value(self._value, document) for document in documents]
 
     async def follow(
         self, prefix: str = "", *, on_change: Callable[[str, V | None], object] | None = None
@@ -185,9 +187,9 @@ class RemoteCollection(RemoteService, Generic[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        collection = self.place.rpartition("/")[2]
+        collection = self._place.rpartition("/")[2]
         return await self._follow(
-            self.noun, collection, partial(parse_value, self.value), prefix, on_change
+            self._noun, collection, partial(parse_value, self._value), prefix, on_change
         )
 
     def expectation(self, name: str, revision: int) -> Part:
@@ -203,19 +205,19 @@ class RemoteCollection(RemoteService, Generic[V]):
         Raises:
             Invalid: An argument is not valid.
         """
-        check_name(self.noun, name)
+        check_name(self._noun, name)
         validate_expected_revision(revision)
-        return Part("expect", self.noun, name, expect=revision)
+        return Part("expect", self._noun, name, expect=revision)
 
     async def _fetch_resource(self, name: str, **query: object) -> V:
         if (
             isinstance(name, str) and find_name_error(name) is not None
         ):  # No row can have such a name.
-            raise CommandRejected("not_found", f"{self.noun} {name} does not exist")
-        return parse_value(self.value, await self._fetch_body(self._build_path(name), **query))
+            raise CommandRejected("not_found", f"{self._noun} {name} does not exist")
+        return parse_value(self._value, await self._fetch_body(self._build_path(name), **query))
 
     def _build_path(self, name: str) -> str:
-        return build_path(*self.place.split("/"), check_name(self.noun, name))
+        return build_path(*self._place.split("/"), check_name(self._noun, name))
 
 
 class RemoteResource(RemoteCollection[V]):
@@ -259,14 +261,14 @@ class RemoteResource(RemoteCollection[V]):
         Raises:
             Invalid: An argument is not valid.
         """
-        check_name(self.noun, name)
+        check_name(self._noun, name)
         validate_expected_revision(expect)
-        return Part("delete", self.noun, name, expect=expect)
+        return Part("delete", self._noun, name, expect=expect)
 
     def _build_put(self, name: str, document: Mapping[str, object], expect: int | None) -> Part:
-        check_new_name(self.noun, name)
+        check_new_name(self._noun, name)
         validate_expected_revision(expect)
-        return Part("put", self.noun, name, document, expect)
+        return Part("put", self._noun, name, document, expect)
 
     async def _write(self, part: Part, request_id: bytes | str | None) -> Written:
         return Written((await self._send(part, request_id))["revision"])
@@ -332,9 +334,9 @@ class RemoteVersionedResource(RemoteResource[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        path = build_path(f"{self.noun}-history", check_name(self.noun, name))
+        path = build_path(f"{self._noun}-history", check_name(self._noun, name))
         page = await self._fetch_body(path, consistency=consistency)
-        return [parse_value(self.value, document) for document in page["items"]]
+        return [parse_value(self._value, document) for document in page["items"]]
 
     async def revert(
         self,
@@ -366,7 +368,7 @@ class RemoteVersionedResource(RemoteResource[V]):
             Unreachable: No node responded.
         """
         validate_expected_revision(expect)
-        path = build_path(f"{self.noun}-revert", check_name(self.noun, name))
+        path = build_path(f"{self._noun}-revert", check_name(self._noun, name))
         body = {"version": to}
         return await self._send_write("POST", path, body=body, expect=expect, request_id=request_id)
 

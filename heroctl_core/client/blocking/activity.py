@@ -41,7 +41,7 @@ Batch = Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]]
 class Locks(RemoteCollection[HeldLock]):
     """The locks that are currently held: get, list, hold, release and break them."""
 
-    noun, place, value = "lock", "locks", HeldLock
+    _noun, _place, _value = "lock", "locks", HeldLock
 
     def hold(self, name: str, *, holder: str, ttl_s: float = 15.0, note: str = "") -> HeldLock:
         """Acquire or renew a lock that belongs to `holder` instead of this process.
@@ -159,7 +159,7 @@ class Locks(RemoteCollection[HeldLock]):
 class Tasks(RemoteResource[Task]):
     """The scheduled tasks: get, list, trigger, pause and delete them."""
 
-    noun, place, value = "task", "tasks", Task
+    _noun, _place, _value = "task", "tasks", Task
 
     def run(
         self, name: str, *, expect: int | None = None, request_id: bytes | str | None = None

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from ...base.blocks import OpenBlocks
 from ...base.deadlines import check_timeout
+from ...base.hidden_names import UNLISTED, HidesNames
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
 from ..blocking.calls import ClientTransport as BlockingTransport
@@ -67,7 +68,7 @@ class LazyService(Generic[S]):
         return cast("S", vars(client).setdefault(self._name, service_class(client)))
 
 
-class Client(EndpointMixin, ClientCoordination):
+class Client(EndpointMixin, ClientCoordination, HidesNames):
     """A client of a HeroCtl cluster with automatic failover. Use it as a context manager.
 
     A call takes at most 15 seconds. Within that time it moves to the next node if one does not
@@ -99,6 +100,8 @@ class Client(EndpointMixin, ClientCoordination):
         ConfigError: The token file or the context cannot be read.
     """
 
+    _hidden_names = "continuous_backup restore_tests"
+
     jobs: LazyService[Jobs] = LazyService("kinds", "Jobs")
     secrets: LazyService[Secrets] = LazyService("kinds", "Secrets")
     settings: LazyService[Settings] = LazyService("kinds", "Settings")
@@ -115,8 +118,12 @@ class Client(EndpointMixin, ClientCoordination):
     rotation: LazyService[Rotation] = LazyService("administration", "Rotation")
     snapshot: LazyService[Snapshots] = LazyService("backups", "Snapshots")
     backups: LazyService[Backups] = LazyService("backups", "Backups")
-    continuous_backup: LazyService[ContinuousBackup] = LazyService("backups", "ContinuousBackup")
-    restore_tests: LazyService[RestoreTests] = LazyService("backups", "RestoreTests")
+
+    if UNLISTED:
+        continuous_backup: LazyService[ContinuousBackup] = LazyService(
+            "backups", "ContinuousBackup"
+        )
+        restore_tests: LazyService[RestoreTests] = LazyService("backups", "RestoreTests")
 
     def __init__(
         self,

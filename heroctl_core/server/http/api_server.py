@@ -173,7 +173,7 @@ class ApiServer:
 
     async def _serve(self, listener: socket.socket, connections: ApiConnectionManager) -> None:
         is_local = listener.family == socket.AF_UNIX
-        tls = None if is_local else create_reloading_tls_context(lambda: self._node.api_tls)
+        tls = None if is_local else create_reloading_tls_context(lambda: self._node._api_tls)
         handshake_timeout_s = None if tls is None else _HANDSHAKE_TIMEOUT_S
         self._listeners[listener] = await self._loop.create_server(
             connections, sock=listener, ssl=tls, ssl_handshake_timeout=handshake_timeout_s

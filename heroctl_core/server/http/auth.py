@@ -65,7 +65,7 @@ def authenticate_bearer_token(acl: Acl, header: str | None, *, source: str) -> A
     if scheme.lower() != "bearer":
         raise make_unauthenticated_error("no token was given")
     try:
-        return acl.recognise(token.strip(), source=source)
+        return acl._recognise(token.strip(), source=source)
     except CommandRejected as error:
         raise make_unauthenticated_error(error.message, error.hint) from error
 
@@ -175,7 +175,7 @@ class RequestAuthenticator:
             return authenticate_local_user(
                 uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), "")
             )
-        now_s, acl_version = time.monotonic(), self._node.acl.version
+        now_s, acl_version = time.monotonic(), self._node.acl._version
         if acl_version != self._acl_version or len(self._actor_cache) > _CACHED_ACTORS_MAX:
             self._acl_version, self._actor_cache = acl_version, {}
         source = connection.remote
@@ -194,7 +194,7 @@ class RequestAuthenticator:
             ttl_s = _CACHE_TTL_S
             if actor.expires_ms is not None:
                 # The clock is truncated, so the real time may be almost a millisecond later.
-                ttl_s = min(ttl_s, (actor.expires_ms - acl.time_ms() - 1) / 1000)
+                ttl_s = min(ttl_s, (actor.expires_ms - acl._time_ms() - 1) / 1000)
             self._actor_cache[key] = actor, now_s + ttl_s
         return actor
 

@@ -67,7 +67,7 @@ class BatchExecution:
         self._propose(range(len(self._writes)), is_counted=False)
         exchange.may_be_behind = False
         if self._denials:
-            self._services.node.acl.catch_up().add_done_callback(
+            self._services.node.acl._catch_up().add_done_callback(
                 lambda done: self._services.inbox.post_callback(partial(self._retry_denied, done))
             )
         self._count_down()

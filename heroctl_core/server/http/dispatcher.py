@@ -105,7 +105,7 @@ class RequestDispatcher:
         )
         self._unauthenticated = unauthenticated
         self._node_headers = NodeStateHeaders(node)
-        self._barriers = SharedReadBarriers(node.acl.catch_up, loop, self._inbox)
+        self._barriers = SharedReadBarriers(node.acl._catch_up, loop, self._inbox)
         self._is_closing = False
         self._pool = BoundedThreadPool("api", limit.api_threads)
         self._loop_queue = FairQueue(WRITES_IN_FLIGHT, 2 * _CLIENT_BURST)
@@ -216,7 +216,7 @@ class RequestDispatcher:
             return self._route_request(exchange, is_retry=True)
 
         exchange.may_be_behind = False
-        self._node.acl.catch_up().add_done_callback(
+        self._node.acl._catch_up().add_done_callback(
             lambda future: self._inbox.post_callback(
                 lambda: self._run_request_step(exchange, partial(retry_request, future))
             )

@@ -64,7 +64,7 @@ class InitialSyncSender:
             # The rows include every acknowledged write. Without a quorum, they are this node's
             # local state.
             with suppress(NotApplied):
-                await asyncio.wrap_future(self._node.acl.catch_up())
+                await asyncio.wrap_future(self._node.acl._catch_up())
             open_rows = partial(self._node.watches.rows, prefix, actor=actor)
             cursor, rows = await self._pool.run_without_limit(open_rows)
             chunk = events.encode_rows_event(int(cursor.partition(".")[2]))

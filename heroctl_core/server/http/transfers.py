@@ -129,7 +129,7 @@ class ArchiveTransfers:
 
         The request's token and key are specific to restore tests and do not belong to this cluster.
         """
-        host, headers = self._node.drill_host, exchange.request.headers
+        host, headers = self._node._drill_host, exchange.request.headers
         if (token := headers.get("authorization")) is None:
             raise make_unauthenticated_error("no token was given")
         await self._pool.run(exchange.actor.name, lambda: host.admit(token))
@@ -171,8 +171,8 @@ class ArchiveTransfers:
     @asynccontextmanager
     async def _create_spool_directory(self, caller: str) -> AsyncIterator[Path]:
         """Provide a temporary directory in the spool and delete it afterwards."""
-        with wrap_os_errors(self._node.spool_dir):
-            directory = TemporaryDirectory(prefix="api-", dir=self._node.spool_dir)
+        with wrap_os_errors(self._node._spool_dir):
+            directory = TemporaryDirectory(prefix="api-", dir=self._node._spool_dir)
         self._spooled_for.append(caller)
         try:
             yield Path(directory.name)

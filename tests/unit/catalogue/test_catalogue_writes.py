@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from inspect import getmembers, signature
+from inspect import signature
 from typing import Any
 
 import pytest
@@ -256,8 +256,9 @@ def test_every_call_rejects_an_actor_of_the_wrong_type(catalogue: Catalogue) -> 
     parts = [c, c.jobs, c.secrets, c.ingress, c.nodes, c.metrics, c.members, c.audit, c.watches]
     called = 0
     for part in [*parts, c.acl, c.acl.roles, c.acl.policies, c.acl.tokens, c.extensions["flags"]]:
-        for name, call in getmembers(part, callable):
-            parameters = {} if name.startswith("_") else signature(call).parameters
+        for name in object.__dir__(part):  # This includes the hidden names.
+            call = None if name.startswith("_") else getattr(part, name)
+            parameters = signature(call).parameters if callable(call) else {}
             if "actor" in parameters and parameters["actor"].default is OPERATOR:
                 needed = [p.name for p in parameters.values() if p.default is p.empty]
                 with pytest.raises(UsageError, match="actor is 'ci', not of type Actor"):

@@ -90,8 +90,8 @@ def test_idle_task_sends_no_claims_but_notices_a_manual_run(
     cp: Client, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     polls, claims = [], []
-    poll, claim = RemoteTasks.claim, served.node.tasks.claim
-    monkeypatch.setattr(RemoteTasks, "claim", lambda *args: polls.append(1) or poll(*args))
+    poll, claim = RemoteTasks._claim, served.node.tasks.claim
+    monkeypatch.setattr(RemoteTasks, "_claim", lambda *args: polls.append(1) or poll(*args))
     monkeypatch.setattr(
         served.node.tasks, "claim", lambda *args, **how: claims.append(1) or claim(*args, **how)
     )

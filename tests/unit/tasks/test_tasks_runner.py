@@ -51,14 +51,14 @@ class FakeTaskService:
         self.faults: list[HeroctlError] = []
         self.ends: list[tuple[TaskRunState, str | None]] = []
 
-    def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
+    def _claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
         assert (name, plan, holder) == ("invoices", PLAN, TaskHolder("n1", 5))
         if not self._runs:
             self._lock.lose("nothing is left to do")
             return None
         return self._runs.pop(0)
 
-    def record_end(self, _: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
+    def _record_end(self, _: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
         assert run.fence == 5
         if self.faults:
             raise self.faults.pop()

@@ -1,0 +1,108 @@
+"""`dir()`, an editor's completions and the reference show the same few names."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import jedi
+import pytest
+
+from heroctl_core import AsyncClient, Client, ControlPlane, Extension
+from heroctl_core.base.hidden_names import HiddenAlias, list_hidden_names
+from heroctl_core.base.service import Service
+
+pytestmark = pytest.mark.process
+
+ROOT = Path(__file__).parents[1]
+PROGRAM = """\
+from heroctl_core import AsyncClient, Client, ControlPlane
+def use(cp: ControlPlane, client: Client, async_client: AsyncClient):
+    """
+SETTINGS = "delete delete_command expectation follow get history list page put put_command revert"
+BACKUPS = "archives flush pruned restore_tests retention_hold run runs status test tested_ms"
+
+
+def list_shown(value: object) -> set[str]:
+    return {name for name in dir(value) if not name.startswith("_")}
+
+
+def iter_services(path: str, value: object) -> Iterator[tuple[str, Any]]:
+    yield path, value
+    for name in sorted(list_shown(value)):
+        if isinstance(service := getattr(value, name), Service):
+            yield from iter_services(f"{path}.{name}", service)
+
+
+@pytest.fixture(scope="module")
+def objects(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    """Yield a node, both clients and all their visible services, by their expressions."""
+    flags = Extension("flags", lambda *_: {})
+    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("node"), extensions=[flags]) as cp:
+        roots = {"cp": cp, "client": Client(cp.address), "async_client": AsyncClient(cp.address)}
+        found = {'cp.extensions["flags"]': cp.extensions["flags"]}
+        for path, root in roots.items():
+            found.update(iter_services(path, root))
+        yield found
+
+
+@pytest.mark.parametrize("root", ["cp", "client", "async_client"])
+def test_dir_shows_what_users_need(objects: dict[str, Any], root: str) -> None:
+    about_backups = re.compile("backup|restore_test|planned|stored$|repository|doctor|drill")
+    assert list(filter(about_backups.search, list_shown(objects[root]))) == ["backups"]
+    assert list_shown(objects[f"{root}.settings"]) - {"revert_command"} == {*SETTINGS.split()}
+    assert list_shown(objects[f"{root}.backups"]) - {"acknowledgements"} == {*BACKUPS.split()}
+
+
+def test_view_shows_the_names_of_its_node(objects: dict[str, Any]) -> None:
+    cp = objects["cp"]
+    assert list_shown(cp.within(1)) == list_shown(cp)
+    assert list_shown(cp.within(1).settings) == list_shown(cp.settings)
+
+
+def test_jedi_completes_the_names_of_dir(
+    objects: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(jedi.settings, "cache_directory", str(tmp_path))
+    project, environment = jedi.Project(ROOT), jedi.InterpreterEnvironment()
+    differences = {}
+    for path, value in objects.items():
+        script = jedi.Script(f"{PROGRAM}{path}.", project=project, environment=environment)
+        offered = {item.name for item in script.complete() if not item.name.startswith("_")}
+        if difference := offered ^ list_shown(value):
+            differences[path] = difference
+    assert not differences
+
+
+def test_reference_describes_the_visible_methods_and_no_others(objects: dict[str, Any]) -> None:
+    page = (ROOT / "docs/reference/python.md").read_text(encoding="utf-8")
+    sections = dict(re.findall(r"^###? ([^\n]+)\n(.*?)(?=^###? )", page, re.S | re.M))
+    shared = sections["Methods of every resource"] + sections["Versions"]
+    titles = {"cp": "ControlPlane", "client": "Client", "async_client": "AsyncClient"}
+    titles |= {path: path for path in objects if re.fullmatch(r"cp(\.\w+)+", path)}
+    assert {title for title in sections if re.fullmatch(r"cp(\.\w+)+", title)} <= {*titles}
+    for path, title in titles.items():
+        value = objects[path]
+        entry = re.compile(r"^- `(?:async )?(\w+)[( ]", re.M)
+        described = set(entry.findall(sections[title]))
+        members = filter(inspect.isroutine, (getattr(value, name) for name in list_shown(value)))
+        # A shortcut such as `acl.put_token` has no entry of its own.
+        methods = {method.__name__ for method in members} & list_shown(value)
+        assert not described & list_hidden_names(type(value)), path
+        assert methods <= described | set(entry.findall(shared)), path
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_hidden_names_still_work(objects: dict[str, Any]) -> None:
+    for value in objects.values():
+        for name in list_hidden_names(type(value)):
+            getattr(value, name)
+            # A subclass that overrides the public name would not change the private one.
+            definitions = [vars(base)[name] for base in type(value).__mro__ if name in vars(base)]
+            assert len(definitions) == 1 or isinstance(definitions[0], HiddenAlias), name
+    cp = objects["cp"]
+    assert (cp.settings.noun, type(cp.jobs).table) == ("setting", "jobs")
+    assert cp.planned.runs() == objects["client"].restore_tests.list() == []
