@@ -205,3 +205,10 @@ def test_hints_name_arguments_instead_of_a_servers_files_and_commands() -> None:
         for command in (("backup", "run"), ("backup", "flush"), ("alert", "test")):
             assert "server.yaml" not in heroctl(*command, code=2).stderr
     assert "start the program" in heroctl("status", code=Unreachable.exit_code).stderr
+
+
+def test_save_of_a_stopped_node_counts_its_settings() -> None:
+    """Otherwise the snapshot of a service that stores only settings would look empty."""
+    with ControlPlane.open(**NODE) as node:
+        node.settings.put("greeting", "hello")
+    assert "0 nodes, 1 setting\n" in heroctl("snapshot", "save", "now.tar.gz").stdout
