@@ -1,10 +1,12 @@
-"""The README's first program, run in three processes with a real S3 server."""
+"""The README's first program, run in three processes with a real S3 server.
+
+tests/long/test_long_readme_life.py continues with its failures and recoveries.
+"""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,22 +19,27 @@ from heroctl_core import Client, ControlPlane, generate_key_file, restore
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
+from tests.harness.readme_program import build_environment, read_program, replace_once
 from tests.harness.s3_server import s3_server
+from tests.harness.webhook_receiver import WebhookReceiver, run_webhook_receiver
 
-README = Path(__file__).parents[2] / "README.md"
 SETTING = "invoices/last-run"
 
 
 @pytest.fixture
-def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+def slack() -> Iterator[WebhookReceiver]:
+    with run_webhook_receiver() as receiver:
+        yield receiver
+
+
+@pytest.fixture
+def bucket(
+    tmp_path: Path, slack: WebhookReceiver, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
     """Yield the name of a local bucket, which the AWS environment variables lead to."""
     with s3_server(tmp_path / "s3") as server:
-        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", server.endpoint_url)
-        monkeypatch.setenv("AWS_CA_BUNDLE", str(server.ca_file))
-        monkeypatch.setenv("AWS_ACCESS_KEY_ID", server.access_key_id)
-        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", server.secret_access_key)
-        monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-        monkeypatch.setenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false")
+        for name, value in build_environment(server, slack.url).items():
+            monkeypatch.setenv(name, value)
         yield server.bucket
 
 
@@ -48,14 +55,12 @@ def run_member(program: str, directory: Path, address: str) -> Iterator[Client]:
             process.kill()
 
 
-def test_example_is_replicated_and_backed_up(tmp_path: Path, bucket: str) -> None:
+def test_example_is_replicated_and_backed_up(
+    tmp_path: Path, bucket: str, slack: WebhookReceiver
+) -> None:
     generate_key_file(key_file := tmp_path / "cluster.key")
-    program = re.findall(r"(?s)```python\n(.*?)```", README.read_text("utf-8"))[0]
-    program = program.replace("//bucket/", f"//{bucket}/").replace("cluster.key", str(key_file))
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
-    for number, address in enumerate(peers, 1):
-        assert f"10.0.0.{number}:7101" in program
-        program = program.replace(f"10.0.0.{number}:7101", address)
+    program = replace_once(read_program(peers, bucket), '"cluster.key"', repr(str(key_file)))
 
     with ExitStack() as stack:
         clients = [
@@ -68,6 +73,9 @@ def test_example_is_replicated_and_backed_up(tmp_path: Path, bucket: str) -> Non
         wait(lambda: all(client.settings.get(SETTING, consistency="stale") for client in clients))
         revision = wait(lambda: first.settings.get(SETTING)).revision
         wait(lambda: first.continuous_backup.flush().stored.get("s3-1", 0) >= revision)
+        assert list(first.alerts.test()) == ["ops"]
+        assert any("this is a test" in payload["text"] for payload in slack.payloads)
+        wait((tmp_path / "s3/buckets" / bucket / "prod/claims/heroctl-heroctl.alive").exists)
 
     storage = {"type": "s3", "bucket": bucket, "prefix": "prod/"}
     backup = {"encryption_key_file": str(key_file), "storage": storage}

@@ -47,6 +47,17 @@ class S3Server:
             ca_file=self.ca_file,
         )
 
+    def build_environment(self) -> dict[str, str]:
+        """Return the AWS variables that lead an `s3://` URL to this server, and to no other."""
+        return {
+            "AWS_ENDPOINT_URL_S3": self.endpoint_url,
+            "AWS_CA_BUNDLE": str(self.ca_file),
+            "AWS_ACCESS_KEY_ID": self.access_key_id,
+            "AWS_SECRET_ACCESS_KEY": self.secret_access_key,
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+        }
+
     def client_tls(self) -> ssl.SSLContext:
         """Return a client TLS context that trusts only this server's CA."""
         return ssl.create_default_context(cafile=self.ca_file)
