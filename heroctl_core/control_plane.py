@@ -564,7 +564,7 @@ class ControlPlane(NodeCoordination):
     def watch(
         self, prefix: str = "", *, since: str | None = None, actor: Actor = OPERATOR
     ) -> Watch:
-        """Open a watch on the rows under `prefix`. This is a shortcut for `watches.open`.
+        """Open a watch on the rows under `prefix`.
 
         Args:
             prefix: The prefix of the rows to watch. The default matches all rows.

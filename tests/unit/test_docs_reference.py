@@ -95,7 +95,10 @@ def test_python_reference_starts_with_the_essential_names() -> None:
     assert "`RaftStatus`" in others
     assert 15 < essential.count("\n| [`") <= 25
     omitted = [name for name in heroctl_core.__all__ if f"`{name}`" not in index]
-    assert omitted == ["DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"]
+    assert omitted == [
+        *("ContinuousBackup", "Doctor", "DrillHost", "Leases", "Lifecycle", "Planned"),
+        *("RestoreTests", "StoredBackups", "Watches"),
+    ]
 
 
 def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:

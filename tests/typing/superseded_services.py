@@ -1,0 +1,30 @@
+"""Services that `dir()` and the reference no longer show keep their types."""
+
+from typing import assert_type
+
+from heroctl_core import (
+    BackupRepository,
+    BackupResult,
+    BackupStatus,
+    Cluster,
+    ClusterPosition,
+    ControlPlane,
+    Doctor,
+    RestoreTest,
+    Watch,
+)
+
+
+def use_released_names(cp: Cluster, node: ControlPlane) -> None:
+    assert_type(cp.continuous_backup.flush(), ClusterPosition)
+    assert_type(cp.restore_tests.start(), str)
+    assert_type(node.repository, BackupRepository)
+    assert_type(node.doctor, Doctor)
+    assert_type(node.watches.open("jobs/"), Watch)
+
+
+def use_backups(cp: Cluster) -> None:
+    assert_type(cp.backups.run(), BackupResult)
+    assert_type(cp.backups.status(), BackupStatus)
+    assert_type(cp.backups.flush(), ClusterPosition)
+    assert_type(cp.backups.test(), RestoreTest)
