@@ -33,7 +33,9 @@ class WebhookReceiver:
 
 @contextmanager
 def run_webhook_receiver(
-    status: int | None = 200, response_headers: dict[str, str] | None = None
+    status: int | None = 200,
+    response_headers: dict[str, str] | None = None,
+    host: str = "127.0.0.1",
 ) -> Iterator[WebhookReceiver]:
     """Run a webhook receiver that adds the given headers to its responses.
 
@@ -62,8 +64,8 @@ def run_webhook_receiver(
         def log_message(self, *_: object) -> None:
             pass
 
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    receiver.url = f"http://127.0.0.1:{server.server_port}/T000/s3cret"
+    server = ThreadingHTTPServer((host, 0), Handler)
+    receiver.url = f"http://{host}:{server.server_port}/T000/s3cret"
     thread = Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Start systemd on a copy of this machine whose changes stay in memory: boot.sh DIRECTORY
-# Run it in new namespaces, so that its processes and mounts end with it. DIRECTORY holds the new root.
+# Start systemd on a copy of this machine: boot.sh DISK TARGET [SHARE]
+# Run it in new namespaces, so that its processes and mounts end with it. The directory DISK keeps the
+# changes from one boot to the next. The directory SHARE appears as /share, like a file server's export.
 set -euo pipefail
 umask 022 # services that do not run as root must be able to enter the new root
-folder=$1 root=$1/root
-mount -t tmpfs -o size=3g machine "$folder"
-mkdir "$folder"/{upper,work,root}
-mount -t overlay -o "lowerdir=/,upperdir=$folder/upper,workdir=$folder/work" machine "$root"
+disk=$1 root=$1/root target=$2 share=${3:-}
+mkdir -p "$disk"/{upper,work,root}
+mount -t overlay -o "lowerdir=/,upperdir=$disk/upper,workdir=$disk/work" machine "$root"
 
 mount -t proc proc "$root/proc"
 mount --bind /proc/sys "$root/proc/sys"
@@ -25,18 +25,23 @@ for device in null zero full random urandom tty; do
   mount --bind "/dev/$device" "$root/dev/$device"
 done
 
-rm -rf "$root"/{etc,opt,var/lib}/heroctl # remove any installation of the real machine
-rm -rf "$root/etc/systemd/system/timers.target.wants" # its periodic jobs would run at every boot
-
-mkdir "$root/source" # the checkout; systemd would remove it from /tmp
+if [ ! -d "$disk/upper/source" ]; then # this is the first boot
+  rm -rf "$root"/{etc,opt,var/lib}/heroctl # remove any installation of the real machine
+  rm -rf "$root"/etc/systemd/system/{default,getty,multi-user,timers}.target.wants # and its services
+  mkdir "$root/source" # the checkout; systemd would remove it from /tmp
+fi
 mount --bind "$(dirname "${BASH_SOURCE[0]}")/../.." "$root/source"
 mount -o remount,bind,ro "$root/source"
+if [ -n "$share" ]; then
+  mkdir -p "$root/share"
+  mount --bind "$share" "$root/share"
+fi
 
 ip link set lo up
 cd "$root"
-mkdir before
+mkdir -p before
 pivot_root . before # with chroot, a service could not have its own root
 umount --lazy /before
 mount --make-rshared / # as on a real machine, because a child of systemd mounts credentials
 exec /usr/bin/env -i container=test PATH=/usr/sbin:/usr/bin:/sbin:/bin \
-  /lib/systemd/systemd --system --unit=basic.target
+  /lib/systemd/systemd --system --unit="$target"

@@ -8,7 +8,7 @@ import select
 import subprocess
 import uuid
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.harness.polling import wait
@@ -21,10 +21,42 @@ ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
 
 
 class Machine:
-    """A booted machine that runs commands as root, as in a login shell."""
+    """A machine that runs commands as in a login shell.
 
-    def __init__(self, pid: int) -> None:
-        self.pid = pid  # The process id of its systemd.
+    Attributes:
+        pid: The process id of its systemd, which changes at each boot.
+        user: The user who runs the commands.
+    """
+
+    def __init__(self, disk: Path, group: Path, share: Path | None) -> None:
+        self.disk = disk
+        self.pid = 0
+        self.user = "root"
+        self._group = group
+        self._share = share
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def power_on(self, target: str = "multi-user.target") -> None:
+        """Boot the machine. Its enabled services may still be starting afterwards."""
+        self._group.mkdir()
+        inside = f'echo $$ > "{self._group}/cgroup.procs"; exec unshare "$@"'
+        words = ["bash", "-c", inside, "-", *NAMESPACES, "--fork", "--kill-child", "--propagation"]
+        self._process = subprocess.Popen(
+            [*words, "private", BOOT, self.disk, target, self._share or ""]
+        )
+        self.pid = _wait_for_child(self._process.pid)
+        wait(lambda: self.run("systemctl is-active basic.target").stdout == "active\n", BOOT_S)
+
+    def cut_power(self) -> None:
+        """Kill every process of the machine, unless it is off. Its disk keeps unsynced writes."""
+        if self._process is None:
+            return
+        self._process.kill()
+        self._process.wait()
+        self._process = None
+        wait(lambda: "populated 0" in (self._group / "cgroup.events").read_text(), BOOT_S)
+        for path, _, _ in os.walk(self._group, topdown=False):
+            Path(path).rmdir()
 
     def locate(self, path: str) -> Path:
         """Return where the test finds an absolute path of this machine."""
@@ -32,7 +64,12 @@ class Machine:
 
     def _enter(self, command: str, *, online: bool = False) -> list[str]:
         spaces = ["--mount", "--pid", "--root", "--wdns=/root", *([] if online else ["--net"])]
-        return ["nsenter", f"--target={self.pid}", *spaces, "bash", "-c", command]
+        shell = ["bash", "-c", command]
+        if self.user != "root":
+            home = f"/home/{self.user}"
+            login = ["setpriv", f"--reuid={self.user}", f"--regid={self.user}", "--init-groups"]
+            shell = [*login, "env", f"--chdir={home}", f"HOME={home}", *shell]
+        return ["nsenter", f"--target={self.pid}", *spaces, *shell]
 
     def run(self, command: str, *, online: bool = False) -> subprocess.CompletedProcess[str]:
         """Run a command. With `online`, it uses the real machine's network."""
@@ -78,30 +115,39 @@ class Machine:
 
 
 @contextmanager
-def booted(folder: Path) -> Iterator[Machine]:
-    """Boot the copy, and shut it down after the block. Requires root."""
-    folder.mkdir()
-    groups = folder / "groups"
-    groups.mkdir()
-    subprocess.run(["mount", "-t", "cgroup2", "cgroup2", groups], check=True)
-    group = groups / f"heroctl-test-{uuid.uuid4().hex}"
-    group.mkdir()
-    inside = f'echo $$ > "{group}/cgroup.procs"; exec unshare "$@"'
-    words = ["bash", "-c", inside, "-", *NAMESPACES, "--fork", "--kill-child", "--propagation"]
-    root = folder / "machine"
-    root.mkdir()
-    process = subprocess.Popen([*words, "private", BOOT, root])
-    try:
-        machine = Machine(_wait_for_child(process.pid))
-        wait(lambda: machine.run("systemctl is-active basic.target").stdout == "active\n", BOOT_S)
+def booted(
+    directory: Path, *, size: str = "3g", share: Path | None = None, image: Machine | None = None
+) -> Iterator[Machine]:
+    """Boot a machine, and discard it after the block. Requires root.
+
+    Args:
+        directory: A new directory for the machine.
+        size: The size of its disk, which is in memory.
+        share: A directory that the machine sees as /share.
+        image: A machine that is switched off, whose disk the new one starts with.
+    """
+    disk, groups = directory / "disk", directory / "groups"
+    with ExitStack() as stack:
+        stack.enter_context(_mounted(disk, "-t", "tmpfs", "-o", f"size={size}", "disk"))
+        stack.enter_context(_mounted(groups, "-t", "cgroup2", "cgroup2"))
+        machine = Machine(disk, groups / f"heroctl-test-{uuid.uuid4().hex}", share)
+        stack.callback(machine.cut_power)
+        if image is None:
+            machine.power_on("basic.target")  # Nothing is enabled yet, and this is faster.
+        else:
+            subprocess.run(["cp", "--archive", image.disk / "upper", disk], check=True)
+            machine.power_on()
         yield machine
+
+
+@contextmanager
+def _mounted(point: Path, *options: str) -> Iterator[None]:
+    point.mkdir(parents=True)
+    subprocess.run(["mount", *options, point], check=True)
+    try:
+        yield
     finally:
-        process.kill()
-        process.wait()
-        wait(lambda: "populated 0" in (group / "cgroup.events").read_text(), BOOT_S)
-        for path, _, _ in os.walk(group, topdown=False):
-            Path(path).rmdir()
-        subprocess.run(["umount", groups], check=True)
+        subprocess.run(["umount", point], check=True)
 
 
 def _wait_for_child(pid: int) -> int:

@@ -122,6 +122,22 @@ def test_operator_deleted_the_data_directories(site: GuideSite) -> None:
     check_survives_another_disaster(site)
 
 
+@pytest.mark.long
+def test_nodes_with_peers_stay_stopped_after_losing_their_directories(tmp_path: Path) -> None:
+    """If systemd restarted them, they would form an empty cluster."""
+    with open_site(HandwrittenSite, tmp_path) as site:
+        put_secret(site.nodes[0], "saved")
+        write_private(site.nodes[0], SNAPSHOT, save_snapshot(site))
+        site.run_on_all("rm -r /var/lib/heroctl")
+        for node in site.nodes:
+            node.wait_for("failed", "systemctl show --value -p ActiveState heroctl-server")
+            assert node.must("systemctl show --value -p ExecMainStatus heroctl-server") == "9\n"
+        site.type(site.nodes[0], f"heroctl snapshot restore {SNAPSHOT}")
+        site.run_on_all(START)
+        site.confirm_key()
+        check_survives_another_disaster(site)
+
+
 def test_configuration_blocks(site: GuideSite) -> None:
     if isinstance(site, InitSite):  # The other cluster was set up with this block.
         _check_automatic_backup(site)

@@ -1,4 +1,4 @@
-"""An operator's steps on a bare machine: install, save, restore, reload, upgrade, remove.
+"""An operator's steps on a bare machine: install, reboot, save, restore, reload, upgrade, remove.
 
 They run as root, with Debian's Python, on a copy of this machine with its own systemd.
 """
@@ -24,6 +24,7 @@ def test_installed_node_works_from_install_to_uninstall(tmp_path: Path) -> None:
     with booted(tmp_path / "machine") as machine:
         result = machine.run("/source/scripts/install", online=True)
         assert result.returncode == 0 and "heroctl init" in result.stderr, result.stderr
+        _check_init_after_reboot(machine)
         _check_start_needs_key_and_cluster(machine)
         _check_save_and_restore(machine)
         _check_unit_and_metrics(machine)
@@ -34,6 +35,18 @@ def test_installed_node_works_from_install_to_uninstall(tmp_path: Path) -> None:
         _check_init_notices_what_only_root_can_write(machine)
         _check_join_and_recover_notice_it_too(machine)
         _check_uninstall(machine)
+
+
+def _check_init_after_reboot(machine: Machine) -> None:
+    """Check that the failed start of the enabled unit does not get in the way of the setup."""
+    machine.cut_power()
+    machine.power_on()
+    machine.wait_for("failed", "systemctl show --value -p ActiveState heroctl-server")
+    machine.must("cp --archive /etc/heroctl /root/installed")
+    machine.must("heroctl init --cluster prod --address 127.0.0.1 --start")
+    machine.wait_for("mode            NORMAL", "heroctl status")
+    machine.must("systemctl stop heroctl-server; rm -r /var/lib/heroctl/* /etc/heroctl")
+    machine.must("mv /root/installed /etc/heroctl; systemctl reset-failed")
 
 
 def _check_start_needs_key_and_cluster(machine: Machine) -> None:
@@ -72,6 +85,7 @@ def _check_unit_and_metrics(machine: Machine) -> None:
     score = re.search(r"heroctl-server.service: ([0-9.]+)", exposure)
     assert score is not None and float(score[1]) <= EXPOSURE, exposure
     machine.must(f'/usr/bin/python3 -c "{METRICS}" | promtool check metrics')
+    assert machine.must("systemctl show --value -p OOMPolicy heroctl-server") == "continue\n"
     limits = machine.must("cat /proc/$(systemctl show --value -p MainPID heroctl-server)/limits")
     assert re.search(r"Max core file size +0 +0 ", limits), "a dump would have the key"
 
@@ -145,7 +159,7 @@ def _check_init_notices_what_only_root_can_write(machine: Machine) -> None:
     assert refused.returncode == 10 and "belongs to root" in refused.stderr, refused.stderr
     assert machine.must("find /srv/store /etc/heroctl -mindepth 1") == ""
     sandboxed = machine.run(f"chown heroctl /srv/store; {init}")
-    assert sandboxed.returncode == 10 and "ReadWritePaths=" in sandboxed.stderr, sandboxed.stderr
+    assert sandboxed.returncode == 10 and "ReadWritePaths=-" in sandboxed.stderr, sandboxed.stderr
     assert "move the recovery kit" in sandboxed.stdout
     assert machine.run(f"{init} --if-needed").returncode == 10
 
