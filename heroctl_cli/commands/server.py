@@ -110,6 +110,8 @@ def _prepare_process(path: Path, settings: output.CliSettings) -> Config:
 
 def _could_found_cluster(config: Config, *, bootstrap: bool) -> bool:
     """Check whether this server could create a cluster if it started with an empty directory."""
+    if config.cluster.recover:
+        return False  # It would restore the backups, which is meant to need no operator.
     return config.expected_voters > 1 or (config.expected_voters == 1 and bootstrap)
 
 

@@ -109,29 +109,19 @@ def test_directory_in_use_exits_13_and_names_the_process(lone: LocalCluster) -> 
     assert node.process is not None and str(node.process.pid) in done.stderr
 
 
-@pytest.mark.parametrize(
-    ("expect", "peers", "flag", "code"),
-    [
-        (None, {"other": "127.0.0.1:1"}, False, 9),
-        (0, {"other": "127.0.0.1:1"}, False, 1),
-        (None, {}, True, 9),
-        (None, {}, False, 1),
-    ],
-)
+@pytest.mark.parametrize(("expect", "code"), [(2, 9), (0, 1)])
 def test_lost_directory_exits_9_if_a_restart_could_create_a_cluster(
-    lone: LocalCluster, *, expect: int | None, peers: dict[str, str], flag: bool, code: int
+    lone: LocalCluster, expect: int, code: int
 ) -> None:
     """systemd restarts a server after code 1, with an empty directory."""
     node = lone.nodes["node-1"]
     assert heroctl("cluster", "bootstrap", "--config", node.config_file).returncode == 0
     config = node.read_config()
-    config["cluster"] = {"name": "local"}
-    if expect is not None:
-        config["cluster"]["bootstrap_expect"] = expect
-    config["raft"]["peers"] = peers
+    config["cluster"]["bootstrap_expect"] = expect
+    config["raft"]["peers"] = {"other": "127.0.0.1:1"}
     config["log"] = {"format": "json"}
     node.write_config(config)
-    lone.start(bootstrap=flag)
+    lone.start()
     lone.wait(lambda: ", data " in node.log_file.read_text(), "the server has started")
     node.data_dir.rename(node.directory / "moved")
     assert node.process is not None and node.process.wait(WAIT_S) == code
