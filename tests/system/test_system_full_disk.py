@@ -27,6 +27,7 @@ from heroctl_core.errors import (
     NotApplied,
     OutcomeUnknown,
     ReadOnly,
+    StorageDenied,
     StorageUnavailable,
 )
 from heroctl_core.node import offline
@@ -81,6 +82,13 @@ def test_read_only_disk_is_named_in_hint(small_disk: Path) -> None:
     with pytest.raises(FileFault) as caught:
         write_atomic(small_disk / "snap.tar.gz", b"x")
     assert "read-only" in str(caught.value.hint)
+
+
+def test_read_only_backup_directory_names_the_units_setting(small_disk: Path) -> None:
+    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
+    with pytest.raises(StorageDenied) as caught:
+        DirectoryStorage("disk", small_disk).put_bytes("object", b"x")
+    assert f"ReadWritePaths=-{small_disk} " in str(caught.value.hint)
 
 
 def test_full_log_keeps_synced_entries_and_recovers(small_disk: Path) -> None:

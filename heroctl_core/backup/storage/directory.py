@@ -228,8 +228,15 @@ class DirectoryStorage:
             return StorageUnavailable(text, hint=FULL_HINT)
         if code in _NO_PERMISSION:
             return PermissionMissing(f"{self.name}: {error}", hint=error.hint)
-        kind = StorageDenied if code == errno.EROFS else StorageUnavailable
-        return kind(f"{self.name}: {error}", hint=error.hint)
+        if code == errno.EROFS:
+            # The unit's sandbox also causes this, even with that setting if the directory was
+            # created after the service had started.
+            hint = (
+                f"mount it writable; a service also needs ReadWritePaths=-{self._root} in "
+                "systemctl edit heroctl-server, and a restart"
+            )
+            return StorageDenied(f"{self.name}: {error}", hint=hint)
+        return StorageUnavailable(f"{self.name}: {error}", hint=error.hint)
 
     def _build_unavailable_error(self, problem: str) -> StorageUnavailable:
         return StorageUnavailable(
