@@ -72,6 +72,7 @@ def test_backups_use_the_given_key_only_on_request(
 
         text = heroctl("recover", "s3://backups/prod/", *options, KEEP)
         assert "will use the given access key" in text
+        assert "the newest snapshot is s3://backups/prod/heroctl-" in text
         assert bucket.secret_access_key not in text + new.config_file.read_text()
         assert read_destinations(new) == (read_destinations(old)[0], bucket.storage())
         with ControlPlane.open(new.config_file) as plane:

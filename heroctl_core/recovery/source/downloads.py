@@ -104,7 +104,7 @@ class Downloader:
     def _download_and_authenticate_snapshot(
         self, storage: BackupStorage, name: str
     ) -> DownloadedSnapshot:
-        label = f"{storage.name}/{name}"
+        label = f"{storage.name.removesuffix('/')}/{name}"  # The name may be a URL.
         with ExitStack() as copy:  # a rejected copy is deleted immediately, as there may be many
             path = copy.enter_context(
                 _download_to_spool(storage, name, label, self._reporter, self._spool)
