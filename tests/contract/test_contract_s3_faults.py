@@ -119,6 +119,27 @@ def test_small_object_is_stored_atomically(proxy: S3Faults, fault: Fault) -> Non
     assert download(storage, "spoiled") == data
 
 
+def test_success_page_of_a_proxy_does_not_count_as_stored(
+    proxy: S3Faults, storage: S3Storage, source: Path
+) -> None:
+    """A proxy in maintenance, or without a route to the store, may answer everything with 200."""
+    page = Fault(status=200, body="<html><body>Down for maintenance</body></html>")
+    proxy.plan_fault("", page, times=9999)
+    with pytest.raises(StorageUnavailable, match="did not confirm"):
+        storage.put_bytes("swallowed", b"changes")
+    with pytest.raises(StorageUnavailable, match="did not confirm"):
+        storage.put("swallowed", source, {})
+
+
+def test_unconfirmed_upload_counts_if_the_object_is_stored(
+    proxy: S3Faults, storage: S3Storage
+) -> None:
+    storage.put_bytes("unconfirmed", b"changes")
+    proxy.plan_fault("PUT", Fault(status=200, body="<html/>"))
+    storage.put_bytes("unconfirmed", b"changes")
+    assert proxy.requests[-1] == "HEAD /backups/prod/unconfirmed"
+
+
 def test_small_object_with_a_lost_response_counts_as_stored(proxy: S3Faults) -> None:
     """A write-once store rejects the retry, which must not block the next change segment."""
     proxy.writes_once, storage = True, S3Storage(proxy.server.storage(), FAST_RETRIES)

@@ -189,7 +189,7 @@ class SimulatedBucket:
         modified = datetime.fromtimestamp(self._clock.time_ms() / 1000, UTC)
         head = {"ContentLength": len(data), "LastModified": modified, "ETag": "tag"}
         self._objects[request["Key"]] = data, head | {"Metadata": request["Metadata"]}
-        return {}
+        return {"ETag": head["ETag"]}
 
     def _head_object(self, request: dict[str, Any]) -> object:
         stored = self._objects.get(request["Key"])

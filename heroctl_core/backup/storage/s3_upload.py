@@ -132,9 +132,19 @@ class Upload:
         )
 
     def _put_object(self, data: bytes) -> None:
-        self._call_s3_with_object_key(
+        """Upload an object in one request.
+
+        A proxy in maintenance, or without a route to the store, may answer with 200 and discard the
+        body. Only a response with an ETag therefore shows that the store has accepted the object.
+        """
+        response = self._call_s3_with_object_key(
             "put_object", **self._build_body_parameters(data), **self._options
         )
+        if "ETag" not in response and not self._is_already_stored(len(data)):
+            raise StorageUnavailable(
+                f"the server did not confirm the upload of {self._name}: its response has no ETag",
+                hint="check endpoint_url and the proxy",
+            )
 
     @contextmanager
     def _ignore_denial_if_stored(self, size_bytes: int) -> Iterator[None]:
