@@ -142,6 +142,7 @@ class Retention:
         self._changes = changes
         self._expired_segments = deque[str]()  # Segments that are waiting to be deleted.
         self._pruned_archive: str | None = None  # The newest archive at the last pass.
+        self._aged_archive: str | None = None  # The last archive that advanced the policy's age.
         self._records_fingerprint: int | None = (
             None  # The fingerprint of the backup records at the last pass.
         )
@@ -174,8 +175,11 @@ class Retention:
         archive = self._find_verified_archives().get(run.archive or "") if run else None
         if archive is not None and archive.name != self._pruned_archive:
             has_made_archive = self._local_name in archive.copies
-            if has_made_archive:
+            # A write wakes the backup threads, so one for each failed pass would make them retry,
+            # write and log every second for as long as the destination is unavailable.
+            if has_made_archive and archive.name != self._aged_archive:
                 self._policy_age.write(self._backups, self._compute_policy_age())
+                self._aged_archive = archive.name
             if has_made_archive or self.name == self._local_name:
                 result = self._run_retention_pass()
                 # A run that has started meanwhile blocks this pass, but is followed by its own.

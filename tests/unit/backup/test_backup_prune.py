@@ -279,6 +279,21 @@ def test_unavailable_destination_is_retried(shop: Shop) -> None:
     assert len(names_at(storage)) == 5
 
 
+def test_retry_at_an_unavailable_destination_writes_nothing(shop: Shop) -> None:
+    """Each changed record wakes the backup threads, so a write would cause the next retry."""
+    storage = MemoryStorage("far")
+    shop.fill(storage, range(7))
+    retention = shop.retention(storage)
+    storage.failures["list"] = StorageUnavailable("far: no answer")
+    revisions = set()
+    for _ in range(3):
+        with pytest.raises(StorageUnavailable):
+            retention.prune_due()
+        revisions.add(shop.replicator.machine.revision)
+        shop.clock.advance(1)
+    assert len(revisions) == 1
+
+
 def test_mass_deletion_is_not_automatic(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(30))
