@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from .alerts.alerts import Alerts
+    from .alerts.message import AlertMessage
+    from .alerts.message import Event as AlertEvent
+    from .alerts.message import Notice as AlertNotice
     from .alerts.notifier import Delivery
     from .backup.continuous.flush import ContinuousBackup
     from .backup.destination_doctor import Finding
@@ -165,6 +168,7 @@ _MODULE_BY_NAME: Final = {
     name: module
     for module, names in {
         "alerts.alerts": "Alerts",
+        "alerts.message": "AlertEvent AlertMessage AlertNotice",
         "values.alerts": "Acknowledgement Alert Severity",
         "alerts.notifier": "Delivery",
         "backup.destination_doctor": "Finding FindingLevel",
@@ -271,6 +275,8 @@ _MODULE_BY_NAME: Final = {
 }
 # Exported names that differ from the name in the defining module.
 _ORIGINAL_NAMES: Final = {
+    "AlertEvent": "Event",
+    "AlertNotice": "Notice",
     "AsyncWatch": "Watch",
     "BackupArchive": "Archive",
     "BackupCopy": "Copy",
@@ -287,36 +293,36 @@ _ORIGINAL_NAMES: Final = {
 
 # fmt: off
 __all__ = [
-    "OPERATOR", "Acknowledgement", "Acl", "ActiveRun", "Actor", "Alert", "Alerts", "Answer",
-    "Applied", "ArchiveError", "ArchiveFacts", "AsyncActiveRun", "AsyncClient", "AsyncElection",
-    "AsyncGroups", "AsyncLocalCopy", "AsyncLock", "AsyncMembership", "AsyncTypedTable",
-    "AsyncWatch", "AuditLog", "AuditRecord", "BackupArchive", "BackupCopy", "BackupCopyState",
-    "BackupKey", "BackupRepository", "BackupResult", "BackupRun", "BackupRunState", "BackupStatus",
-    "Backups", "Busy", "CallResult", "CallStamp", "Change", "Check", "Client", "ClientWatch",
-    "Cluster", "ClusterPosition", "Command", "CommandRejected", "CommitTimes", "Compacted",
-    "Config", "ConfigError", "Conflict", "Consistency", "Context", "ContinuousBackup",
-    "ControlPlane", "Controller", "Damaged", "Decision", "Delivery", "Denied", "Doctor", "Download",
-    "DrillHost", "Election", "EpochChanged", "Evidence", "Expectation", "Extension", "ExtensionRow",
-    "ExtensionTable", "FileFault", "Finding", "FindingLevel", "GroupMember", "Groups", "HeldLock",
-    "HeroctlError", "Ingress", "IngressRoute", "Invalid", "Job", "JobStatus", "Jobs", "Leases",
-    "Lifecycle", "LocalCopy", "Lock", "LockHeld", "LockLost", "Locks", "Loss", "MadeOf", "Manifest",
-    "ManifestHeader", "Member", "Members", "Membership", "MetricSeries", "Metrics", "Mode", "NoKey",
-    "NoLeader", "Node", "NodeFault", "NodeStatus", "Nodes", "NonBlockingLogHandler", "NotAnArchive",
-    "NotApplied", "NotFound", "Outcome", "OutcomeUnknown", "Outline", "Overloaded", "Part",
-    "PlanJson", "Planned", "Policies", "Policy", "PrunedArchive", "RaftStatus", "ReadOnly",
-    "RecoveredState", "RecoveryError", "RecoveryRequest", "Refusal", "Rejected",
-    "RemoteRestoreReport", "Reply", "RestoreOptions", "RestorePlan", "RestoreRefusal",
-    "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict", "RestoreTests",
-    "RetentionHold", "RetentionPeriods", "RetentionPolicy", "RevivedToken", "RightsChanged", "Role",
-    "Roles", "Rotation", "RotationProgress", "Rule", "Sample", "Secret", "Secrets",
-    "ServerSentEvent", "Setting", "Settings", "Severity", "SharedConfig", "SharedConfigService",
-    "SlowConsumer", "Snapshot", "SnapshotStatus", "Snapshots", "Status", "StorageError",
-    "StoredBackups", "TableView", "Task", "TaskRun", "TaskRunState", "Tasks", "TimelineReport",
-    "TlsStatus", "Token", "TokenWritten", "Tokens", "TooLarge", "Truncated", "TypedExtension",
-    "TypedTable", "Unreachable", "UnsupportedVersion", "UsageError", "VerificationReport", "View",
-    "Watch", "WatchEnded", "Watches", "Written", "WrongKey", "__version__", "build_path", "connect",
-    "generate_key_file", "let_threads_alternate", "new_request_id", "outline", "parse_problem",
-    "restore",
+    "OPERATOR", "Acknowledgement", "Acl", "ActiveRun", "Actor", "Alert", "AlertEvent",
+    "AlertMessage", "AlertNotice", "Alerts", "Answer", "Applied", "ArchiveError", "ArchiveFacts",
+    "AsyncActiveRun", "AsyncClient", "AsyncElection", "AsyncGroups", "AsyncLocalCopy", "AsyncLock",
+    "AsyncMembership", "AsyncTypedTable", "AsyncWatch", "AuditLog", "AuditRecord", "BackupArchive",
+    "BackupCopy", "BackupCopyState", "BackupKey", "BackupRepository", "BackupResult", "BackupRun",
+    "BackupRunState", "BackupStatus", "Backups", "Busy", "CallResult", "CallStamp", "Change",
+    "Check", "Client", "ClientWatch", "Cluster", "ClusterPosition", "Command", "CommandRejected",
+    "CommitTimes", "Compacted", "Config", "ConfigError", "Conflict", "Consistency", "Context",
+    "ContinuousBackup", "ControlPlane", "Controller", "Damaged", "Decision", "Delivery", "Denied",
+    "Doctor", "Download", "DrillHost", "Election", "EpochChanged", "Evidence", "Expectation",
+    "Extension", "ExtensionRow", "ExtensionTable", "FileFault", "Finding", "FindingLevel",
+    "GroupMember", "Groups", "HeldLock", "HeroctlError", "Ingress", "IngressRoute", "Invalid",
+    "Job", "JobStatus", "Jobs", "Leases", "Lifecycle", "LocalCopy", "Lock", "LockHeld", "LockLost",
+    "Locks", "Loss", "MadeOf", "Manifest", "ManifestHeader", "Member", "Members", "Membership",
+    "MetricSeries", "Metrics", "Mode", "NoKey", "NoLeader", "Node", "NodeFault", "NodeStatus",
+    "Nodes", "NonBlockingLogHandler", "NotAnArchive", "NotApplied", "NotFound", "Outcome",
+    "OutcomeUnknown", "Outline", "Overloaded", "Part", "PlanJson", "Planned", "Policies", "Policy",
+    "PrunedArchive", "RaftStatus", "ReadOnly", "RecoveredState", "RecoveryError", "RecoveryRequest",
+    "Refusal", "Rejected", "RemoteRestoreReport", "Reply", "RestoreOptions", "RestorePlan",
+    "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
+    "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy", "RevivedToken",
+    "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule", "Sample", "Secret",
+    "Secrets", "ServerSentEvent", "Setting", "Settings", "Severity", "SharedConfig",
+    "SharedConfigService", "SlowConsumer", "Snapshot", "SnapshotStatus", "Snapshots", "Status",
+    "StorageError", "StoredBackups", "TableView", "Task", "TaskRun", "TaskRunState", "Tasks",
+    "TimelineReport", "TlsStatus", "Token", "TokenWritten", "Tokens", "TooLarge", "Truncated",
+    "TypedExtension", "TypedTable", "Unreachable", "UnsupportedVersion", "UsageError",
+    "VerificationReport", "View", "Watch", "WatchEnded", "Watches", "Written", "WrongKey",
+    "__version__", "build_path", "connect", "generate_key_file", "let_threads_alternate",
+    "new_request_id", "outline", "parse_problem", "restore",
 ]
 # fmt: on
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
-import traceback
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import count
-from pathlib import Path
 
+from ..base.coroutines import run_to_completion
 from ..base.text import check_name
+from ..base.tracebacks import locate_user_error
 from ..errors import ChannelError
 from .message import AlertMessage
 
@@ -26,13 +25,12 @@ class FunctionChannel:
     def send(self, message: AlertMessage) -> None:
         """Call the function, and raise ChannelError if it raises anything."""
         try:
-            result = self.function(message)
-            # Otherwise an `async def` function would never run, but count as having been notified.
-            if inspect.isawaitable(result):
-                _run_to_completion(result)
+            run_to_completion(f"channel {self.name}", self.function(message))
         # SystemExit or a cancellation would silently end the channel's thread.
         except BaseException as error:  # noqa: BLE001
-            raise ChannelError(_describe_failure(error)) from None
+            # The exception's text is left out, because it may quote a secret.
+            place = locate_user_error(error, self.function)
+            raise ChannelError(f"the function raised {type(error).__name__} at {place}") from None
 
 
 def open_function_channels(
@@ -56,21 +54,3 @@ def _name_function(function: AlertFunction) -> str:
         return check_name(str(getattr(function, "__name__", "")).strip("_"))
     except ValueError:
         return "function"
-
-
-def _run_to_completion(awaitable: Awaitable[object]) -> None:
-    import asyncio  # This import is slow.
-
-    async def wait() -> None:
-        await awaitable
-
-    asyncio.run(wait())
-
-
-def _describe_failure(error: BaseException) -> str:
-    """Name the exception and the function's line, but not its text, which may quote a secret."""
-    frames = traceback.extract_tb(error.__traceback__)
-    own_positions = [index for index, frame in enumerate(frames) if frame.filename == __file__]
-    called = frames[max(own_positions, default=0) + 1 :]
-    place = f" at {Path(called[0].filename).name}:{called[0].lineno}" if called else ""
-    return f"the function raised {type(error).__name__}{place}"

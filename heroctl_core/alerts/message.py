@@ -127,10 +127,17 @@ def _find_due_notice(episode: Episode, now_ms: int) -> Notice | None:
 
 @dataclass(frozen=True, slots=True)
 class AlertMessage:
-    """One or more notices that are delivered together."""
+    """One or more notices that are delivered together. A function in `alerts=` receives this.
+
+    Attributes:
+        cluster: The name of the cluster.
+        node: The node that sends the message.
+        time_ms: When it was sent, in milliseconds since the Unix epoch.
+        notices: One notice for each alert.
+    """
 
     cluster: str
-    node: str  # The node that sends the message.
+    node: str
     time_ms: int
     notices: tuple[Notice, ...]
 

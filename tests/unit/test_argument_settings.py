@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -126,9 +127,13 @@ async def fail_later(_: AlertMessage) -> None:
     raise ValueError(SECRET)
 
 
+def never_run(message: AlertMessage) -> Iterator[AlertMessage]:
+    yield message
+
+
 @pytest.mark.parametrize(
-    "function", [lambda _: int(SECRET), lambda _: sys.exit(SECRET), fail_later]
+    "function", [lambda _: int(SECRET), lambda _: sys.exit(SECRET), fail_later, never_run]
 )
 def test_failing_function_is_located_without_its_message(function: Callable[..., Any]) -> None:
-    with pytest.raises(ChannelError, match=rf"raised \w+ at {Path(__file__).name}:\d+$"):
+    with pytest.raises(ChannelError, match=rf"raised \w+ at {re.escape(__file__)}, line \d+$"):
         FunctionChannel("notify", function).send(MESSAGE)
