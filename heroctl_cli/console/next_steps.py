@@ -182,7 +182,7 @@ def _describe_config_change(status: StatusJson) -> tuple[str, tuple[str, ...]]:
         return where, ("heroctl config share FILE",)
     if status.get("has_unit", True):  # Nodes of release 0.4.0 do not report this.
         return "server.yaml on every node, then reload it", ("systemctl reload heroctl-server",)
-    return "server.yaml on every node, then restart the node", ()
+    return "server.yaml or the arguments of open() on every node, then restart the node", ()
 
 
 def describe_remaining_steps(setup_steps: Sequence[SetupStep]) -> str:

@@ -174,5 +174,8 @@ def _build_disaster_method(
         if command := destination.get("recover_command"):
             text = "Run this on one new machine. It asks for the kit and restores the latest state."
             return RestoreMethod(title, text, command)
-    text = "This restores the latest state on a machine that has server.yaml and the cluster key."
+    text = (
+        "This restores the latest state on a machine that has server.yaml and the cluster key. "
+        "For an embedded node, run heroctl recover URL --key-file KIT --data-dir DIR instead."
+    )
     return RestoreMethod(title, text, "heroctl snapshot restore --latest")

@@ -6,6 +6,7 @@ import logging
 import random
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ..base.threads import create_library_thread
@@ -192,6 +193,7 @@ class Confirmer:
         header, backup = self._data_dir.header, self._get_config().backup
         assert header is not None, "a node without a generation counts as confirmed"
         own = confirmation.read_restored_timeline(header, self._data_dir.generation_directory)
+        own = replace(own, is_from_arguments=self._get_config()._is_from_arguments)
         destinations = [confirmation.open_claim_destination(entry) for entry in backup.storage]
         return confirmation.ConfirmationAttempt(
             own,

@@ -197,7 +197,7 @@ def test_contested_recovery_that_is_kept(
         "stop it and its peers": stop_old_cluster,
         "stop this node and that cluster": contested.stop,
         "move their data directories away": node.discard_data,
-        "on each of them: heroctl join HOST --key-file KIT": join_restored_cluster,
+        "on each of them: run heroctl join HOST --key-file KIT": join_restored_cluster,
     }
     with contested.operate(
         manual_steps, situation="keep the restore", FILE="kept.tar.gz"

@@ -144,12 +144,14 @@ class GenerationActions:
 
     def _report_split_brain(self, other: Hello | None) -> None:
         """Log a new split brain with `other`, which only an operator can resolve."""
-        previous_warning, self._split_brain_warning = (
-            self._split_brain_warning,
-            None if other is None else messages.describe_split_brain(other),
-        )
-        if self._split_brain_warning not in (None, previous_warning):
-            log.critical("%s", self._split_brain_warning)
+        if other is None:
+            self._split_brain_warning = None
+            return
+        is_from_arguments = self.settings.is_from_arguments
+        warning = messages.describe_split_brain(other, is_from_arguments=is_from_arguments)
+        if warning != self._split_brain_warning:
+            log.critical("%s", warning)
+        self._split_brain_warning = warning
 
     def refresh_peer_state(self, now_s: float) -> None:
         """Refresh what is known about the quorum and peers, without changing generation."""
@@ -237,11 +239,16 @@ class GenerationActions:
         """
         joinable = self.neighbours.get_hellos_by_relation(Relation.HOST)
         if self.directory.header is None and remote.has_cluster and not joinable:
+            hint = (
+                "give this node the cluster key (or secrets.key_file, if set); if its kit "
+                "already contains that key, run heroctl join MEMBER --key-file KIT again"
+            )
+            if self.settings.is_from_arguments:
+                hint = "pass a copy of the other members' key file as key_file"
             raise WrongKey(
                 f"cluster {remote.cluster_name} uses key {remote.key_id}, "
                 f"but this node has {self.settings.key_id}",
-                hint="give this node the cluster key (or secrets.key_file, if set); if its kit "
-                "already contains that key, run heroctl join MEMBER --key-file KIT again",
+                hint=hint,
             )
 
     def switch_keys(self, key_id: str, voter_key_id: str) -> None:
@@ -493,7 +500,9 @@ class GenerationActions:
     def _suspend_for_generation_conflict(self, node: RaftNode, peer: Hello) -> None:
         header = self.directory.header
         assert header is not None
-        reason = messages.describe_conflict(header, self.settings.node_name, peer)
+        reason = messages.describe_conflict(
+            header, self.settings.node_name, peer, is_from_arguments=self.settings.is_from_arguments
+        )
         self.directory.write_marker("contested", {"reason": reason})
         self.contest(node, reason)
 

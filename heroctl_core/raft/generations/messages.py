@@ -35,7 +35,14 @@ def format_yield_commands(restore_id: str) -> str:
     return f"{_SAVE_COMMAND}, then heroctl cluster yield {shell_quote(restore_id)}"
 
 
-def describe_conflict(header: Header, name: str, rival: Hello) -> str:
+def describe_rejoining(*, is_from_arguments: bool) -> str:
+    """Return the step that makes a machine join a cluster after its data was moved away."""
+    if is_from_arguments:  # `heroctl join` would set up a server beside the program.
+        return "start the program with the kept cluster's members in peers"
+    return "run heroctl join HOST --key-file KIT"
+
+
+def describe_conflict(header: Header, name: str, rival: Hello, *, is_from_arguments: bool) -> str:
     """Explain the conflict between node `name` and `rival`, and how to resolve it."""
     rival_restore_id = rival.lineage[-1][1]
     yield_to_rival = format_yield_commands(rival_restore_id)
@@ -43,9 +50,10 @@ def describe_conflict(header: Header, name: str, rival: Hello) -> str:
     if extends_lineage(own_lineage, rival.lineage):
         take_over = f"run heroctl cluster resume (on node {name}), then start them again"
         if not header.parent_voters:  # They do not probe a new machine, and would serve again.
+            rejoin = describe_rejoining(is_from_arguments=is_from_arguments)
             take_over = (
                 "move their data directories away, run heroctl cluster resume --others-destroyed "
-                f"(on node {name}), then on each of them: heroctl join HOST --key-file KIT"
+                f"(on node {name}), then on each of them: {rejoin}"
             )
         return (
             f"node {rival.name} still serves the generation from before the restore, with a "
@@ -97,13 +105,13 @@ def describe_unconfirmed_generation(
     )
 
 
-def describe_split_brain(other: Hello) -> str:
+def describe_split_brain(other: Hello, *, is_from_arguments: bool) -> str:
     """Describe a split brain in which two generations serve and neither yields."""
     return (
         f"SPLIT: node {other.name} also serves generation {other.lineage[-1][0]} with a quorum, "
         "and the writes of the two clusters will never be merged. On the one that you give up, run "
         f"{_SAVE_COMMAND}, stop its nodes, move their data directories away, then on each of them: "
-        "heroctl join HOST --key-file KIT"
+        f"{describe_rejoining(is_from_arguments=is_from_arguments)}"
     )
 
 

@@ -29,9 +29,9 @@ from ...values.timeline_ids import format_timeline_id, shorten_id
 from ..facts import Claim, TimelineEnd
 from ..planning.confirmation_rules import (
     CONFIRM_COMMAND,
-    OVERRIDDEN,
     DestinationListing,
     RestoredTimeline,
+    describe_override,
     find_objection,
     find_overridable_claims,
     is_other_cluster_running,
@@ -137,7 +137,8 @@ class ConfirmationAttempt:
         """
         results = self._call_destinations(self._is_overridden_at)
         if any(result is True for result in results.values()):
-            raise RecoveryError(OVERRIDDEN.message, hint=OVERRIDDEN.hint)
+            refusal = describe_override(self._own)
+            raise RecoveryError(refusal.message, hint=refusal.hint)
         return [str(result) for result in results.values() if isinstance(result, HeroctlError)]
 
     def has_claim(self) -> bool:

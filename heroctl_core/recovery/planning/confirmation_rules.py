@@ -10,14 +10,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from ...base.clock import rfc3339
+from ...raft.generations.messages import describe_rejoining
 from ...values.timeline_ids import Lineage, list_ancestry, shorten_id
 from ..facts import Claim, RestoreRefusal, StoredEnds, TimelineEnd
 
 CONFIRM_COMMAND: Final = "heroctl cluster resume --others-destroyed"
-_KEEP_OTHER: Final = (
-    "to keep that cluster, stop this node, move its data directory away and run "
-    "heroctl join HOST --key-file KIT"
-)
 _RESTORE_COMMAND: Final = "heroctl snapshot restore --latest --others-destroyed"
 _REPLACE_OTHER: Final = (
     f"if its machine is permanently gone, stop this node and restore again: {_RESTORE_COMMAND}"
@@ -26,10 +23,6 @@ _KEEP_OWN: Final = (
     "to keep the restore without those writes, run heroctl snapshot save FILE, stop this node and "
     "that cluster, and run heroctl snapshot restore FILE --others-destroyed"
 )
-OVERRIDDEN: Final = RestoreRefusal(
-    "an operator declared this recovery destroyed, and confirmed another one in its place",
-    f"{_KEEP_OTHER}; {_REPLACE_OTHER}",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +30,8 @@ class RestoredTimeline:
     """A timeline that awaits confirmation.
 
     `seen` has the last revision of each timeline that the destinations held at the restore.
-    `named_claims` has the paths of the claims that its plan named.
+    `named_claims` has the paths of the claims that its plan named. `is_from_arguments` means that
+    a program has opened the node without a configuration.
     """
 
     cluster_name: str
@@ -46,6 +40,7 @@ class RestoredTimeline:
     restored_ms: int
     seen: Mapping[str, int]
     named_claims: frozenset[str] = frozenset()
+    is_from_arguments: bool = False
 
     @property
     def ancestry(self) -> tuple[str, ...]:
@@ -84,8 +79,8 @@ def find_objection(
     ends = [end for listing in listings for end in listing.ends if end.timeline != own.ancestry[-1]]
     claims = [claim for listing in listings for claim in listing.claims]
     restore_again = (
-        f"{_KEEP_OTHER}; or stop both, and restore again to include its last writes: "
-        f"{_RESTORE_COMMAND}"
+        f"{_advise_keeping_other(own)}; or stop both, and restore again to include its last "
+        f"writes: {_RESTORE_COMMAND}"
     )
     for end in sorted(ends, reverse=True):
         stored = (
@@ -123,6 +118,19 @@ def find_objection(
     )
 
 
+def describe_override(own: RestoredTimeline) -> RestoreRefusal:
+    """Return the refusal of a recovery that another one has replaced."""
+    return RestoreRefusal(
+        "an operator declared this recovery destroyed, and confirmed another one in its place",
+        f"{_advise_keeping_other(own)}; {_REPLACE_OTHER}",
+    )
+
+
+def _advise_keeping_other(own: RestoredTimeline) -> str:
+    rejoin = describe_rejoining(is_from_arguments=own.is_from_arguments)
+    return f"to keep that cluster, stop this node, move its data directory away and {rejoin}"
+
+
 def _build_claim_hint(
     own: RestoredTimeline,
     claim: Claim,
@@ -130,12 +138,13 @@ def _build_claim_hint(
     *,
     is_overridable: bool,
 ) -> str:
+    keep_other = _advise_keeping_other(own)
     if is_overridable:
-        return f"if its machine is permanently gone, run: {CONFIRM_COMMAND}; {_KEEP_OTHER}"
+        return f"if its machine is permanently gone, run: {CONFIRM_COMMAND}; {keep_other}"
     problem = next(listing.problem for listing in listings if claim in listing.claims)
     if problem and claim.path in own.named_claims:
         return f"{problem}; restore access, and if that machine is gone, run: {CONFIRM_COMMAND}"
-    return f"{_KEEP_OTHER}; {_REPLACE_OTHER}; or delete {claim.path} at {claim.destination}"
+    return f"{keep_other}; {_REPLACE_OTHER}; or delete {claim.path} at {claim.destination}"
 
 
 def find_open_claims(stored: StoredEnds, cluster_id: str, lineage: Lineage) -> tuple[Claim, ...]:

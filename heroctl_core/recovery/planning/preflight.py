@@ -199,10 +199,15 @@ def _refuse_while_peers_are_running(
     if serving := [peer for peer in peers if peer.has_quorum]:
         hint = _build_hint_for_running_quorum(options, stop)
         if target_facts.is_empty and not options.rehearsal:
+            join = (
+                "start its node if it is configured, or run heroctl join "
+                f"{shell_quote(serving[0].address)} --key-file KIT"
+            )
+            if options.in_service:
+                join = "start its program"
             hint = (
-                "if only this machine was lost, let it join: start its node if it is configured, "
-                f"or run heroctl join {shell_quote(serving[0].address)} --key-file KIT; to roll "
-                f"the cluster back, {hint}"
+                f"if only this machine was lost, let it join: {join}; to roll the cluster back, "
+                f"{hint}"
             )
         names = ", ".join(f"{peer.name} ({peer.address})" for peer in serving)
         return RestoreRefusal(f"the cluster is running with a quorum: {names}", hint)

@@ -73,6 +73,14 @@ def test_only_later_backups_of_an_earlier_generation_refuse() -> None:
     assert "-g1-a stored revision 50 at far" in object_to(*harmless, LATE)
 
 
+@pytest.mark.parametrize("found", [LATE, build_claim(build_end(4, "c"))])
+def test_embedded_node_is_told_to_start_its_program(found: TimelineEnd | Claim) -> None:
+    assert "heroctl join" in object_to(found)
+    objection = object_to(found, own=replace(OWN, is_from_arguments=True))
+    assert "heroctl join" not in objection
+    assert "start the program" in objection
+
+
 def test_only_a_backup_of_a_rival_since_the_restore_proves_that_another_cluster_runs() -> None:
     def is_running(*ends: TimelineEnd) -> bool:
         claims = (build_claim(build_end(3, "r")),)
