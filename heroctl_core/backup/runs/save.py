@@ -315,12 +315,6 @@ def write_view(
     return saved, format_omitted_warning(omitted)
 
 
-def count_saved_objects(view: View) -> dict[str, int]:
-    """Count what `snapshot save` reports: the standard objects, and each other table with rows."""
-    tables = {kind: view.count(kind) for kind in view.kinds if is_extension(kind)}
-    return count_objects(view) | {kind: count for kind, count in tables.items() if count}
-
-
 def count_objects(view: View) -> dict[str, int]:
     """Count the standard objects. `acl_rules` totals all policies."""
     policies = (unpack(row) for _, row in view.items("acl", POLICY_PREFIX))
