@@ -8,7 +8,7 @@ import pytest
 from meetings import G1, G2, G2_TWIN, G3, NEWER, OLD, OLD_SERVING, hello, situation
 from test_raft_rules import BOOTSTRAPPING, JOINING, LEAVING, RESUMING, SUPERSEDED
 
-from heroctl_core.raft.generations import rules
+from heroctl_core.raft.generations import messages, rules
 from heroctl_core.raft.generations.rules import RuleInputs, StepKind, decide_next_step
 
 RESTORED = hello("r", G2)
@@ -116,6 +116,11 @@ SPLIT = {
 def test_split_brain_is_detected_when_both_generations_serve(name: str) -> None:
     inputs, other = SPLIT[name]
     assert rules.find_split_brain_node(inputs) == other
+
+
+def test_split_brain_of_an_embedded_node_ends_without_a_server() -> None:
+    assert "heroctl join" in messages.describe_split_brain(PARENT, is_from_arguments=False)
+    assert "heroctl join" not in messages.describe_split_brain(PARENT, is_from_arguments=True)
 
 
 def starting(**fields: object) -> RuleInputs:
