@@ -307,6 +307,15 @@ class SegmentWriter:
             run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
             self._backups._put_run(replace(run, state=RunState.REQUESTED))
 
+    def record_final_progress(self) -> None:
+        """Record the leader's upload progress before it stops.
+
+        After a restart, it would otherwise upload its last segments again. A store that forbids
+        overwrites denies that, and with write-only credentials each denial becomes a gap.
+        """
+        if self._leadership is not None:
+            self._replicate_upload_progress()
+
     def _release_restored_state(self) -> None:
         """Free the memory of the state that a restore left, once a snapshot has followed it."""
         machine = self._replicator.machine

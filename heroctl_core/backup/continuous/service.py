@@ -63,10 +63,7 @@ class ContinuousBackupService:
         """Upload pending changes if this node leads, and stop. Waits two seconds at most."""
         self._closing.set()
         self._writer.wakeup.set()
-        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
-        for thread in self._threads:
-            if thread.is_alive():
-                thread.join(max(0.0, deadline_s - time.monotonic()))
+        _join_briefly(self._threads)
         for sender in self._senders:  # The next leader uploads whatever is left.
             sender.set_progress(None)
 
@@ -81,6 +78,8 @@ class ContinuousBackupService:
         _call_logging_errors(partial(self._writer.flush_if_due, force=True), False)
         self._final_flush_done.set()
         self._wake_senders()
+        _join_briefly([each for each in self._threads if each is not threading.current_thread()])
+        _call_logging_errors(self._writer.record_final_progress, None)
 
     def _wake_senders(self) -> None:
         for changed in self._changed.values():
@@ -96,6 +95,13 @@ class ContinuousBackupService:
                 self._writer.wakeup.set()  # The writer recomputes the destination's lag.
             if not is_last:
                 changed.wait(wait_s)
+
+
+def _join_briefly(threads: Sequence[threading.Thread]) -> None:
+    deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
+    for thread in threads:
+        if thread.is_alive():
+            thread.join(max(0.0, deadline_s - time.monotonic()))
 
 
 def _call_logging_errors(task: Callable[[], T], fallback: T) -> T:

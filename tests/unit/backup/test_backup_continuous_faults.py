@@ -152,6 +152,27 @@ def test_write_once_store_gets_all_segments_despite_lost_responses(node: Continu
     assert node.ranges("near") == node.ranges("far")
 
 
+def test_clean_restart_leaves_no_gap_at_a_write_only_write_once_store(
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", 60)
+    near = node.changes["near"] = WriteOnce("near", node.clock)
+    near.failures["head"] = PermissionMissing("near: AccessDenied")
+    node.begin()
+    store_first_backup(node)
+    for name in "cde":
+        put(node, name)
+        node.advance()
+    put(node, "pending")
+    running = service.ContinuousBackupService(node.segment_writer, [*node.senders.values()])
+    running.start()
+    running.close()
+    node.begin()
+    node.advance()
+    assert node.get_lag().waiting_since_ms is None
+    assert not is_snapshot_requested(node)
+
+
 @pytest.mark.parametrize("is_write_only", [False, True])
 def test_denied_segment_does_not_count_as_stored(node: ContinuousNode, is_write_only: bool) -> None:
     store_first_backup(node)
