@@ -211,8 +211,8 @@ def test_rehearsal_on_an_empty_machine_stays_a_rehearsal(site: OperatedSite) -> 
     run("key", "generate", site.kit)
     restore = ("snapshot", "restore", "--rehearsal", "--data-dir", "data", "--key-file", site.kit)
     recover = "heroctl recover URL --key-file KIT"
-    assert f"{recover} --rehearsal;" in run(*restore, "--latest").stderr
-    assert f"{recover} --before 7 --rehearsal;" in run(*restore, "--before", 7).stderr
+    assert f"{recover} --rehearsal," in run(*restore, "--latest").stderr
+    assert f"{recover} --before 7 --rehearsal," in run(*restore, "--before", 7).stderr
     assert f"{recover} --rehearsal" in run(*restore, "s3://backups/prod/").stderr
 
 
