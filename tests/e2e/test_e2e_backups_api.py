@@ -31,7 +31,7 @@ def build_arguments(directory: Path) -> dict[str, Any]:
     }
 
 
-@pytest.fixture(params=["node", "async", "connect"])
+@pytest.fixture(params=["node", "async", pytest.param("connect", marks=pytest.mark.long)])
 def cp(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     arguments = build_arguments(tmp_path)
     if request.param == "connect":
