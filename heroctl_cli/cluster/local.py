@@ -73,7 +73,7 @@ class LocalMachine:
     @property
     def has_node(self) -> bool:
         """Whether the data directory has a node that belongs to a cluster, or is joining one."""
-        from heroctl_core.raft.datadir.checks import is_claimed  # This import is slow.
+        from heroctl_core.node.offline import is_claimed  # This import is slow.
 
         return is_claimed(self.data_dir)
 

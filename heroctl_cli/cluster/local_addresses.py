@@ -16,7 +16,6 @@ from queue import SimpleQueue
 from typing import Final
 
 from heroctl_core.config.model import Config, split_address
-from heroctl_core.raft.datadir.checks import is_claimed
 
 from ..terminal import signals
 
@@ -40,6 +39,8 @@ def wait_for_addresses(
     awaited = None
     is_reload_pending = False
     while (missing := _find_missing_address(config)) is not None:
+        from heroctl_core.node.offline import is_claimed  # A normal start does not need this.
+
         if time.monotonic() >= deadline_s or not is_claimed(config.node.data_dir):
             break
         if missing != awaited:

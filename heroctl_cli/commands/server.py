@@ -17,6 +17,7 @@ import click
 
 from heroctl_core.base import portable
 from heroctl_core.base.clock import Clock, SystemClock
+from heroctl_core.base.group_access import IDENTITY_FILE
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Config
 from heroctl_core.config.values import diff_configs, merge_reloadable
@@ -25,7 +26,6 @@ from heroctl_core.errors import HeroctlError, NodeFault, RecoveryError, UsageErr
 from heroctl_core.interpreter import dedicate_process, freeze_gc, suspend_gc
 from heroctl_core.limits import RESERVED_FILES
 from heroctl_core.node.key_files import find_missing_key
-from heroctl_core.raft.datadir.identity import IDENTITY_FILE
 from heroctl_core.version import __version__
 
 from ..cluster.local import config_option

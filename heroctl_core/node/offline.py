@@ -24,7 +24,8 @@ from ..config.model import Config, Storage
 from ..crypto.keys import BackupKey, expand_keys, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import Busy, ConfigError, Damaged, NoKey, RecoveryError, UsageError, WrongKey
-from ..raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files, is_claimed
+from ..raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
+from ..raft.datadir.checks import is_claimed as is_claimed
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.identity import IDENTITY_FILE, read_identity
 from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
