@@ -4,7 +4,7 @@ kind: ConfigMap
 metadata: {name: heroctl, labels: {app: heroctl}}
 data:
   server.yaml: |
-    cluster: {name: shop}
+    cluster: {name: shop, recover: true}  # if all volumes are lost, the pods restore the backup
     node: {name: "${HEROCTL_NODE}", data_dir: /var/lib/heroctl/data}
     raft:
       listen: 0.0.0.0:7101
@@ -23,12 +23,13 @@ data:
     backup:
       enabled: true
       encryption_key_file: /run/secrets/backup.key
+      continuous: {every_s: 60}
       storage:
         type: s3
         name: far
         bucket: heroctl-backups  # use your own bucket, outside this Kubernetes cluster
         region: us-east-2
-        prefix: shop/
+        prefix: shop/  # give each deployment its own
         offsite: true
         access_key_id_file: /run/secrets/s3.id
         secret_access_key_file: /run/secrets/s3.secret
@@ -97,7 +98,8 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          # A large state takes a while to load; a node without a quorum is alive, but not ready.
+          # A large state takes a while to load. A node that has no quorum, or is waiting to
+          # recover, is alive but not ready. A restart would begin that wait again.
           startupProbe:
             httpGet: {path: /livez, port: api, scheme: HTTPS}
             periodSeconds: 5

@@ -19,7 +19,9 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         key_file=os.environ["HEROCTL_KEY_FILE"],
         listen=os.environ["LISTEN"],
         peers=os.environ["PEERS"].split(),
-        wait_s=0,  # The probes must be answered while the other pods are starting.
+        backup=os.environ["BACKUP_URL"],
+        recover=True,  # If all volumes are lost, the pods restore the backup.
+        wait_s=0,  # The probes must be answered while the pods are starting or recovering.
     ) as app.state.plane:
         yield
 

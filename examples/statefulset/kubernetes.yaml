@@ -57,15 +57,24 @@ spec:
           env:
             - {name: PEERS, value: "app-0.app:7101 app-1.app:7101 app-2.app:7101"}
             - {name: LISTEN, value: "0.0.0.0:7101"}
-            # The heroctl command also reads these two.
+            # Use your own bucket, outside this Kubernetes cluster, and a prefix for each deployment.
+            - {name: BACKUP_URL, value: "s3://heroctl-backups/app/"}
+            # The heroctl command also reads the following variables.
             - {name: HEROCTL_DATA_DIR, value: /var/lib/app/state}
             - {name: HEROCTL_KEY_FILE, value: /run/secrets/cluster.key}
+            - {name: AWS_DEFAULT_REGION, value: us-east-2}
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom: {secretKeyRef: {name: app, key: s3.id}}
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom: {secretKeyRef: {name: app, key: s3.secret}}
           ports: [{name: http, containerPort: 8000}, {name: raft, containerPort: 7101}]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          startupProbe:  # a large state takes a while to load
+          # A large state takes a while to load. A pod that has no quorum, or is waiting to
+          # recover, is alive but not ready. A restart would begin that wait again.
+          startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 5
             failureThreshold: 120

@@ -156,7 +156,7 @@ class Servers:
 
 
 class Pods(Servers):
-    """Servers like those of kubernetes.yaml: one Secret, fixed peers and no continuous backup."""
+    """Servers like those of kubernetes.yaml: one Secret, fixed peers and `cluster.recover`."""
 
     def __init__(self, site: OperatedSite) -> None:
         super().__init__(site)
@@ -170,9 +170,10 @@ class Pods(Servers):
         pods = [self.site.add_machine() for _ in range(_SIZE)]
         peers = {pod.directory.name: pod.address for pod in pods}
         for pod in pods:
-            pod.write_config(encryption_key_file=str(secret), continuous=None)
+            pod.write_config(encryption_key_file=str(secret))
             raft = {"listen": pod.address, "peers": peers}
-            pod.edit_config(cluster={"name": self.name}, raft=raft, tls={"auto": True})
+            cluster = {"name": self.name, "recover": True}
+            pod.edit_config(cluster=cluster, raft=raft, tls={"auto": True})
         return pods
 
     def _install_kit(self) -> None:

@@ -51,7 +51,8 @@ class Pod:
         self.volume, self.secrets = directory / name, directory / "secrets"
         self.volume.mkdir()
         self.secrets.mkdir(exist_ok=True)
-        names = " ".join(f"app-{number} app-{number}.app" for number in range(5))
+        app = name.rpartition("-")[0]
+        names = " ".join(f"{app}-{number} {app}-{number}.{app}" for number in range(5))
         (directory / "hosts").write_text(f"127.0.0.1 localhost {names}\n")
 
     @contextmanager

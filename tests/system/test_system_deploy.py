@@ -185,6 +185,7 @@ def test_kubernetes_backs_up_with_files_of_its_secret(
 ) -> None:
     loaded = load_example(KUBERNETES[0]["data"]["server.yaml"], "heroctl-1", tmp_path, monkeypatch)
     assert loaded.config.backup.enabled and loaded.config.backup.storage and not loaded.warnings
+    assert loaded.config.cluster.recover and loaded.config.backup.continuous
     paths = [value for _, value in flatten_config(loaded.config) if isinstance(value, Path)]
     needed = {path.name for path in paths if path.parent == Path("/run/secrets")}
     present = {path.name for path in kubernetes_secret.iterdir()}

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 from subprocess import Popen
+from typing import Any
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -18,7 +20,9 @@ from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.checkouts import ROOT
 from tests.harness.pods import Pod
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.s3_server import S3Server, s3_server
 
+SIGN = "app/claims/heroctl-heroctl.alive"
 UVICORN = ("-m", "uvicorn", "app:app", "--port")
 WORKER = """
 import os, sys, heroctl_core
@@ -56,6 +60,21 @@ def send_request(port: int, path: str, body: str | None = None) -> str:
     return wait(try_request, every_s=0.1)
 
 
+def get_status_code(port: int, path: str) -> int:
+    try:
+        with urlopen(f"http://127.0.0.1:{port}{path}", timeout=DEADLINE_S) as response:
+            return int(response.status)
+    except HTTPError as error:
+        error.close()
+        return error.code
+
+
+@pytest.fixture
+def s3(tmp_path: Path) -> Iterator[S3Server]:
+    with s3_server(tmp_path / "s3") as server:
+        yield server
+
+
 def create_pods(directory: Path, example: str, count: int = 1) -> list[Pod]:
     pods = [Pod(directory, f"app-{number}") for number in range(count)]
     generate_key_file(pods[0].secrets / "cluster.key")
@@ -66,10 +85,14 @@ def create_pods(directory: Path, example: str, count: int = 1) -> list[Pod]:
 
 
 class StatefulSet:
-    """The pods of examples/statefulset with the manifest's environment, but on free ports."""
+    """The pods of examples/statefulset with the manifest's environment, but local addresses."""
 
-    def __init__(self, directory: Path, size: int) -> None:
+    def __init__(self, directory: Path, size: int, s3: S3Server) -> None:
         self.pods = create_pods(directory, "statefulset", size)
+        self._s3 = s3
+        self._secrets = self.pods[0].secrets
+        (self._secrets / "s3.id").write_text(s3.access_key_id)
+        (self._secrets / "s3.secret").write_text(s3.secret_access_key)
         ports = find_free_ports(2 * size)
         self.ports, self.raft_ports = ports[:size], ports[size:]
 
@@ -78,13 +101,28 @@ class StatefulSet:
             (ROOT / "examples/statefulset/kubernetes.yaml").read_text()
         )
         (container,) = manifest["spec"]["template"]["spec"]["containers"]
-        environment = {item["name"]: item["value"] for item in container["env"]}
+        environment = {item["name"]: self._resolve_variable(item) for item in container["env"]}
+        environment["AWS_ENDPOINT_URL_S3"] = self._s3.endpoint_url
+        environment["AWS_CA_BUNDLE"] = str(self._s3.ca_file)
+        environment["BACKUP_URL"] = environment["BACKUP_URL"].replace(
+            "heroctl-backups", self._s3.bucket
+        )
         environment["PEERS"] = " ".join(
             f"app-{n}.app:{self.raft_ports[n]}" for n in range(replicas)
         )
         environment["HEROCTL_DATA_DIR"] = "state"
         environment["LISTEN"] = f"127.0.0.1:{self.raft_ports[number]}"
         return self.pods[number].run(*UVICORN, self.ports[number], **environment)
+
+    def _resolve_variable(self, item: dict[str, Any]) -> str:
+        if "value" in item:
+            return str(item["value"])
+        reference = item["valueFrom"]["secretKeyRef"]
+        command = (
+            f"kubectl create secret generic {reference['name']} .*--from-file {reference['key']}"
+        )
+        assert re.search(command, (ROOT / "examples/statefulset/README.md").read_text())
+        return (self._secrets / reference["key"]).read_text()
 
 
 def test_standalone_service_reads_its_generated_key_again(tmp_path: Path) -> None:
@@ -103,21 +141,46 @@ def test_worker_uses_tasks_locks_and_secrets(tmp_path: Path) -> None:
             assert process.wait(DEADLINE_S) == 0
 
 
-def test_statefulset_survives_the_replacement_of_all_pods(tmp_path: Path) -> None:
-    service = StatefulSet(tmp_path, 3)
+def test_statefulset_survives_the_replacement_of_all_pods(tmp_path: Path, s3: S3Server) -> None:
+    service = StatefulSet(tmp_path, 3, s3)
     with service.run(0):
         send_request(service.ports[0], "/livez")  # This needs no quorum.
         with service.run(1), service.run(2):
             send_request(service.ports[0], "/jobs/web", '{"replicas": 3}')
             for port in service.ports:
                 send_request(port, "/readyz")
+            wait((s3.directory / SIGN).exists)
     with service.run(1), service.run(2):
         assert '"replicas":3' in send_request(service.ports[2], "/jobs/web")
 
 
 @pytest.mark.long
-def test_statefulset_grows_and_shrinks_as_documented(tmp_path: Path) -> None:
-    service = StatefulSet(tmp_path, 5)
+def test_statefulset_recovers_after_losing_all_volumes(tmp_path: Path, s3: S3Server) -> None:
+    service = StatefulSet(tmp_path, 3, s3)
+    socket = service.pods[0].volume / "state/heroctl.sock"
+    with service.run(0), service.run(1), service.run(2), Client([f"unix:{socket}"]) as client:
+        wait(lambda: list(s3.directory.glob("app/*.tar.gz")))
+        send_request(service.ports[0], "/jobs/web", '{"replicas": 3}')
+        wait(lambda: not client.continuous_backup.flush().behind)
+        wait((s3.directory / SIGN).exists)
+    for pod in service.pods:
+        shutil.rmtree(pod.volume / "state")
+
+    def is_ready() -> bool:
+        assert [get_status_code(port, "/livez") for port in service.ports] == [200] * 3
+        return all(get_status_code(port, "/readyz") == 200 for port in service.ports)
+
+    with service.run(0), service.run(1), service.run(2):
+        for port in service.ports:
+            send_request(port, "/livez")
+        assert not is_ready()
+        wait(is_ready, 2 * DEADLINE_S, every_s=1)
+        assert all(get_status_code(port, "/jobs/web") == 200 for port in service.ports)
+
+
+@pytest.mark.long
+def test_statefulset_grows_and_shrinks_as_documented(tmp_path: Path, s3: S3Server) -> None:
+    service = StatefulSet(tmp_path, 5, s3)
     socket = service.pods[0].volume / "state/heroctl.sock"
     with service.run(0), service.run(1), Client([f"unix:{socket}"]) as client:
 
