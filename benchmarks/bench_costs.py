@@ -3,18 +3,26 @@
 A real node with the settings of `heroctl init --backup` and 1,000 rows runs on a simulated clock,
 until it has a month of snapshots and a full recovery window. One further day is counted and
 multiplied by 30, and one restore test is added. Only the leader uses the bucket, so one node is
-enough. The busy cluster changes a row every five minutes. Needs gcc.
+enough. The busy cluster changes a row every five minutes.
+
+`recover` is measured on three embedded members, without jumps of the clock: the requests for their
+sign of life in ten minutes, and all requests from a total loss until the members serve again.
+Needs gcc.
 """
 
 from __future__ import annotations
 
+import argparse
 import random
+import shutil
+import subprocess
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from benchmarks.report import Line, show
-from heroctl_core import Client
+from heroctl_core import Client, generate_key_file
 from tests.harness.polling import wait
 from tests.harness.soak.bucket import BucketUsage
 from tests.harness.soak.site import AgingSite
@@ -24,8 +32,21 @@ MONTH_DAYS: Final = 30
 _WINDOW_DAYS: Final = 8
 _UPLOAD_INTERVAL_S: Final = 60
 _STEP_S, _HOUR_S, _DAY_S = 300, 3600, 86_400
+_SIGN_WINDOW_S: Final = 600
+_PARTS: Final = ("idle", "busy", "recover")
+_KINDS: Final = ("PUT", "LIST", "GET", "HEAD", "DELETE")
+_MEMBER: Final = """
+import sys
+from heroctl_core import ControlPlane
+
+data_dir, key_file, listen, *peers = sys.argv[1:]
+ControlPlane.open(
+    data_dir=data_dir, key_file=key_file, listen=listen, peers=peers,
+    backup="s3://backups/demo/", recover=True,
+).wait()
+"""
 _FIGURES: Final = {
-    **{kind: (kind, "requests") for kind in ("PUT", "LIST", "GET", "HEAD", "DELETE")},
+    **{kind: (kind, "requests") for kind in _KINDS},
     "downloaded_mb": ("downloaded objects", "MB"),
     "stored_mb": ("stored", "MB"),
 }
@@ -33,12 +54,23 @@ LINES: Final = tuple(
     Line(f"{load}_{key.lower()}", f"{load}: {text}", unit)
     for load in ("idle", "busy")
     for key, (text, unit) in _FIGURES.items()
+) + tuple(
+    Line(f"{part}_{kind.lower()}", f"{text}: {kind}", "requests")
+    for part, text in (("recover", "recover, for each member"), ("recovery", "one recovery"))
+    for kind in _KINDS
 )
 
 
-def main(as_json: bool) -> int:
-    """Print the monthly usage of an idle and of a busy cluster."""
-    figures = _measure("idle") | _measure("busy")
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the options of `main`."""
+    parser.add_argument("--only", nargs="+", choices=_PARTS, default=list(_PARTS))
+
+
+def main(as_json: bool, *, only: Sequence[str]) -> int:
+    """Print the monthly usage of an idle and of a busy cluster, and what `recover` adds."""
+    figures: dict[str, float] = {}
+    for part in only:
+        figures |= _measure_recover() if part == "recover" else _measure(part)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
@@ -58,6 +90,49 @@ def _measure(load: str) -> dict[str, float]:
         month = {key: MONTH_DAYS * day.get(key, 0) + test.get(key, 0) for key in _FIGURES}
         month["stored_mb"] = sum(site.bucket.list_sizes().values()) / 1e6
     return {f"{load}_{key.lower()}": value for key, value in month.items()}
+
+
+def _measure_recover() -> dict[str, float]:
+    with (
+        tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory,
+        AgingSite(Path(directory)) as site,
+    ):
+        generate_key_file(site.kit)
+        processes = _start_members(site)
+        site.advance(_UPLOAD_INTERVAL_S)
+        site.bucket.take_usage()
+        site.advance(_SIGN_WINDOW_S)
+        signs = site.bucket.take_usage().sign_requests
+        for process in processes:
+            process.kill()
+            process.wait()
+        for machine in site.machines:
+            shutil.rmtree(machine.data_dir)
+        site.bucket.take_usage()
+        _start_members(site)
+        recovery = site.bucket.take_usage().requests
+    scale = MONTH_DAYS * _DAY_S / _SIGN_WINDOW_S / len(processes)
+    monthly = {f"recover_{kind.lower()}": signs[kind] * scale for kind in _KINDS}
+    return monthly | {f"recovery_{kind.lower()}": recovery[kind] for kind in _KINDS}
+
+
+def _start_members(site: AgingSite) -> list[subprocess.Popen[bytes]]:
+    """Start an embedded member on each machine, and wait until all of them serve."""
+    peers = [machine.raft for machine in site.machines]
+    environment = {
+        "AWS_ENDPOINT_URL_S3": site.bucket.endpoint,
+        "AWS_ACCESS_KEY_ID": "example",
+        "AWS_SECRET_ACCESS_KEY": "example",
+    }
+    processes = []
+    for machine in site.machines:
+        arguments = ["-c", _MEMBER, machine.data_dir, site.kit, machine.raft, *peers]
+        processes.append(site.start_python(arguments, machine.log_file, environment))
+    site.advance_until(
+        lambda: all(site.status(name)["fencing"] == "serving" for name in site.nodes),
+        "all members serve",
+    )
+    return processes
 
 
 def _count(usage: BucketUsage) -> dict[str, float]:

@@ -26,10 +26,17 @@ _PAGE_SIZE: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class BucketUsage:
-    """The requests by kind (PUT, LIST, GET, HEAD, DELETE), and the bytes of downloaded objects."""
+    """What a bucket was asked for.
+
+    Attributes:
+        requests: The number of requests by kind: PUT, LIST, GET, HEAD or DELETE.
+        downloaded_bytes: The size of the downloaded objects.
+        sign_requests: Those of `requests` that are for a sign of life.
+    """
 
     requests: Counter[str]
     downloaded_bytes: int
+    sign_requests: Counter[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +61,7 @@ class MeteredBucket:
         self.is_down = False
         self._objects: dict[str, _StoredObject] = {}
         self._requests, self._downloaded_bytes = Counter[str](), 0
+        self._sign_requests = Counter[str]()
         self._lock = threading.Lock()
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), partial(_BucketHandler, self))
         self.endpoint = f"http://127.0.0.1:{self._server.server_port}"
@@ -67,8 +75,9 @@ class MeteredBucket:
     def take_usage(self) -> BucketUsage:
         """Return the usage since the previous call."""
         with self._lock:
-            usage = BucketUsage(self._requests, self._downloaded_bytes)
+            usage = BucketUsage(self._requests, self._downloaded_bytes, self._sign_requests)
             self._requests, self._downloaded_bytes = Counter(), 0
+            self._sign_requests = Counter()
         return usage
 
     def list_sizes(self) -> dict[str, int]:
@@ -89,6 +98,8 @@ class MeteredBucket:
         is_listing = bool(query.keys() & {"list-type", "uploads", "versions"})
         with self._lock:
             self._requests["LIST" if is_listing else method] += 1
+            if key.endswith(".alive"):
+                self._sign_requests[method] += 1
             if self.is_down:
                 return _build_error(503, "ServiceUnavailable")
             if "list-type" in query:
