@@ -60,7 +60,10 @@ def test_machines_can_be_set_up_after_a_failed_start(tmp_path: Path) -> None:
     [
         (["snapshot", "save", "saved.tar.gz"], Unreachable.exit_code),
         (["acl", "reset", "--yes"], Unreachable.exit_code),
-        (["snapshot", "restore", "--undo", "--yes"], UsageError.exit_code),
+        (
+            ["snapshot", "undo-restore", "--yes", "--confirm-cluster", "heroctl"],
+            UsageError.exit_code,
+        ),
     ],
 )
 def test_offline_commands_find_no_node_after_a_failed_start(
