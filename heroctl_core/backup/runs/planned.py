@@ -20,7 +20,7 @@ from ...catalogue.reads import check_type, wait_until_current
 from ...catalogue.records import RUNS
 from ...catalogue.writes import parse_request_id, scope_request_id
 from ...config.model import Backup
-from ...errors import Busy, CommandRejected, RecoveryError, UsageError
+from ...errors import Busy, CommandRejected, Conflict, RecoveryError, UsageError
 from ...raft.interface import RaftStatus, Replicator
 from ...state.envelope import request_stamp_ms
 from ...state.outcome import Applied
@@ -236,7 +236,11 @@ class Planned(Service):
             if run.state in (RunState.REQUESTED, RunState.RUNNING):
                 raise _build_run_in_progress_error(run)
         run = replace(self._build_manual_run(now_ms, actor), accepts_older=accept_older)
-        self._backups._put_run(run, actor=actor, request_id=request_id)
+        try:
+            self._backups._put_run(run, actor=actor, request_id=request_id)
+        except Conflict:
+            # Another caller has requested a run in the same millisecond, which gives it this name.
+            raise _build_run_in_progress_error(run) from None
         return RunProgress(run)
 
     def check(self, actor: Actor) -> None:

@@ -49,6 +49,15 @@ def test_run_request_is_idempotent_exclusive_and_audited(node: BackedUp) -> None
     assert [p.run.by_hand for p in build_planner(node).runs()] == [True, False]
 
 
+def test_second_of_two_simultaneous_requests_is_busy(
+    node: BackedUp, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    build_planner(node).request_run()
+    monkeypatch.setattr(type(node.backups), "runs", lambda _: [])  # It looked before that commit.
+    with pytest.raises(Busy, match="is already requested"):
+        build_planner(node).request_run()
+
+
 def test_lagging_node_finds_a_run_requested_elsewhere(node: BackedUp) -> None:
     run = build_planner(node).request_run().run
     replicator = node.node.replicator
