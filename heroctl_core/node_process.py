@@ -7,6 +7,7 @@ node process holds the lock in that directory. The node continues in the backgro
 from __future__ import annotations
 
 import logging
+import math
 import os
 import signal
 import sys
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     from .control_plane import ControlPlane
 
 LINGER_S: Final = 30.0  # A server may recycle all of its workers at the same time.
+# Workers that read at startup fail until the state is restored, and their server may then give up.
+# If the node exited too, each start would begin the wait for the old cluster's silence again.
+RECOVERY_LINGER_S: Final = 600.0
 TERMINATION_GRACE_S: Final = 10.0  # Workers that are stopped too need the node to release locks.
 _POLL_S: Final = 0.25
 _LOG_BYTES: Final = 10 * limits.MIB
@@ -40,16 +44,20 @@ class _RedactingFormatter(logging.Formatter):
         return redact(super().format(record))
 
 
-def decide_exit(unused_s: float, since_signal_s: float | None) -> str | None:
+def decide_exit(
+    unused_s: float, since_signal_s: float | None, since_empty_s: float = math.inf
+) -> str | None:
     """Return the reason for the node to exit, or None if it must keep running.
 
     Args:
         unused_s: The time for which the node has had no user, or 0 while it has one.
         since_signal_s: The time since it was asked to stop, or None if it was not.
+        since_empty_s: The time since a node with `recover` last had no cluster.
     """
     if since_signal_s is not None and (unused_s > 0 or since_signal_s >= TERMINATION_GRACE_S):
         return "it received a signal"
-    return f"it has had no user for {LINGER_S:g} s" if unused_s >= LINGER_S else None
+    linger_s = RECOVERY_LINGER_S if since_empty_s < LINGER_S else LINGER_S
+    return f"it has had no user for {linger_s:g} s" if unused_s >= linger_s else None
 
 
 def _detach_as_node(directory: RunDirectory) -> bool:
@@ -96,6 +104,7 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
         directory.write_outcome(NodeOutcome(request.fingerprint, time.time()))
         log.info("the node has started, pid %d", os.getpid())
         used_s, reason = time.monotonic(), None
+        empty_s = -math.inf
         while reason is None:
             time.sleep(_POLL_S)
             if node.fault is not None:
@@ -105,7 +114,10 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
                 directory.write_modules(modules)
             now_s = time.monotonic()
             used_s = now_s if directory.has_users() else used_s
-            reason = decide_exit(now_s - used_s, now_s - signals_s[0] if signals_s else None)
+            if node._recovery is not None and not node._runtime.status().cluster_id:
+                empty_s = now_s
+            since_signal_s = now_s - signals_s[0] if signals_s else None
+            reason = decide_exit(now_s - used_s, since_signal_s, now_s - empty_s)
             if (directory.read_request() or request).fingerprint != request.fingerprint:
                 reason = "a caller needs another release, other arguments or newer code"
         log.info("the node is stopping, because %s", reason)

@@ -14,13 +14,15 @@ from typing import Any
 import pytest
 
 from heroctl_cli import main
-from heroctl_core import Client, ControlPlane, connect, generate_key_file, restore
+from heroctl_core import Client, ControlPlane, connect, generate_key_file, node_process, restore
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.config.model import Api
 from heroctl_core.errors import ConfigError, NoLeader, NotApplied, UsageError
 from heroctl_core.node import automatic_recovery, confirmation, sign_writer
 from heroctl_core.node.opening import resolve_config
+from heroctl_core.node.workers.request import describe_caller
+from heroctl_core.node.workers.run_directory import RunDirectory
 from heroctl_core.raft.generations import lock_pause
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.state.extensions import Extension
@@ -113,6 +115,25 @@ def test_standalone_node_recovers_claims_and_warns(
     assert (site.directory / "new" / "heroctl.sock").exists()
     assert "ago, and any later writes are lost" in caplog.text
     assert "deploy" in caplog.text
+
+
+def test_node_of_connect_recovers_after_its_workers_have_failed(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.lose_standalone_node()
+    monkeypatch.setattr(rules, "SILENCE_S", 1.0)
+    monkeypatch.setattr(node_process, "LINGER_S", 0.1)
+    monkeypatch.setattr(node_process, "_open_node", lambda *_: site.open("new", wait_s=0))
+    directory = RunDirectory(site.directory / "workers")
+    directory.create()
+    node_process._serve(directory, describe_caller({"config": None}, ()).request, [])
+    node = site.open("new", wait_s=0)
+    assert node.settings.get("greeting", consistency="stale").value == "hello"
+
+
+def test_node_of_connect_stops_waiting_for_a_recovery() -> None:
+    assert node_process.decide_exit(node_process.RECOVERY_LINGER_S, None, since_empty_s=0.0)
+    assert node_process.decide_exit(1.0, 0.0, since_empty_s=0.0) == "it received a signal"
 
 
 def test_holding_node_refuses_every_read_with_the_reason(
