@@ -26,7 +26,7 @@ from ..catalogue.earlier_cluster import read_earlier_cluster
 from ..catalogue.records import CONFLICT, MEMBERS, MISSED_WRITES
 from ..catalogue.tasks import Tasks
 from ..config.model import Backup
-from ..raft.interface import Mode, Replicator
+from ..raft.interface import Mode, RaftStatus, Replicator
 from ..state.names import TASK_LOCK_PREFIX
 from ..state.rows import LOCKS
 from .facts import HOUR_MS, AlertFacts, BackupFacts, ExpiringToken, LimitUsage, RestoreTestFacts
@@ -96,7 +96,6 @@ class Observer:
             self._last_values[name] = value
             return value
 
-        accepts_writes = status.mode in (Mode.NORMAL, Mode.DEGRADED)
         jobs: Mapping[str, JobStatus] = read_fact_or_last_value("jobs", self.job_statuses, {})
         short = [n for n, job in jobs.items() if job.running < job.desired and job.state != "held"]
         members, slow = MEMBERS.read(self.records), status._slow_parts
@@ -105,7 +104,7 @@ class Observer:
             now_ms=now_ms,
             since_ms=since_ms,
             node=self.node,
-            read_only_ms=None if accepts_writes else status.mode_since_ms,
+            read_only_ms=_find_read_only_since_ms(status, since_ms),
             is_joining=status.role == "learner"
             and all(member.member_id != status.member_id for member in status.members),
             is_catching_up=status.mode is Mode.STARTING and status.leader_id is not None,
@@ -287,3 +286,16 @@ def _update_durations(
 @cache
 def _get_longest_schedule_gap_ms(schedule: Schedule) -> int:
     return schedule.estimate_longest_gap_ms()
+
+
+def _find_read_only_since_ms(status: RaftStatus, generation_ms: int) -> int | None:
+    """Return since when the node has refused writes, or None if it accepts them.
+
+    An empty node waits longer for a recovery than the alert allows. If that time counted, it would
+    send a critical alert in the moment between meeting the restored cluster and joining it.
+    """
+    if status.mode in (Mode.NORMAL, Mode.DEGRADED):
+        return None
+    if status.mode is Mode.STARTING:
+        return max(status.mode_since_ms, generation_ms)
+    return status.mode_since_ms

@@ -117,11 +117,22 @@ def test_join_alert_of_a_removed_member_advises_only_the_key_change(watched: Wat
 def test_member_that_is_catching_up_does_not_report_missing_nodes(
     watched: Watched, monkeypatch: pytest.MonkeyPatch, leader_id: str | None, advice: str
 ) -> None:
+    watched.began_ms = NOW_MS - HOUR_MS
     status = replace(watched.replicator.status(), role="follower", leader_id=leader_id)
     status = replace(status, mode=Mode.STARTING, mode_since_ms=NOW_MS - HOUR_MS)
     monkeypatch.setattr(watched.replicator, "status", lambda: status)
     [alert] = evaluate_rules(watched.facts())
     assert alert.name == "read_only" and alert.advice.startswith(advice)
+
+
+def test_wait_for_a_recovery_does_not_count_as_read_only(
+    watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = replace(watched.replicator.status(), role="learner", members=())
+    status = replace(status, mode=Mode.STARTING, mode_since_ms=NOW_MS - 95_000)
+    monkeypatch.setattr(watched.replicator, "status", lambda: status)
+    assert watched.names_after(59_000) == set()
+    assert watched.names_after(1000) == {"read_only"}
 
 
 @pytest.mark.parametrize("mode", [Mode.STARTING, Mode.READ_ONLY])
