@@ -85,6 +85,8 @@ class Observer:
         if since_ms is None:
             return None
         status, now_ms = self.replicator.status(), self.replicator.clock_ms()
+        if not status.lineage:  # The engine has yet to publish the cluster that it just stored.
+            return None
         token_time_ms = self.token_time_ms()
         if is_future_dated(since_ms, now_ms):
             since_ms = now_ms - int(self.uptime_s() * 1000)

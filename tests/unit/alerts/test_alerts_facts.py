@@ -125,6 +125,14 @@ def test_member_that_is_catching_up_does_not_report_missing_nodes(
     assert alert.name == "read_only" and alert.advice.startswith(advice)
 
 
+def test_no_facts_until_the_status_has_the_new_generation(
+    watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = replace(watched.replicator.status(), lineage=())
+    monkeypatch.setattr(watched.replicator, "status", lambda: status)
+    assert watched.observer.gather_facts({}) is None
+
+
 def test_wait_for_a_recovery_does_not_count_as_read_only(
     watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
