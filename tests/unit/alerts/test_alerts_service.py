@@ -114,7 +114,8 @@ def test_starting_node_waits_a_minute_for_leader_contact(
     watching.evaluate()
     # A channel from another test may still be logging.
     result = [record.message for record in caplog.records if "alert channel" not in record.message]
-    assert result == ["state_differs: n2 had another state"]
+    remedy = "save a snapshot of each node first, then restart the nodes one at a time"
+    assert result == [f"state_differs: n2 had another state; {remedy}: heroctl snapshot save FILE"]
     assert list(tmp_path.iterdir()) == []
 
 
