@@ -97,9 +97,9 @@ class Site:
 class Records(dict[str, Any]):
     """The two methods of the backup records that `TimelineMonitor.prepare_snapshot` uses."""
 
-    record = dict.get
+    _record = dict.get
 
-    def change(self, key: str, function: Callable[[Any], Any], _actor: object) -> None:
+    def _change(self, key: str, function: Callable[[Any], Any], _actor: object) -> None:
         self[key] = function(self.get(key))
 
 

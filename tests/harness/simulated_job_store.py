@@ -133,32 +133,32 @@ class StoreTable:
     """The methods of `cp.jobs`, `cp.nodes` and the other services that the orchestrator calls."""
 
     def __init__(self, client: StoreClient, table: str) -> None:
-        self._reach, self._store, self.table = client.reach, client.store, table
+        self._reach, self._store, self._table = client.reach, client.store, table
 
     def get(self, name: str, default: Any = _REQUIRED, **_: object) -> Any:
-        if (row := self._reach().find(self.table, name)) is None and default is _REQUIRED:
+        if (row := self._reach().find(self._table, name)) is None and default is _REQUIRED:
             raise NotFound(f"{name} does not exist")
-        if row and self.table == "nodes" and name in self._store.heartbeats_s:
+        if row and self._table == "nodes" and name in self._store.heartbeats_s:
             return replace(row, seen_ms=1_000_000 + int(self._store.heartbeats_s[name] * 1000))
         return row
 
-    def list_managed(self) -> Iterable[Job]:
+    def _list_managed(self) -> Iterable[Job]:
         return self.list()
 
     def list(self, prefix: str = "", **_: object) -> list[Any]:
-        return [self._store.rows[key] for _, key in self._reach().by_name(self.table, prefix)]
+        return [self._store.rows[key] for _, key in self._reach().by_name(self._table, prefix)]
 
-    def decode_row(self, _: str, key: int) -> Any:
+    def _decode_row(self, _: str, key: int) -> Any:
         return self._store.rows[key]
 
     def put(self, name: str, value: object, expect: int | None = None) -> None:
         row = self.get(name, None)
         if expect not in (None, row.revision if row else 0):
             raise Conflict(f"{name} has changed")
-        self._store.put(self.table, Setting(name, value, 1, 0, 0, 0))
+        self._store.put(self._table, Setting(name, value, 1, 0, 0, 0))
 
     def delete(self, name: str, **_: object) -> None:
-        self._reach().delete(self.table, name)
+        self._reach().delete(self._table, name)
 
     def put_command(self, name: str, value: object, expect: int) -> Callable[[], None]:
         return partial(self.put, name, value, expect)
@@ -167,7 +167,7 @@ class StoreTable:
         return partial(self.delete, name)
 
     def put_status(self, name: str, status: Mapping[str, Any]) -> None:
-        self._store.put(self.table, replace(self.get(name), status=status), "status_revision")
+        self._store.put(self._table, replace(self.get(name), status=status), "status_revision")
 
     def heartbeat(self, name: str) -> None:
         if (node := self.get(name)).state != "ready":
