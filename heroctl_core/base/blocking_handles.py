@@ -28,7 +28,7 @@ log = logging.getLogger("heroctl.locks")
 
 
 class BlockingHandle:
-    """A base class for the handles of the blocking API, which `async with` and `await` end."""
+    """A base class for the handles of the blocking API, which `async with` ends."""
 
     def _abandon(self) -> None:
         """End what the handle stands for, because its caller will not."""
@@ -42,7 +42,18 @@ class BlockingHandle:
         )
 
     if not TYPE_CHECKING:  # Type checkers must still report these mistakes.
-        __aenter__ = __aexit__ = __await__ = _refuse_asyncio
+        __aenter__ = __aexit__ = _refuse_asyncio
+
+
+class BlockingLockHandle(BlockingHandle):
+    """A handle that `await` also ends.
+
+    The other handles must not be awaitable: a startup hook such as `lambda app: cp.elect(...)`
+    returns one, and frameworks await every awaitable result of a hook.
+    """
+
+    if not TYPE_CHECKING:
+        __await__ = BlockingHandle._refuse_asyncio
 
 
 H = TypeVar("H", bound=BlockingHandle)

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
-from ..base.blocking_handles import BlockingHandle
+from ..base.blocking_handles import BlockingLockHandle
 from ..base.deprecation import DeprecatedAlias
 from ..base.forks import detect_fork
 from ..base.portable import seconds_since_boot
@@ -43,7 +43,7 @@ def require_fencing_token(under: FencedLock | HeldLock) -> int:
     return under.fence
 
 
-class Lock(BlockingHandle):
+class Lock(BlockingLockHandle):
     """A distributed lock that this process holds, as returned by `cp.lock`.
 
     Leaving its `with` block releases it. If it cannot be renewed in time, it expires by this

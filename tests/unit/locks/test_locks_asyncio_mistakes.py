@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import io
 import threading
 from collections.abc import Callable, Iterator
@@ -39,16 +40,31 @@ def wait_until_nothing_runs(cp: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", STARTS)
-def test_async_with_and_await_are_refused_and_end_the_handle(cp: Any, kind: str) -> None:
+def test_async_with_is_refused_and_ends_the_handle(cp: Any, kind: str) -> None:
     async def main() -> None:
         with pytest.raises(UsageError, match="blocking API") as caught:
             async with STARTS[kind](cp):
                 pytest.fail("the block was entered")
         assert "AsyncClient(cp.address)" in str(caught.value.hint)
+
+    asyncio.run(main())
+    wait_until_nothing_runs(cp)
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore"])
+def test_await_is_refused_and_releases_the_lock(cp: Any, kind: str) -> None:
+    async def main() -> None:
         with pytest.raises(UsageError, match="blocking API"):
             await STARTS[kind](cp)
 
     asyncio.run(main())
+    wait_until_nothing_runs(cp)
+
+
+@pytest.mark.parametrize("kind", ["group", "election", "controller"])
+def test_result_of_a_startup_hook_is_not_awaitable(cp: Any, kind: str) -> None:
+    with STARTS[kind](cp) as handle:
+        assert not inspect.isawaitable(handle)
     wait_until_nothing_runs(cp)
 
 
