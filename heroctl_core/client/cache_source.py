@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from time import monotonic
 from typing import Any, Generic, TypeVar
 
 from ..cache.contents import CacheContents
-from ..errors import NodeFault, Unreachable
+from ..errors import NodeFault, NotApplied, Unreachable
 from .blocking.calls import ClientTransport
 from .blocking.connection import EventStream
 from .documents import Document
-from .retry import REQUEST_TIMEOUT_S
+from .retry import REQUEST_TIMEOUT_S, RetryState
 from .wire import MAX_LAG_S, ResponseLost, ServerSentEvent, build_call
 
 T = TypeVar("T")
@@ -31,6 +32,7 @@ class HttpCacheSource(Generic[T]):
         self._prefix = prefix
         self._parse = parse
         self._active_stream: EventStream | None = None
+        self._opening_tries: RetryState | None = None
         self._has_new_changes = True
         self._is_closed = False
 
@@ -53,7 +55,24 @@ class HttpCacheSource(Generic[T]):
     def _open_watch_stream(self, cursor: str | None) -> EventStream:
         query = {"prefix": self._prefix, "rows": 1, "since": cursor}
         call = build_call("GET", "/v1/watch", query=query)
-        return self._calls.open_event_stream(call, REQUEST_TIMEOUT_S)
+        self._opening_tries = self._calls.create_retry_state(call, REQUEST_TIMEOUT_S)
+        stream = self._calls.retry_event_stream(call, self._opening_tries)
+        self._opening_tries = None
+        return stream
+
+    @contextmanager
+    def explain_timeout(self) -> Iterator[None]:
+        """Replace a timeout of the first load with the reason why the nodes refuse the stream.
+
+        The caller's time can end while the stream's thread is still retrying.
+        """
+        try:
+            yield
+        except NotApplied:
+            tries = self._opening_tries
+            if tries is not None and isinstance(rejection := tries.last_rejection, NotApplied):
+                raise rejection from None
+            raise
 
     def wake(self) -> None:
         """Do nothing, because the node pushes changes to the cache without being polled."""

@@ -175,6 +175,11 @@ class RetryState:
             left = [node for node in left if node.is_local == self._node.is_local]
         return left
 
+    @property
+    def last_rejection(self) -> HeroctlError | None:
+        """The last error response after which the request was to be tried again."""
+        return None if self._last_rejection is None else self._last_rejection[1]
+
     def remaining_s(self, now_s: float) -> float:
         """Return the seconds until the request's deadline."""
         return max(0.0, self.until_s - now_s)

@@ -93,7 +93,10 @@ class ClientTransport:
 
     def open_event_stream(self, call: ClientRequest, timeout_s: float) -> EventStream:
         """Open an event stream on the first node that accepts it within `timeout_s`."""
-        tries = self.create_retry_state(call, timeout_s)
+        return self.retry_event_stream(call, self.create_retry_state(call, timeout_s))
+
+    def retry_event_stream(self, call: ClientRequest, tries: RetryState) -> EventStream:
+        """Open an event stream on the first node that accepts it before `tries` ends."""
         try:
             return self._run_with_retries(call, tries, self._attempt_event_stream)
         except AttemptOverdue as overdue:
