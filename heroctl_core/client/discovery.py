@@ -177,6 +177,11 @@ def resolve_settings(
 
 def split_addresses(addr: str | Iterable[str]) -> list[str]:
     """Return the addresses in a comma-separated string or a list, without blanks."""
+    if isinstance(addr, str) and addr.startswith("unix:"):
+        path = addr.removeprefix("unix:")
+        # The path in `cp.address` has a comma if the data directory has one.
+        if "," in path and os.path.exists(path):  # noqa: PTH110 (Path.exists can raise.)
+            return [addr]
     addresses = addr.split(",") if isinstance(addr, str) else addr
     return [part.strip() for part in addresses if part.strip()]
 

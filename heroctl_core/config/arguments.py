@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from ..base.redaction import is_plain_word
 from ..errors import ConfigError, UsageError
-from .destinations import parse_destination
+from .destinations import parse_destination, refuse_url_as_path
 from .model import AlertChannel, Backup, Config
 
 ARGUMENTS_HINT: Final = "pass backup= and alerts= to open() or connect() on every machine"
@@ -70,6 +70,12 @@ def parse_backup(block: Mapping[str, object], key_file: Path) -> Backup:
             "backup.test_restore.target: only a configuration file can define other clusters",
             hint="omit it, to restore into a temporary node on the same machine",
         )
+    if config.backup.enabled and not config.backup.storage:
+        raise ConfigError(
+            f"backup.storage: has no destination; allowed: {_DESTINATION_RULE}",
+            hint="to run without backups, omit backup",
+        )
+    refuse_url_as_path(config.backup.storage, "backup.storage")
     for warning in collect_config_warnings(config):
         log.warning("%s", warning)
     return replace(config.backup, encryption_key_file=(key_file,))

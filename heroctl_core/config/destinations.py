@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ..base.redaction import redact
-from ..errors import UsageError
+from ..errors import ConfigError, UsageError
 from .model import Storage
 from .s3_providers import check_bucket, resolve_endpoint
 
@@ -41,6 +41,18 @@ def parse_destination(text: str) -> Storage:
     directory = prefix.strip("/")
     prefix = prefix[:-1] if prefix.endswith("*") else directory and f"{directory}/"
     return Storage("s3", "s3-1", bucket=bucket, prefix=prefix, offsite=True)
+
+
+def refuse_url_as_path(storages: Iterable[Storage], key: str) -> None:
+    """Raise ConfigError for a directory such as `s3:/b/p`, which `Path("s3://b/p")` produces.
+
+    The backups would be expected in a local directory of that name, and never reach the bucket.
+    """
+    if any(storage.path is not None and "s3:" in storage.path.parts for storage in storages):
+        raise ConfigError(
+            f"{key}: s3:/ with one slash is a local path; allowed: s3://BUCKET/PREFIX/",
+            hint="pass the URL as text, because Path() removes its second slash",
+        )
 
 
 def format_destination(storage: Storage) -> str:

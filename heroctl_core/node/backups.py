@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from ..values.backups import ClusterPosition
 
 _SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"
+_ARGUMENT_ENABLE_HINT: Final = "to turn them on, pass backup= to open() or connect()"
 _LOCAL_ENABLE_HINT: Final = (
     "to turn them on, set backup.enabled and backup.storage in server.yaml, and reload the node"
 )
@@ -318,6 +319,8 @@ class NodeBackups:
             return point if self._is_known(point) else None
         if not (self._is_known(point) or self._has_no_destination()):
             return None
+        if self._config._is_from_arguments:
+            return replace(point, enable_hint=_ARGUMENT_ENABLE_HINT)
         hint = _SHARED_ENABLE_HINT if self._config.cluster.shared else _LOCAL_ENABLE_HINT
         return replace(point, enable_hint=hint)
 

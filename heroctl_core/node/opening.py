@@ -54,6 +54,10 @@ class MemberArguments:
 NO_MEMBER: Final = MemberArguments()
 
 
+class BackupArgumentError(UsageError, ConfigError):
+    """The argument `backup` is invalid. Programs for earlier releases catch it as a UsageError."""
+
+
 def validate_extensions(extensions: Iterable[Extension]) -> tuple[Extension, ...]:
     """Validate the extensions and return them as a tuple.
 
@@ -157,7 +161,7 @@ def apply_recover_argument(config: Config, recover: object, *, is_given: bool) -
     """Return `config` with the argument `recover`. `is_given` marks the caller's configuration.
 
     Raises:
-        ConfigError: The value is not a boolean, or there is no continuous backup.
+        ConfigError: The value is not a boolean, or there is no continuous backup to a destination.
         UsageError: The argument is combined with a configuration.
     """
     if not isinstance(recover, bool):
@@ -171,9 +175,20 @@ def apply_recover_argument(config: Config, recover: object, *, is_given: bool) -
             "recover cannot be combined with a configuration", hint="set cluster.recover in it"
         )
     if find_recovery_obstacle(config.backup):
-        reason = "it needs continuous backup; allowed: with a destination in backup"
-        raise ConfigError._for_key("recover", reason)
+        missing = _name_missing_backup_setting(config.backup)
+        raise ConfigError._for_key(
+            "recover", f"it needs continuous backup; allowed: with {missing}"
+        )
+    from ..config.destinations import refuse_url_as_path
+
+    refuse_url_as_path(config.backup.storage, "backup")
     return replace(config, cluster=replace(config.cluster, recover=True))
+
+
+def _name_missing_backup_setting(backup: Backup) -> str:
+    if not backup.storage:
+        return "a destination in backup"
+    return "backup.continuous" if backup.enabled else "backup.enabled"
 
 
 def _parse_config_path(config: str | Path) -> Path:
@@ -200,16 +215,20 @@ def _build_backup(keys: tuple[Path, ...], destination: object) -> Backup:
 
         return parse_backup(destination, keys[0])
     if not isinstance(destination, str | Path):  # It is not quoted, because it may hold secrets.
-        raise ConfigError(
+        raise BackupArgumentError(
             f"backup: has the type {type(destination).__name__}; allowed: a URL, a path or a "
             "mapping",
             hint='for several destinations, pass backup={"storage": [...]}',
         )
     from ..config.destinations import parse_destination
 
-    if not (isinstance(destination, str) and "://" in destination):
-        destination = str(parse_path_argument("backup", destination))
-    storage = parse_destination(destination)
+    try:
+        if not (isinstance(destination, str) and "://" in destination):
+            destination = str(parse_path_argument("backup", destination))
+        storage = parse_destination(destination)
+    except UsageError as error:
+        problem = error.message.removeprefix("backup ")
+        raise BackupArgumentError(f"backup: {problem}", hint=error.hint) from None
     return replace(block, enabled=True, storage=(storage,), continuous=Continuous())
 
 

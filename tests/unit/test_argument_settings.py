@@ -13,12 +13,13 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import Config, ConfigError, ControlPlane, connect, generate_key_file
+from heroctl_core import Client, Config, ConfigError, ControlPlane, connect, generate_key_file
 from heroctl_core.alerts.function_channel import FunctionChannel, open_function_channels
 from heroctl_core.alerts.message import AlertMessage
 from heroctl_core.config.model import Backup
-from heroctl_core.errors import ChannelError
+from heroctl_core.errors import ChannelError, UsageError
 from heroctl_core.node.opening import resolve_config
+from tests.harness.polling import wait
 
 SECRET = "Hush9XyZ/0hush"
 HOOK = {"type": "webhook", "name": "pager", "url": f"https://example.org/{SECRET}"}
@@ -58,6 +59,16 @@ def test_mapping_takes_every_setting_and_mixes_kinds_of_destinations() -> None:
         ({"backup": {"storage": ["/far", "/far"]}}, "backup.storage: local-1 and local-2 are"),
         ({"backup": {"storage": {SECRET}}}, "backup.storage: has the type set"),
         ({"backup": {SECRET: SECRET.encode()}}, "backup: has the type bytes"),
+        ({"backup": {}}, "backup.storage: has no destination"),
+        ({"backup": {"retention_days": 9}}, "backup.storage: has no destination"),
+        ({"backup": {"storage": "s3:/b/p"}}, "backup.storage: s3:/ with one slash"),
+        ({"backup": {"storage": [Path("s3://b/p")]}}, "backup.storage: s3:/ with one slash"),
+        ({"backup": Path("s3://b/p"), "recover": True}, "backup: s3:/ with one slash"),
+        (
+            {"backup": {"storage": "/far", "continuous": None}, "recover": True},
+            "recover: it needs continuous backup; allowed: with backup.continuous",
+        ),
+        ({"backup": f"s3://id:{SECRET}@bucket/"}, "backup: "),
         ({"backup": {1: SECRET}}, "backup: has a key of type int"),
         ({"backup": CYCLE}, "backup.keep.keep"),
         ({"backup": [{"secret_access_key": SECRET}]}, "backup: has the type list"),
@@ -85,6 +96,13 @@ def test_invalid_setting_is_named_without_its_secret_and_changes_nothing(
     assert list(tmp_path.iterdir()) == [tmp_path / "key"]
 
 
+@pytest.mark.parametrize("backup", ["gs://bucket/", "s3://a b/", "~/far", "", 1, ["far"]])
+def test_invalid_destination_is_also_a_usage_error(backup: object) -> None:
+    with pytest.raises(ConfigError, match=r"^backup: ") as error:
+        parse(backup)
+    assert isinstance(error.value, UsageError)
+
+
 def test_connect_refuses_a_function_that_its_node_cannot_import(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r'alerts\[0\]: .* as "module:attribute"'):
         connect(data_dir=tmp_path / "state", alerts=[print])  # type: ignore[list-item]
@@ -105,6 +123,18 @@ def test_data_directory_as_the_first_argument_is_pointed_to_data_dir(
     with pytest.raises(ConfigError) as error:
         ControlPlane.open(tmp_path / "state")
     assert error.value.hint == f"for a data directory, pass data_dir='{tmp_path}/state'"
+
+
+@pytest.mark.process
+def test_address_works_with_a_comma_in_the_data_directory(tmp_path: Path) -> None:
+    with ControlPlane.open(data_dir=tmp_path / "a,b") as node, Client(node.address) as client:
+        assert client.settings.list() == []
+
+
+@pytest.mark.process
+def test_node_without_backups_names_the_argument(tmp_path: Path) -> None:
+    with ControlPlane.open(data_dir=tmp_path / "state") as node:
+        wait(lambda: "to turn them on, pass backup=" in repr(node.backups.status()))
 
 
 def test_functions_get_distinct_valid_names() -> None:

@@ -14,7 +14,7 @@ from heroctl_cli.cluster.connection import connect_to_first_reachable
 from heroctl_core import Client, build_path, errors
 from heroctl_core.client.blocking import endpoints
 from heroctl_core.client.retry import RetryState
-from heroctl_core.client.wire import with_query
+from heroctl_core.client.wire import _map_reasons_to_error_classes, with_query
 from heroctl_core.errors import (
     CommandRejected,
     Damaged,
@@ -24,6 +24,7 @@ from heroctl_core.errors import (
     Unreachable,
     UsageError,
 )
+from heroctl_core.node.opening import BackupArgumentError
 from tests.harness.polling import DEADLINE_S
 from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 
@@ -250,8 +251,10 @@ def test_every_reason_has_one_class() -> None:
     while waiting:
         kind = waiting.pop()
         waiting += kind.__subclasses__()
-        # The API reports PermissionMissing as its base class, whose reason it inherits.
-        if not issubclass(kind, CommandRejected) and kind is not errors.PermissionMissing:
+        if kind in (errors.PermissionMissing, BackupArgumentError):
+            # These inherit their reason, which must still stand for their base class.
+            assert _map_reasons_to_error_classes()[kind.reason] is kind.__bases__[0]
+        elif not issubclass(kind, CommandRejected):
             assert kind.reason not in seen, (kind, seen.get(kind.reason))
             seen[kind.reason] = kind
     assert not set(errors.REJECT_REASONS) & set(seen)
