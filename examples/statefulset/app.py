@@ -1,5 +1,6 @@
 """A FastAPI service in which each pod of a StatefulSet embeds one member. See README.md."""
 
+import logging
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -60,6 +61,9 @@ def put_job(name: str, spec: dict[str, Any], request: Request) -> dict[str, int]
 
 @app.exception_handler(HeroctlError)
 def handle_error(_request: Request, error: HeroctlError) -> JSONResponse:
-    """Convert a HeroCtl error to a JSON response with its hint."""
+    """Convert a HeroCtl error to a JSON response."""
+    if error.http_status >= 500:  # The message is for the operator, and can name the bucket.
+        logging.getLogger(__name__).warning("%s; %s", error, error.hint)
+        return JSONResponse({"error": error.reason}, status_code=error.http_status)
     body = {"error": str(error), "hint": error.hint}
     return JSONResponse(body, status_code=error.http_status)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
@@ -15,7 +16,7 @@ from urllib.request import Request, urlopen
 import pytest
 import yaml
 
-from heroctl_core import Client, ControlPlane, generate_key_file
+from heroctl_core import Client, ControlPlane, NoLeader, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.checkouts import ROOT
 from tests.harness.pods import Pod
@@ -139,6 +140,12 @@ def test_worker_uses_tasks_locks_and_secrets(tmp_path: Path) -> None:
     for start in ("first", "second"):
         with pod.run("-c", WORKER, start) as process:
             assert process.wait(DEADLINE_S) == 0
+
+
+def test_statefulset_hides_the_reason_for_an_outage_from_its_callers() -> None:
+    handle_error = runpy.run_path(str(ROOT / "examples/statefulset/app.py"))["handle_error"]
+    response = handle_error(None, NoLeader("cannot read s3://bucket/", hint="repair the bucket"))
+    assert (response.status_code, response.body) == (503, b'{"error":"no_leader"}')
 
 
 def test_statefulset_survives_the_replacement_of_all_pods(tmp_path: Path, s3: S3Server) -> None:
