@@ -29,6 +29,7 @@ from ..recovery.automatic.observations import DestinationReading, LatestState
 from ..recovery.automatic.procedure import RecoveryProcedure
 from ..recovery.automatic.rules import (
     CONTACTING_PEERS,
+    MANUAL_HINT,
     PeerSurvey,
     RecoveryAction,
     RecoveryDecision,
@@ -144,8 +145,21 @@ class AutomaticRecovery:
             except Interrupted:
                 return
             except HeroctlError as error:
-                log.warning("the recovery is tried again after an error: %s", error)
+                if procedure is None or self._decision == CONTACTING_PEERS:
+                    self._hold_for_error(error)
+                else:
+                    log.warning("the recovery is tried again after an error: %s", error)
             self._pause()
+
+    def _hold_for_error(self, error: HeroctlError) -> None:
+        """Report an error that prevents a decision, or the hold would say "no action is needed"."""
+        hold = Hold(error.message, error.hint or f"repair that; or, {MANUAL_HINT}")
+        try:
+            self.set_hold(hold)
+        except HeroctlError:  # The engine is busy or stopping.
+            log.warning("the recovery is tried again after an error: %s", error)
+        else:
+            self._record_decision(RecoveryDecision(RecoveryAction.WAIT, hold))
 
     def _record_decision(self, decision: RecoveryDecision) -> None:
         self._has_held |= decision.action is RecoveryAction.WAIT and decision != CONTACTING_PEERS
@@ -187,7 +201,14 @@ class AutomaticRecovery:
 
     def has_copy_marker(self) -> bool:
         """Return whether the node has seen the sign of life change, also before a restart."""
-        return self._data_dir.read_marker(markers.COPY) is not None
+        try:
+            return self._data_dir.read_marker(markers.COPY) is not None
+        except HeroctlError as error:
+            error.hint = (
+                "the file records that another cluster was using the destination; if none is, "
+                f"delete {self._data_dir.path / markers.COPY}.json"
+            )
+            raise
 
     def set_copy_marker(self, *, is_set: bool) -> None:
         """Store or delete the marker file."""

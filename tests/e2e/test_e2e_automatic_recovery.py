@@ -115,6 +115,7 @@ def test_standalone_node_recovers_claims_and_warns(
     assert (site.directory / "new" / "heroctl.sock").exists()
     assert "ago, and any later writes are lost" in caplog.text
     assert "deploy" in caplog.text
+    assert "is confirmed: the other nodes were declared destroyed" in caplog.text
 
 
 def test_node_of_connect_recovers_after_its_workers_have_failed(
@@ -188,6 +189,33 @@ def test_copy_stays_empty_until_it_has_its_own_destination(
     copy = site.open("copy", backup=site.directory / "other")
     assert copy.settings.list() == []
     assert not (site.directory / "copy" / "copy.json").exists()
+
+
+def test_damaged_copy_marker_holds_the_node_until_it_is_deleted(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    with site.open("new", backup=site.directory / "missing", wait_s=0):
+        pass
+    marker = site.directory / "new" / "copy.json"
+    marker.write_text("{")
+    node = site.open("new", wait_s=0)
+    assert f"delete {marker}" in wait_for_warning(node, f"{marker} is not valid JSON")
+    marker.unlink()
+    assert wait(lambda: node.settings.put("greeting", "hello"))
+    assert caplog.text.count("is not valid JSON") == 1
+
+
+def test_follow_on_a_client_fails_with_the_reason_for_the_hold(site: Site) -> None:
+    node = site.open("new", backup=site.directory / "missing", wait_s=0)
+    wait_for_warning(node, "cannot be read")
+
+    def describe_failure() -> str:
+        with pytest.raises(NotApplied) as refusal:
+            client.within(0.2).settings.follow()
+        return str(refusal.value)
+
+    with Client(node.address) as client:
+        wait(lambda: "cannot be read" in describe_failure())
 
 
 def test_member_rejoins_although_the_destination_is_gone(site: Site) -> None:

@@ -59,9 +59,7 @@ def resume_generation(
         )
     contested = generations.contested is not None or generations.was_contested
     if others_destroyed and not generations.confirmed:
-        markers.confirm_generation(
-            generations.directory, "an operator declared the other nodes destroyed"
-        )
+        markers.confirm_generation(generations.directory, "the other nodes were declared destroyed")
         generations.directory.clear_marker("contested")
     elif not contested:
         raise RecoveryError(

@@ -255,7 +255,7 @@ def _find_refusal_reason(local: Hello, remote: Hello) -> str:
             f"its cluster id is {remote.cluster_id[:8]}, but this node's is "
             f"{local.cluster_id[:8]}. If a node bootstrapped a new cluster after losing its disk, "
             "stop it, move its data directory aside, and run heroctl cluster join HOST:PORT there "
-            "with the other node's address"
+            "with the other node's address; for an embedded node, pass that address in peers"
         )
     # Members may present different keys during a key change, but a cluster is formed with one.
     if remote.key_id != local.key_id and not (local.cluster_id or remote.cluster_id):

@@ -514,7 +514,10 @@ def _build_next_steps(
     steps += [f"on {name}, {prefix}{start}" for name in others if name not in joining]
     is_rehearsal = options.rehearsal or target_facts.is_rehearsal
     has_unknown_others = target_facts.is_empty and not is_rehearsal
-    if has_unknown_others and not running:
+    if has_unknown_others and options.in_service and not (running or peer_addresses):
+        # It may be a standalone node, or a member whose program has not passed its peers yet.
+        steps.append(f"only if the cluster has other nodes, on each of them: {start}")
+    elif has_unknown_others and not running:
         steps.append(f"on each other node, then: {start}")
     elif has_unknown_others and len(running) < len(peer_addresses):
         steps.append(f"on each other node that is not running, then: {start}")

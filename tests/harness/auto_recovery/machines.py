@@ -327,7 +327,7 @@ class Process:
             timeline = self.disk.receipt.timeline
         self._check_destinations(timeline, is_attended=True)
         self._store_claim(timeline)
-        markers.confirm_generation(self.disk, "an operator declared the other nodes destroyed")
+        markers.confirm_generation(self.disk, "the other nodes were declared destroyed")
 
     def _check_destinations(self, timeline: RestoredTimeline, *, is_attended: bool) -> None:
         listings = [bucket.list_for_confirmation() for bucket in self.buckets]

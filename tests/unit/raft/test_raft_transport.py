@@ -170,6 +170,8 @@ def test_incompatible_node_is_refused_with_a_reason(make: Make, theirs: Hello, r
     one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: one.refusals and two.refusals)
     assert reason in one.refusals[0]
+    if "heroctl cluster join" in one.refusals[0]:
+        assert "for an embedded node, pass that address in peers" in one.refusals[0]
     assert {r for _, r in one.relations + two.relations} <= {Relation.REFUSED, Relation.FORK}
     assert not one.peers
     assert not two.peers

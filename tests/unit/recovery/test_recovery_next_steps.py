@@ -57,6 +57,11 @@ def test_embedded_node_is_started_by_its_service() -> None:
     assert "stop them first: stop the service that embeds the node" in refusal(restore_plan)
 
 
+def test_empty_embedded_node_without_peers_may_be_standalone() -> None:
+    steps = plan(present=NEW_DISK, options=RestoreOptions(in_service=True)).next_steps
+    assert steps[-2].startswith("only if the cluster has other nodes, on each of them: start")
+
+
 def test_running_peers_are_not_to_be_started() -> None:
     forced = RestoreOptions(force_bootstrap=True)
     for peer in (UP, replace(UP, cluster_id="")):
