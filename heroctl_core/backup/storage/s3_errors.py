@@ -92,9 +92,10 @@ _OPERATIONS: Final = {  # The description of each operation, and the permission 
     "list_parts": ("list the parts of", "s3:ListMultipartUploadParts"),
     "abort_multipart_upload": ("abort the upload to", "s3:AbortMultipartUpload"),
 }
+_EXPIRED: Final = "the credentials have expired"
 _CREDENTIAL_ERRORS: Final = {
-    "ExpiredToken": "the credentials have expired",
-    "TokenRefreshRequired": "the credentials have expired",
+    "ExpiredToken": _EXPIRED,
+    "TokenRefreshRequired": _EXPIRED,
     "InvalidToken": "the session token is not valid",
     "InvalidAccessKeyId": "the server does not recognize the access key",
     "SignatureDoesNotMatch": "the secret access key does not match the access key",
@@ -155,6 +156,7 @@ KEY_HINT: Final = (
 )
 CA_HINT: Final = "set ca_file to the certificate of its CA"
 _GIVEN_KEY_HINT: Final = "check the access key and its secret, then repeat this command"
+_EXPIRED_KEY_HINT: Final = "renew the credentials, then repeat this command"
 
 
 def classify_error_response(
@@ -250,20 +252,30 @@ def format_s3_error_response(response: S3ErrorResponse) -> str:
     return f"{code} ({message})" if message and message != error_code else code
 
 
+def has_expired_credentials(error: HeroctlError) -> bool:
+    """Check whether a request failed because the bucket reported its credentials as expired."""
+    return isinstance(error, StorageDenied) and _EXPIRED in error.message
+
+
+def adapt_key_hint(error: HeroctlError) -> None:
+    """Replace the advice to correct a configured access key, also inside a longer hint."""
+    if error.hint is not None:
+        advice = _EXPIRED_KEY_HINT if has_expired_credentials(error) else _GIVEN_KEY_HINT
+        error.hint = error.hint.replace(KEY_HINT, advice)
+
+
 def adapt_hint_to_options(error: HeroctlError) -> None:
     """Replace a hint about server.yaml for a bucket that was given on the command line."""
-    if error.hint == KEY_HINT:
-        error.hint = _GIVEN_KEY_HINT
-    elif error.hint == CA_HINT:
+    adapt_key_hint(error)
+    if error.hint == CA_HINT:
         error.hint = "pass the certificate of its CA with --s3-ca-file FILE"
 
 
 def adapt_hint_to_recovery(error: HeroctlError, storage: Storage) -> None:
     """Replace a hint that helps a server to store backups, but not a new machine to read them."""
+    adapt_key_hint(error)
     if error.hint == NO_BUCKET_HINT:
         error.hint = "check the bucket's name and endpoint, or use another URL in the recovery kit"
-    elif error.hint == KEY_HINT:
-        error.hint = _GIVEN_KEY_HINT
     elif error.hint == NO_CREDENTIALS_HINT:
         error.hint = (
             "AWS variables and ~/.aws are ignored, so give the access key in a file: "

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
 from ...backup.inventory.catalog import Catalog, open_location, open_locations
 from ...backup.naming.timelines import StateQuery, filter_requested_points
-from ...backup.storage.s3_errors import adapt_hint_to_recovery
+from ...backup.storage.s3_errors import adapt_hint_to_recovery, adapt_key_hint
 from ...backup.storage.watchdog import Watchdog
 from ...config.destinations import find_new_destinations
 from ...config.model import Config, Storage
@@ -19,7 +19,7 @@ from ...snapshot.archive import open_archive, outline
 from ..shared_config import read_archived_shared_config
 from .destination_search import DestinationSearch
 from .downloads import Downloader, Reporter
-from .repository import BackupRepository
+from .repository import BackupRepository, RecoveredState
 from .request import RecoveryRequest
 from .retired_keys import find_missing_key_id, find_snapshot_with_newer_key
 from .shortfalls import may_precede_target
@@ -50,6 +50,21 @@ class DiscoveringRepository(BackupRepository):
         self.missing_key_id: str | None = (
             None  # The oldest snapshot needs it, and it was not given.
         )
+
+    @contextmanager
+    def recover(
+        self, request: RecoveryRequest, reporter: Reporter | None = None
+    ) -> Iterator[RecoveredState]:
+        """Build an archive of the requested state, with hints for a machine without a cluster.
+
+        An access key may expire after the listings, when no configuration exists to be corrected.
+        """
+        try:
+            with super().recover(request, reporter) as state:
+                yield state
+        except HeroctlError as error:
+            adapt_key_hint(error)
+            raise
 
     def _create_watchdog(self, _destination: str | None, reporter: Reporter, /) -> Watchdog:
         return Watchdog(reporter.note)  # The operator has named the first destination by its URL.

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from ...backup.inventory.segments import get_segment_timeline
 from ...backup.naming.names import ArchiveName, SegmentName
 from ...backup.naming.timelines import StateQuery, Timeline, TimelinePoint
+from ...backup.storage.s3_errors import has_expired_credentials
 from ...errors import (
     HeroctlError,
     PermissionMissing,
@@ -157,6 +158,11 @@ def refuse_older_state(
         alternative = (
             "repeat this command later; only if the error persists, accept the loss and name the "
             f"newest state that can be reached: {target.suggest_revision(revision)}"
+        )
+    if has_expired_credentials(error) and shortfall.destination not in unreachable:
+        alternative = (
+            "only if the credentials cannot be renewed, accept the loss and name the newest state "
+            f"that can be reached: {target.suggest_revision(revision)}"
         )
     if is_abandoned:
         alternative = (

@@ -11,6 +11,8 @@ import pytest
 
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_progress
+from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
+from heroctl_core.config.model import Cluster, Config
 from heroctl_core.errors import (
     HeroctlError,
     PermissionMissing,
@@ -19,6 +21,7 @@ from heroctl_core.errors import (
     StorageError,
     StorageUnavailable,
 )
+from heroctl_core.recovery.source import discovery
 from heroctl_core.recovery.source.chain import RecoveryTarget
 from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.repository import BackupRepository
@@ -296,3 +299,25 @@ def test_backup_is_not_offered_for_a_destination_that_cannot_be_listed(
     with pytest.raises(StorageDenied) as refusal:
         refuse_older_state(shortfall, 7, RecoveryTarget(), is_abandoned=False, is_in_cluster=True)
     assert ("heroctl backup run" in str(refusal.value.hint)) == is_offered
+
+
+@pytest.mark.parametrize("fault", ["snapshot", "segments", "segment"])
+def test_credentials_that_expire_during_recover_are_to_be_renewed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    response = S3ErrorResponse(400, "ExpiredToken")
+    error = classify_error_response("far", "s3://far/", "get_object", response).error
+    segment = site.write("a")
+    if fault == "snapshot":
+        fail_download(site.far.snapshots, site.snapshot, error)
+    elif fault == "segments":
+        site.far.segments.failures["list"] = error
+    else:
+        fail_object(site.far.segments, segment, error)
+    monkeypatch.setattr(discovery, "open_locations", lambda _: [site.far.location])
+    repository = discovery.DiscoveringRepository(Config(Cluster("shop")), [KEY])
+    with pytest.raises(StorageDenied) as refusal, repository.recover(RecoveryRequest()):
+        pass
+    hint = str(refusal.value.hint)
+    assert hint.startswith("renew the credentials, then repeat this command")
+    assert "config share" not in hint and "--allow-older" not in hint
