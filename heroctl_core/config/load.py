@@ -217,14 +217,14 @@ def _substitute_environment_variables(
             continue
         names = _VARIABLE.findall(value)
         missing = [n for n in names if n not in os.environ]
-        may_defer = allow_unset and path[-1] in DEFERRED_KEYS
+        is_credential = path[-1] in DEFERRED_KEYS
         if not missing:
             text = _VARIABLE.sub(lambda match: os.environ[match[1]], value)
             _set_value_at_key_path(document.value, path, text)
-        elif may_defer and all(name.isidentifier() for name in missing):
+        elif is_credential:  # The text ${NAME} would also be reported as an invalid URL.
             placeholder = build_placeholder(_label_variable(missing[0], path))
             _set_value_at_key_path(document.value, path, placeholder)
-        else:
+        if not (allow_unset and is_credential and all(name.isidentifier() for name in missing)):
             for name in missing:
                 message = _describe_missing_variable(name, path)
                 document.problems.append((document.locate(path), path, message))

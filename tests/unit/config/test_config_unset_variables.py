@@ -91,3 +91,11 @@ def test_server_and_shared_file_stay_strict(
         load(path)
     assert run(["config", "share", str(path), "--config", str(path)]) == 2
     assert "has no variable 'HERO_UNSET'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("url", ["${HERO_UNSET}", "${HERO_UNSET:-hush}"])
+def test_unset_url_is_reported_only_once(tmp_path: Path, url: str) -> None:
+    with pytest.raises(ConfigError, match="variable") as caught:
+        load(write(tmp_path, f"alerts: [{{type: webhook, name: pager, url: '{url}'}}]\n"))
+    assert len(caught.value.message.splitlines()) == 1
+    assert "hush" not in caught.value.message
