@@ -32,7 +32,7 @@ _MISTAKES: Final = (
     (r"\$", "variables are not expanded"),
     (r"^!", "! does not negate a pattern"),
     (r"^['\"`]|['\"`]$", "the quotes are part of the name"),
-    (r"%$|^%", _WILDCARDS),
+    (r"%$|^%|(^|/)\+(/|$)", _WILDCARDS),
     (r"[\[\]]", "a bracket is not paired"),
     (r"^/|//|\.\.|(^|/)\./", 'no name begins with "/", or contains "//", "/./" or ".."'),
     (r"/$|^[^*?]*[-_]$", "it is not a prefix; add * at the end"),
