@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from ..base.access_advice import advise_service_access
-from ..base.files import wrap_os_errors
+from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.secret_files import check_is_path_not_secret, read_secret
 from ..catalogue.backups import Backups
 from ..catalogue.record_types import FileReport
@@ -30,6 +30,8 @@ _REPORT_WAIT_S: Final = 5.0
 _POLL_S: Final = 0.05
 # A node loads these when it starts, and has alerts of their own for them.
 _STARTUP_KEYS: Final = ("tls.", "secrets.", "backup.encryption_key_file")
+# The systemd unit hides the contents of these with PrivateTmp and ProtectHome.
+_HIDDEN_DIRECTORIES: Final = ("/tmp", "/var/tmp", "/home", "/root", "/run/user")  # noqa: S108
 
 
 def list_named_files(config: object) -> Iterator[tuple[str, Path]]:
@@ -61,7 +63,9 @@ def _find_read_problem(key: str, path: Path) -> str | None:
             read_secret(path, allow_any_text=True)
     except FileFault as error:
         hint = error.hint
-        if isinstance(error.__cause__, PermissionError):
+        if hidden := _find_hiding_directory(path):
+            hint = f"put the file in /etc/heroctl, because the service's sandbox hides {hidden}"
+        elif isinstance(error.__cause__, PermissionError):
             hint = advise_service_access(path)
         elif isinstance(error.__cause__, FileNotFoundError):
             hint = "create the file"
@@ -69,6 +73,13 @@ def _find_read_problem(key: str, path: Path) -> str | None:
     except OSError as error:  # The search for a systemd credential rejects an overlong name.
         return (error.strerror or "").lower()
     return None
+
+
+def _find_hiding_directory(path: Path) -> str | None:
+    """Return the directory that hides `path` from the service, although the operator may see it."""
+    if not runs_in_systemd_unit() or os.path.lexists(path):
+        return None
+    return next((each for each in _HIDDEN_DIRECTORIES if path.is_relative_to(each)), None)
 
 
 class UnreadableFileReporter:

@@ -81,3 +81,21 @@ def test_warning_shows_no_secret_and_leaks_no_descriptor(tmp_path: Path) -> None
     assert f"chmod 600 {exposed}" in warnings[1]
     opened = [link.resolve() for link in Path("/proc/self/fd").glob("*")]
     assert tmp_path not in opened
+
+
+@pytest.mark.parametrize(
+    ("directory", "is_in_unit", "hint"),
+    [
+        ("/var/tmp", True, "the service's sandbox hides /var/tmp"),
+        ("/home", True, "the service's sandbox hides /home"),
+        ("/home", False, "create the file"),
+        ("/etc", True, "create the file"),
+    ],
+)
+def test_hint_names_the_sandbox_that_may_hide_a_file(
+    monkeypatch: pytest.MonkeyPatch, directory: str, is_in_unit: bool, hint: str
+) -> None:
+    monkeypatch.setattr(unreadable_files, "runs_in_systemd_unit", lambda: is_in_unit)
+    channel = AlertChannel("slack", "chat", url_file=Path(directory, "heroctl-absent", "chat.url"))
+    [warning] = unreadable_files.list_unreadable_files(replace(Config(), alerts=(channel,)))
+    assert warning.endswith(hint)
