@@ -29,7 +29,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 # A key in the click context, so that a command that connects twice warns only once.
 _CONFLICT_CHECKED = "heroctl.connection.conflict_checked"
 _NO_NODE_HINT = (
-    "start a node (heroctl server, heroctl dev), or specify one: --addr https://HOST:7100"
+    "start a node (heroctl server, heroctl dev), check the service's log if it has been started, "
+    "or specify a node: --addr https://HOST:7100"
 )
 
 

@@ -83,7 +83,8 @@ def test_context_is_suggested_unless_a_local_node_was_selected(
     write("heroctl/config.yaml", "contexts: {prod: {addr: '127.0.0.1:1'}}")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "stopped"))
-    assert "hint: start a node" in cli("status").err
+    hint = cli("status").err
+    assert "hint: start a node" in hint and "the service's log" in hint
     monkeypatch.delenv("HEROCTL_DATA_DIR")
     monkeypatch.setattr(discovery, "find_socket_paths", lambda _: [tmp_path / "none.sock"])
     done = cli("status")
