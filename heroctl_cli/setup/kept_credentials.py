@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from heroctl_core.config.destinations import format_destination, format_recover_command, is_among
-from heroctl_core.config.model import Storage
-from heroctl_core.config.shared import SharedConfig
+from heroctl_core.config.model import Config, Storage
+from heroctl_core.config.shared import SharedConfig, find_overriding_blocks
 from heroctl_core.errors import UsageError
 
 
@@ -29,6 +29,16 @@ def keep_credentials(shared: SharedConfig | None, given: Storage) -> SharedConfi
         _copy_credentials(given, each) if is_among(each, [given]) else each for each in storages
     )
     return replace(shared, backup=replace(shared.backup, storage=updated))
+
+
+def check_uses_shared_destinations(edited: Config | None) -> None:
+    """Raise UsageError if an edited server.yaml would make the node ignore the kept credentials."""
+    if edited is not None and "backup" in find_overriding_blocks(edited):
+        raise UsageError(
+            "--keep-s3-credentials would have no effect on this node: the backup block in its "
+            "server.yaml replaces the shared one",
+            hint="remove backup.enabled and backup.storage from that file, or omit the option",
+        )
 
 
 def describe_kept_credentials(given: Storage) -> str:

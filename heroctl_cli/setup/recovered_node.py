@@ -33,7 +33,11 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import old_machines, possible_loss, restores, states
 from ..terminal import output
-from .kept_credentials import describe_kept_credentials, keep_credentials
+from .kept_credentials import (
+    check_uses_shared_destinations,
+    describe_kept_credentials,
+    keep_credentials,
+)
 from .node_files import NodeFiles, add_peers
 from .node_options import NodeOptions
 
@@ -112,6 +116,7 @@ def plan_setup(
         return Setup(node, key, key_state, config, newest=newest)
     shared, warnings = rollback.choose_settings(shared) if rollback else (shared, [])
     if kept is not None:
+        check_uses_shared_destinations(node.files.edited_config)
         shared = keep_credentials(shared, kept)
         warnings.append(describe_kept_credentials(kept))
     old_addresses = [] if shared is None else list(shared.members.values())

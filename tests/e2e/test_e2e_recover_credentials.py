@@ -70,6 +70,12 @@ def test_backups_use_the_given_key_only_on_request(
         heroctl("recover", "s3://backups/prod/", *options)
         assert read_destinations(new) == read_destinations(old)
 
+        written = new.config_file.read_text()
+        new.config_file.write_text(f"{written}  enabled: true\n")  # The last block is `backup`.
+        text = heroctl("recover", "s3://backups/prod/", *options, KEEP, code=2)
+        assert "replaces the shared one" in text
+        new.config_file.write_text(written)
+
         text = heroctl("recover", "s3://backups/prod/", *options, KEEP)
         assert "will use the given access key" in text
         assert "the newest snapshot is s3://backups/prod/heroctl-" in text
