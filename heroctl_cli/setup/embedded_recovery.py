@@ -1,4 +1,4 @@
-"""`heroctl recover --data-dir`: restore the data directory of a program that embeds its node.
+"""Recover into the data directory of a program that embeds its node (the option `--data-dir`).
 
 That program has its own key, address and settings, so nothing else is set up.
 """
