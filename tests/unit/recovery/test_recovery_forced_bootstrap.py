@@ -32,7 +32,7 @@ def test_second_concurrent_forced_bootstrap_is_busy(
     archive, config = _prepare_isolated_node(tmp_path)
     planning, proceed = Event(), Event()
 
-    def slow(_addresses: Sequence[str], *_more: object) -> list[ProbedPeer]:
+    def slow(_addresses: Sequence[str], *_more: object, **_options: object) -> list[ProbedPeer]:
         planning.set()
         assert proceed.wait(WAIT_S)
         return []
@@ -54,7 +54,7 @@ def test_changes_are_captured_from_the_restored_state_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
     with ControlPlane.open(config, wait_s=0) as plane:
         plane._runtime.call(plane._runtime.machine.ensure_journal).result(WAIT_S)
         revision = plane.lifecycle.force_bootstrap(archive, RestoreOptions()).plan.revision
@@ -66,7 +66,7 @@ def test_confirmed_plan_is_executed_or_rejected_as_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
     with ControlPlane.open(config, wait_s=0) as plane:
         shown = plane.lifecycle.force_bootstrap(archive, RestoreOptions(dry_run=True)).to_json()
         restore_id = shown["restore_id"]
@@ -87,7 +87,7 @@ def test_confirmed_plan_is_executed_or_rejected_as_changed(
         serving = ProbedPeer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
         plane.lifecycle._pending_plans["now"] = plan
         with monkeypatch.context() as patch, pytest.raises(RecoveryError, match="running with a"):
-            patch.setattr(probing, "probe_peers", lambda *_: [serving])
+            patch.setattr(probing, "probe_peers", lambda *_, **__: [serving])
             plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan="now"))
         done = plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=restore_id)).to_json()
         header = plane._data_dir.header
@@ -117,7 +117,7 @@ def test_busy_engine_leaves_the_node_unfrozen(
 
 def test_timed_out_freeze_is_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
     begun, proceed, freeze, call = Event(), Event(), Runtime.freeze, Runtime.call
 
     def slow(runtime: Runtime, reason: str) -> None:
@@ -151,7 +151,7 @@ def test_loading_the_state_may_outlast_other_engine_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
     call, load_s = Runtime.call, 300
 
     def load_slowly(runtime: Runtime, function: Callable[[], object]) -> Future[object]:
@@ -176,7 +176,7 @@ def test_freeze_on_a_full_disk_can_be_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
 
     def full(_: RaftLog) -> None:
         raise LogFull("no space for the log")
