@@ -19,7 +19,7 @@ from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.client import local_socket
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.errors import Unreachable
+from heroctl_core.errors import RecoveryError, Unreachable
 from tests.harness.polling import wait
 
 TIMEOUT_S = 60
@@ -87,7 +87,7 @@ def test_a_server_with_blocked_output_serves_and_obeys_sigterm(tmp_path: Path) -
 def test_a_server_with_blocked_output_exits_after_a_fault(tmp_path: Path) -> None:
     with open_full_pipe() as pipe, run_server(tmp_path, pipe) as server:
         shutil.move(tmp_path / "data", tmp_path / "moved")
-        assert server.process.wait(TIMEOUT_S) == 1
+        assert server.process.wait(TIMEOUT_S) == RecoveryError.exit_code
 
 
 def test_listeners_stay_quiet_at_the_open_file_limit(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ import yaml
 
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from tests.harness import fast_timers
 from tests.harness.damage import overwrite
 from tests.harness.forked import run_command, start_command
@@ -246,11 +247,21 @@ class SiteMachine:
         return {item["name"] for item in page["items"]}
 
     def wait_for_snapshot(self) -> None:
-        """Wait until every copy of the newest snapshot is verified."""
+        """Wait until every copy of the newest snapshot is verified.
+
+        Only a node's own copy may be missing, because it is lost together with the node's disk.
+        """
 
         def is_stored() -> bool:
             snapshots = self.get("/v1/backup/status")["snapshots"]
-            return bool(snapshots) and set(snapshots[0]["copies"].values()) == {"ok"}
+            if not snapshots:
+                return False
+            states = {
+                state
+                for location, state in snapshots[0]["copies"].items()
+                if not (location.startswith(LOCAL_PREFIX) and state == "missing")
+            }
+            return states == {"ok"}
 
         wait(is_stored, every_s=_POLL_S)
 
