@@ -28,7 +28,8 @@ _YIELD_S: Final = 0.000_001
 # This is three times the length of a step, so the work uses a quarter of the time.
 _BUSY_PAUSE_S: Final = 0.0003
 _M_ARENA_MAX: Final = -8  # See mallopt(3).
-_RELEASE_EVERY_S: Final = 3600.0
+_COLLECT_EVERY_S: Final = 3600.0
+_TRIM_EVERY_S: Final = 10.0
 _COLLECTED_BLOCKS_MAX: Final = 1_000_000  # A nearly empty node has allocated half as many.
 _dedicated: Final = threading.Event()
 
@@ -65,23 +66,34 @@ def _use_one_malloc_arena() -> None:
 
 
 class MemoryReleaser:
-    """Return unused memory to the system every hour, in a process that only runs a node.
+    """Return unused memory to the system, in a process that only runs a node.
 
-    Closed connections are reference cycles. An idle node allocates so little that Python keeps them
-    for weeks, and glibc keeps the free pages between them.
+    glibc keeps the free pages between allocations, which after a restore are as large as the
+    replaced state. Closed connections are reference cycles, and an idle node allocates so little
+    that Python keeps them for weeks.
     """
 
     def __init__(self) -> None:
-        self._due_s = time.monotonic() + _RELEASE_EVERY_S
+        self._collect_at_s = time.monotonic() + _COLLECT_EVERY_S
+        self._trim_at_s = time.monotonic() + _TRIM_EVERY_S
 
     def release_if_due(self) -> None:
-        """Collect garbage and trim the heap, unless it is so large that Raft would be delayed."""
-        if is_process_shared() or time.monotonic() < self._due_s:
+        """Trim the heap every ten seconds, and collect garbage hourly unless that delays Raft."""
+        if is_process_shared():
             return
-        self._due_s = time.monotonic() + _RELEASE_EVERY_S
-        if sys.getallocatedblocks() <= _COLLECTED_BLOCKS_MAX:
-            gc.collect()
-            _call_glibc("malloc_trim", 0)
+        now_s = time.monotonic()
+        if now_s >= self._collect_at_s:
+            self._collect_at_s = now_s + _COLLECT_EVERY_S
+            if sys.getallocatedblocks() <= _COLLECTED_BLOCKS_MAX:
+                gc.collect()
+        if now_s >= self._trim_at_s:
+            self._trim_at_s = now_s + _TRIM_EVERY_S
+            trim_heap()
+
+
+def trim_heap() -> None:
+    """Return the free pages of glibc's heap to the system."""
+    _call_glibc("malloc_trim", 0)
 
 
 def _call_glibc(function: str, *arguments: int) -> None:

@@ -20,6 +20,7 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.user import find_temp_dir
 from heroctl_core.config.destinations import RECOVER_HINT
 from heroctl_core.errors import HeroctlError, Unreachable, UsageError
+from heroctl_core.interpreter import trim_heap
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.snapshot.archive import FileKeys, report_errors_as
 
@@ -275,6 +276,7 @@ def provide_archive(
             configured = machine.config.node.data_dir
             is_complete = machine.data_dir == configured or not configured.exists()
             ends = state.stored_ends if is_complete else None
+            trim_heap()  # The node on this machine needs the memory that the replay has freed.
             yield SelectedArchive(state.name, state.path, stored_ends=ends)
     else:
         with TemporaryDirectory(prefix="heroctl-", dir=find_temp_dir()) as directory:

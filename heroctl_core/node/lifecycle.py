@@ -502,6 +502,7 @@ class Lifecycle(Service):
             wrapping=lambda: self._keys.wrapping,
             keys=self._keys.all_keys,
             is_running=True,
+            running_view=self._call_on_engine(self._runtime.machine.view),
         )
         return prepare_restore(
             make_archive_source(opened, options.archive_name or name, self._keys.all_keys),

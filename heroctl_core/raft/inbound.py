@@ -292,7 +292,7 @@ def _handle_snapshot_chunk(
         node.queue_append_response(sender, committed + 1, success=True)
         return None
     try:
-        received_bytes = node.receiver.receive(sender, identity, offset, data)
+        received_bytes = node.receiver.receive(sender, identity, offset, data, node.machine)
     except ValueError as error:
         return str(error)
     node.send(sender, ["insta", identity[2], received_bytes])

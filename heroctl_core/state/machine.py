@@ -293,6 +293,17 @@ class StateMachine:
         """
         return staging.get_active_restore(self._rows)
 
+    def _offer_rows(self, restore: str, view: View) -> None:
+        """Let the rows that `restore` stages use the equal rows of `view`. Thread-safe.
+
+        This only saves memory. Call `_withdraw_rows` when the restore has ended.
+        """
+        self._rows.offered_tables[restore] = view.tables
+
+    def _withdraw_rows(self, restore: str) -> None:
+        """Forget the view that was offered for `restore`, if there is one. Thread-safe."""
+        self._rows.offered_tables.pop(restore, None)
+
     def capture_view_on_restore(self, restore: str) -> None:
         """Arrange to keep the old state when the online restore `restore` is committed.
 

@@ -7,7 +7,7 @@ turns that into an outcome. Other threads must read through `StateRows.committed
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -21,6 +21,7 @@ from .events import TABLES_WITHOUT_EVENTS, Event
 from .extensions import BUILTIN_SECTIONS, SHARED_CONFIG, Extension
 from .isolation import CommittedState
 from .names import find_name_error, has_hidden_characters
+from .table_view import TableView
 from .tables import STAGED, Table
 
 # This is also the order of the sections in an archive.
@@ -132,6 +133,7 @@ class StateRows:
         "leases",
         "location_references",
         "lock_changes",
+        "offered_tables",
         "old_calls",
         "revision",
         "row_count",
@@ -163,6 +165,8 @@ class StateRows:
         self.leases: dict[bytes, Lease] = {}  # the leases of held locks
         self.lock_changes = 0  # locks acquired or released on this node since it loaded the state
         self.old_calls: dict[int, int] = {}  # see `StateMachine.old_calls`
+        # The tables of the archives that this process is restoring, by restore id.
+        self.offered_tables: dict[str, Mapping[str, TableView]] = {}
         self.grant_sets = ReferenceCounts()  # non-expiring tokens by grant set
         self.administrators: set[str] = set()  # administrator grant sets: see permissions.py
         # The keys of metric rows by series. These are dicts because the garbage collector skips

@@ -29,6 +29,7 @@ from .rows import (
     require_bytes,
     require_text,
 )
+from .sharing import share_records
 from .table_view import TableView
 from .tables import STAGED, Table
 
@@ -51,7 +52,7 @@ def stage_rows(rows: StateRows, body: list[Any]) -> None:
         _begin_restore(rows, restore)
     else:
         _check_restore_in_progress(rows, restore)
-        _add_rows_to_staged_table(rows, kind, records)
+        _add_rows_to_staged_table(rows, restore, kind, records)
     _record_restore_activity_time(rows, restore)
 
 
@@ -61,7 +62,7 @@ def stage_empty_rows(rows: StateRows, body: list[Any]) -> None:
     _check_restore_in_progress(rows, restore)
     if type(kind) is not str or not is_application_table(kind) or type(keys) is not list:
         raise RuleViolation("invalid", "empty rows must be a list of keys of an extension")
-    _add_rows_to_staged_table(rows, kind, [[key, b""] for key in keys], are_empty=True)
+    _add_rows_to_staged_table(rows, restore, kind, [[key, b""] for key in keys], are_empty=True)
     _record_restore_activity_time(rows, restore)
 
 
@@ -165,7 +166,7 @@ def _begin_restore(rows: StateRows, restore: str) -> None:
 
 
 def _add_rows_to_staged_table(
-    rows: StateRows, kind: object, records: object, *, are_empty: bool = False
+    rows: StateRows, restore: str, kind: object, records: object, *, are_empty: bool = False
 ) -> None:
     if type(kind) is not str or not (kind in KINDS or is_extension(kind)):
         raise RuleViolation("invalid", f"{quote_field(kind)} is not a kind of row")
@@ -183,7 +184,9 @@ def _add_rows_to_staged_table(
         raise RuleViolation(
             "too_large", f"the archive has {count} rows, the limit is {limits.ROWS}"
         )
-    table.bulk_load((key, row) for key, row in records)
+    # The node that sends the rows would otherwise hold them twice, next to the old state.
+    archive_tables = rows.offered_tables.get(restore, {})
+    table.bulk_load(share_records(kind, ((key, row) for key, row in records), archive_tables))
     rows.tables[STAGED + kind] = table
 
 

@@ -151,7 +151,7 @@ def test_newer_destination_is_given_up_only_on_request(
         monkeypatch.setattr(
             replay,
             "load_snapshot_for_replay",
-            lambda path, keys: loaded.append(path.name) or load_snapshot(path, keys),
+            lambda path, *more: loaded.append(path.name) or load_snapshot(path, *more),
         )
         text = heroctl(*moved.build_recover_command("--allow-older"))
     finally:

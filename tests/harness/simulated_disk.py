@@ -240,7 +240,7 @@ class SimulatedDumps:
     def open_dump_for_receiving(self, ref: DumpRef, size: int) -> _CountingDumpSink:
         return _CountingDumpSink()
 
-    def start_load(self, ref: DumpRef, sink: object) -> None:
+    def start_load(self, ref: DumpRef, sink: object, machine: object = None) -> None:
         self._loading = (self._rng.randint(0, 5), ref)
 
     def poll_loaded_dump(self) -> InstallableDump | LoadFailed | None:

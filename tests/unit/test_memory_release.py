@@ -25,10 +25,11 @@ def set_time(monkeypatch: pytest.MonkeyPatch, module: ModuleType, now_s: float) 
 
 
 @pytest.mark.parametrize(
-    ("is_shared", "blocks", "count"), [(False, 500_000, 2), (True, 500_000, 0), (False, 10**7, 0)]
+    ("is_shared", "blocks", "collections", "trims"),
+    [(False, 500_000, 2, 4), (True, 500_000, 0, 0), (False, 10**7, 0, 4)],
 )
-def test_only_a_small_dedicated_process_releases_memory_every_hour(
-    monkeypatch: pytest.MonkeyPatch, is_shared: bool, blocks: int, count: int
+def test_a_dedicated_process_trims_its_heap_often_and_collects_a_small_one_every_hour(
+    monkeypatch: pytest.MonkeyPatch, is_shared: bool, blocks: int, collections: int, trims: int
 ) -> None:
     collector, glibc = Mock(), Mock()
     monkeypatch.setattr(interpreter, "gc", collector)
@@ -37,10 +38,11 @@ def test_only_a_small_dedicated_process_releases_memory_every_hour(
     monkeypatch.setattr(interpreter, "is_process_shared", lambda: is_shared)
     set_time(monkeypatch, interpreter, 0)
     releaser = interpreter.MemoryReleaser()
-    for now_s in (5, 3600, 3605, 7200):
+    for now_s in (5, 10, 15, 20, 3600, 3605, 7200):
         set_time(monkeypatch, interpreter, now_s)
         releaser.release_if_due()
-    assert collector.collect.call_count == glibc.call_count == count
+    assert collector.collect.call_count == collections
+    assert glibc.call_count == trims
 
 
 @pytest.mark.parametrize(("age_s", "is_kept"), [(59, True), (60, False)])

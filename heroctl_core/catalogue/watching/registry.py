@@ -73,7 +73,9 @@ class Watches(Service):
         )
         self._lock = threading.Lock()
         self._changed = threading.Event()
-        self._history = replicator.machine.history
+        # The first dispatch takes the machine's history. Until a watch starts the dispatcher,
+        # nothing would release the events of a state that a restore has replaced.
+        self._history = WatchHistory()
         self.epoch = replicator.machine.epoch
         # Every event up to this revision has been queued.
         self.position = replicator.machine.revision

@@ -77,8 +77,8 @@ class DumpStore(Protocol):
     def open_dump_for_sending(self, ref: DumpRef) -> DumpSource: ...
     def open_dump_for_receiving(self, ref: DumpRef, size: int) -> DumpSink: ...
 
-    def start_load(self, ref: DumpRef, sink: DumpSink) -> None:
-        """Start verifying and decoding a received snapshot."""
+    def start_load(self, ref: DumpRef, sink: DumpSink, machine: Any = None) -> None:
+        """Start verifying and decoding a received snapshot, reusing the equal rows of `machine`."""
 
     def poll_loaded_dump(self) -> InstallableDump | LoadFailed | None: ...
 
@@ -196,8 +196,13 @@ class DumpReceiver:
         self._offset = 0
         self.loading_for: str | None = None  # The leader that is waiting for the response.
 
-    def receive(self, sender: str, identity: list[Any], offset: int, data: bytes) -> int:
-        """Store one snapshot chunk and return the number of bytes received so far."""
+    def receive(
+        self, sender: str, identity: list[Any], offset: int, data: bytes, machine: Any = None
+    ) -> int:
+        """Store one snapshot chunk and return the number of bytes received so far.
+
+        `machine` is the state that the snapshot will replace.
+        """
         index, term, sha256, name, size = identity
         ref = DumpRef(index, term, sha256, name)
         if self.loading_for is not None:
@@ -216,7 +221,7 @@ class DumpReceiver:
             self._offset += len(data)
             if self._offset == size:
                 self.loading_for = sender
-                self._dumps.start_load(ref, self._sink)
+                self._dumps.start_load(ref, self._sink, machine)
         return self._offset
 
     def reset(self) -> None:

@@ -20,7 +20,7 @@ from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
 from ...base.threads import create_library_thread
 from ...errors import FileFault, HeroctlError, NodeFault
 from ...interpreter import yield_gil
-from ...state.machine import StateMachine
+from ...state.machine import StateMachine, View
 from ..guard import Entry
 from ..interface import Lineage
 from ..log.records import DumpRef
@@ -252,18 +252,26 @@ class DiskDumpStore:
             raise ValueError(f"{ref.name!r} is not a valid Raft snapshot name")
         return FileSink(self._directory / (ref.name + INCOMING), size)
 
-    def start_load(self, ref: DumpRef, sink: DumpSink) -> None:
-        """Start verifying and decoding a received snapshot."""
+    def start_load(self, ref: DumpRef, sink: DumpSink, machine: StateMachine | None = None) -> None:
+        """Start verifying and decoding a received snapshot, reusing the equal rows of `machine`."""
         if not isinstance(sink, FileSink):
             raise TypeError("cannot load the Raft snapshot: the sink was not created by this store")
-        future = self._run_in_background(partial(self._finish_and_load_dump, ref, sink))
+        held = None if machine is None else machine.view()
+        future = self._run_in_background(partial(self._finish_and_load_dump, ref, sink, held))
         future.add_done_callback(lambda _: self._wake())
         self._loading = (ref.name, future)
 
-    def _finish_and_load_dump(self, ref: DumpRef, sink: FileSink) -> InstallableDump:
+    def _finish_and_load_dump(
+        self, ref: DumpRef, sink: FileSink, held: View | None
+    ) -> InstallableDump:
         sink.finish(self._directory / ref.name)
         dump = load_dump(
-            self._directory, ref, self._lineage, pause=self._yield_or_abort, is_known=False
+            self._directory,
+            ref,
+            self._lineage,
+            pause=self._yield_or_abort,
+            is_known=False,
+            held=held,
         )
         return _make_installable_dump(ref, dump)
 

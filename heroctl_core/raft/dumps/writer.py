@@ -18,7 +18,8 @@ from typing import Final
 from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
 from ...errors import Damaged, StateDefect
 from ...interpreter import yield_gil
-from ...state.machine import DumpState, StateMachine
+from ...state.machine import DumpState, StateMachine, View
+from ...state.sharing import share_rows
 from ...state.tables import FINGERPRINT_MASK, sum_row_digests
 from ..interface import Lineage
 from ..log.records import DumpRef
@@ -101,12 +102,13 @@ def load_dump(
     *,
     pause: Pause = yield_gil,
     is_known: bool = True,
+    held: View | None = None,
 ) -> LoadedDump:
     """Load a Raft snapshot into a new state machine. This may run on any thread.
 
     If `is_known` is true, the fingerprints in the header are trusted, because this node verified
     them before it recorded the snapshot's digest in the log. Pass False for a snapshot that was
-    just received from another node.
+    just received from another node. Rows that equal those of `held` use no further memory.
 
     Raises:
         Damaged: The snapshot does not match `ref`, `lineage` or its own header.
@@ -115,9 +117,10 @@ def load_dump(
     with _open_dump_file(path) as fd:
         reader = _open_verified_reader(fd, path, ref, lineage, pause)
         header, machine = reader.header, StateMachine()
+        rows = reader.iter_rows()
         try:
             machine.load_dump(
-                reader.iter_rows(),
+                rows if held is None else share_rows(rows, held.tables),
                 reader.read_request_table(),
                 reader.read_audit_log(),
                 revision=header.revision,

@@ -30,6 +30,8 @@ from ...raft.members.membership import Configuration, MemberSpec
 from ...state.extensions import SHARED_CONFIG
 from ...state.machine import DumpState, View
 from ...state.shared_config import SHARED_CONFIG_KEY
+from ...state.sharing import share_table
+from ...state.tables import STAGED
 from ..facts import TargetFacts
 from ..planning.content import replace_shared_config
 from ..planning.copies import is_copy
@@ -58,6 +60,7 @@ class DataDirTarget:
         wrapping: Callable[[], BackupKey],
         keys: Sequence[BackupKey] = (),
         is_running: bool = False,
+        running_view: View | None = None,
     ) -> None:
         """Create the target.
 
@@ -70,6 +73,7 @@ class DataDirTarget:
             wrapping: Returns the key that wraps the restored keyring.
             keys: The keys that may have sealed the shared configuration.
             is_running: Whether the directory belongs to a running node that restores itself.
+            running_view: The state that this running node holds in memory.
         """
         self._opened_dir = data_dir
         self._create_data_dir = create
@@ -79,6 +83,7 @@ class DataDirTarget:
         self._wrapping = wrapping
         self._keys = keys
         self._is_running = is_running
+        self._running_view = running_view
         self._shared_row: bytes | None = None  # the present row, or after `stage` the new one
 
     @property
@@ -124,7 +129,19 @@ class DataDirTarget:
         facts = self._collect_data_dir_facts(data_dir, state)
         machine = state.machine
         self._shared_row = machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
-        return TargetState(facts, machine.view(), state.index, state.term, machine.audit)
+        view = self._drop_needless_rows(machine.view())
+        return TargetState(facts, view, state.index, state.term, machine.audit)
+
+    def _drop_needless_rows(self, view: View) -> View:
+        """Return a stored state without the rows that would make the archive's a third copy.
+
+        Those are the staged rows of an interrupted online restore, and the rows that a running node
+        already holds.
+        """
+        tables = {kind: table for kind, table in view.tables.items() if not kind.startswith(STAGED)}
+        if (running := self._running_view) is not None:
+            tables = {kind: share_table(table, running.tables) for kind, table in tables.items()}
+        return replace(view, tables=tables)
 
     def refresh_state(self, stored: TargetState) -> TargetState:
         """Return `stored` unchanged, because nothing writes to a stopped node's directory."""

@@ -165,6 +165,7 @@ class RunningClusterTarget:
         kinds = [kind for kind in view.kinds if view.count(kind) and kind not in NOT_ARCHIVED]
         self._versions = view.versions
         self._fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
+        self._replicator.machine._offer_rows(self._name, view)
         _wait_for_writes(
             self._writer.submit(command, self._actor)
             for kind in kinds
@@ -302,7 +303,8 @@ class RunningClusterTarget:
     def abort(self) -> None:
         """Discard any rows that were staged but not committed."""
         if self._name:
-            # Release the replaced state, which is not needed.
+            # Release the archive's rows and the replaced state, which are no longer needed.
+            self._replicator.machine._withdraw_rows(self._name)
             self._replicator.machine.take_replaced_view(self._name)
             self._restores.end(self._name)
 

@@ -255,7 +255,8 @@ def _clamp_row_timestamps(row: bytes, time_ms: int) -> bytes:
             fields[name] = min(fields[name], time_ms)
     if HISTORY in fields:
         fields[HISTORY] = [_clamp_row_timestamps(former, time_ms) for former in fields[HISTORY]]
-    return pack(fields)
+    clamped = pack(fields)
+    return row if clamped == row else clamped  # Equal copies would add up to a whole state.
 
 
 def compute_restore_data_loss(

@@ -29,9 +29,9 @@ from ...snapshot.archive import outline
 from ...values.backups import ClusterPosition
 from ...values.timeline_ids import shorten_id
 from . import shortfalls
-from .chain import RecoveryTarget
+from .chain import RecoveryTarget, ReplayState
 from .downloads import DownloadedSnapshot, Downloader, Reporter
-from .replay import Replay, SegmentSource, load_snapshot_for_replay, measure_clock_offset
+from .replay import Replay, SegmentSource, measure_clock_offset, read_snapshot_fingerprints
 from .request import RecoveryRequest
 from .retired_keys import FORGERY_RISK, drop_replaced_keys
 from .selection import SnapshotSelector
@@ -353,6 +353,7 @@ class RecoveryRun:
         download: DownloadedSnapshot,
         *,
         by_wall: bool = False,
+        held: ReplayState | None = None,
         earlier: Replay | None = None,
     ) -> Replay:
         outlined = outline(download.path)
@@ -365,7 +366,9 @@ class RecoveryRun:
             replay = earlier
             replay.switch_source(source)
         else:
-            replay = Replay(download.path, manifest.header, source, target, by_wall_clock=by_wall)
+            replay = Replay(
+                download.path, manifest.header, source, target, by_wall_clock=by_wall, held=held
+            )
         following = filter_segments_after_snapshot(source.current, manifest.header)
         if self._query.is_latest and len(following) >= _LONG_REPLAY:
             end = self.timeline.last
@@ -431,7 +434,7 @@ class RecoveryRun:
         for base in reversed(bases):
             if (download := self._selector.download(base)) is None:
                 continue
-            other = self._replay_from_snapshot(base, download, by_wall=True)
+            other = self._replay_from_snapshot(base, download, by_wall=True, held=replay.state)
             if other.state.fingerprints() == replay.state.fingerprints():
                 return
             raise RecoveryError(
@@ -470,8 +473,8 @@ class RecoveryRun:
             download = self._selector.download(following)
             if download is not None:
                 with suppress(NoKey, WrongKey):  # the restore itself does not need that key
-                    later = load_snapshot_for_replay(download.path, self._keys)
-                    return later.fingerprints() == replay.state.fingerprints()
+                    later = read_snapshot_fingerprints(download.path, self._keys)
+                    return later == replay.state.fingerprints()
         if position is None or position.revision is None:
             return None
         if (self.timeline.id, epoch) == (position.ancestry[-1], position.epoch):

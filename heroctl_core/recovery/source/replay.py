@@ -31,7 +31,9 @@ from ...state.extensions import SHARED_CONFIG
 from ...state.machine import View
 from ...state.secrets import KEYRING_KEY
 from ...state.shared_config import SHARED_CONFIG_KEY
+from ...state.sharing import share_records
 from ...state.tables import Table
+from ..facts import METRICS
 from .chain import (
     RecoveryTarget,
     ReplayOutcome,
@@ -72,7 +74,8 @@ class Replay:
     """A replay of change segments onto one snapshot, up to a recovery target.
 
     The rows are loaded only when they are needed, because many restores have nothing to replay.
-    With `by_wall_clock`, the target's time is compared with the writer's clock.
+    With `by_wall_clock`, the target's time is compared with the writer's clock. Rows of the
+    snapshot that equal those of `held` use no further memory.
     """
 
     def __init__(
@@ -83,6 +86,7 @@ class Replay:
         target: RecoveryTarget,
         *,
         by_wall_clock: bool = False,
+        held: ReplayState | None = None,
     ) -> None:
         self.header = header
         self.applied = 0
@@ -94,6 +98,7 @@ class Replay:
         self._source = source
         self._target = target
         self._by_wall_clock = by_wall_clock
+        self._held = held
         self._state: ReplayState | None = None
         self._initial_shared_row: bytes | None = None
 
@@ -101,7 +106,7 @@ class Replay:
     def state(self) -> ReplayState:
         """The state that the replay has reached. Raises ArchiveError for a damaged snapshot."""
         if self._state is None:
-            self._state = load_snapshot_for_replay(self._snapshot, self._source.keys)
+            self._state = load_snapshot_for_replay(self._snapshot, self._source.keys, self._held)
             self._initial_shared_row = _get_shared_row(self._state)
         return self._state
 
@@ -320,14 +325,18 @@ def rebuild_archive(
     return replay.write(file)
 
 
-def load_snapshot_for_replay(snapshot: Path, keys: Sequence[BackupKey]) -> ReplayState:
-    """Load the rows of a snapshot and verify them in the same pass."""
+def load_snapshot_for_replay(
+    snapshot: Path, keys: Sequence[BackupKey], held: ReplayState | None = None
+) -> ReplayState:
+    """Load the rows of a snapshot and verify them in the same pass, reusing those of `held`."""
+    held_tables = {} if held is None else {kind: each.view() for kind, each in held.tables.items()}
     tables = {}
     with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
         for entry in archive.manifest.sections:
             if entry.name != DIGESTS:
                 table = tables[entry.name] = Table(entry.name)
-                table.bulk_load(archive.unverified_records(entry.name))
+                records = archive.unverified_records(entry.name)
+                table.bulk_load(share_records(entry.name, records, held_tables))
                 table.version = entry.schema_version if entry.is_extension else 0
         archive.verify_fingerprints({kind: table.fingerprint for kind, table in tables.items()})
         head, audit_head = archive.manifest.header, archive.audit_head()
@@ -335,3 +344,14 @@ def load_snapshot_for_replay(snapshot: Path, keys: Sequence[BackupKey]) -> Repla
     return ReplayState(
         tables, StatePosition(head.revision, head.time_ms, head.created_ms, versions, audit_head)
     )
+
+
+def read_snapshot_fingerprints(snapshot: Path, keys: Sequence[BackupKey]) -> dict[str, int]:
+    """Verify a snapshot and return its `ReplayState.fingerprints`, without keeping its rows."""
+    with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
+        digests = dict(archive.records(DIGESTS))  # This first hashes every row of the archive.
+        return {
+            entry.name: int.from_bytes(digests[entry.name])
+            for entry in archive.manifest.sections
+            if entry.records and entry.name not in (DIGESTS, METRICS)
+        }

@@ -93,7 +93,8 @@ def test_leader_keeps_its_log_while_a_follower_loads_a_snapshot(
     """Otherwise a follower under heavy writes would need one snapshot after another."""
     loads: list[object] = []
 
-    def load(dumps: SimulatedDumps, ref: object, _: object) -> None:
+    def load(dumps: SimulatedDumps, ref: object, _: object, machine: object) -> None:
+        assert machine is bench.nodes["c"].machine  # The loader reuses its equal rows.
         loads.append(ref)
         dumps._loading = (300, ref)  # type: ignore[assignment]
 

@@ -60,12 +60,14 @@ class Node:
         assert ref is not None
         return ref
 
-    def load(self, ref: DumpRef, data: bytes) -> InstallableDump | LoadFailed:
+    def load(
+        self, ref: DumpRef, data: bytes, machine: StateMachine | None = None
+    ) -> InstallableDump | LoadFailed:
         sink = self.dumps.open_dump_for_receiving(ref, len(data))
         for at in range(0, len(data), 100):
             sink.write(data[at : at + 100])
         self.woken.clear()
-        self.dumps.start_load(ref, sink)
+        self.dumps.start_load(ref, sink, machine)
         assert self.woken.wait(DEADLINE_S)
         loaded = self.dumps.poll_loaded_dump()
         assert loaded is not None
@@ -311,3 +313,11 @@ def test_unrelated_files_are_never_deleted(tmp_path: Path) -> None:
     node.dumps.delete_all_except(node.written(6))
     node.dumps.close()
     assert set(others) < set(node.names())
+
+
+def test_received_snapshot_reuses_the_equal_rows_of_the_follower(node: Node, other: Node) -> None:
+    ref, own = node.written(5, jobs=3), machine_with(2)
+    loaded = other.load(ref, bytes_of(node, ref), own)
+    assert isinstance(loaded, InstallableDump)
+    assert loaded.machine.fingerprints() == machine_with(3).fingerprints()
+    assert loaded.machine.get("jobs", "job-1") is own.get("jobs", "job-1")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -158,3 +159,9 @@ def opened_secret(view: View, key: BackupKey) -> bytes:
 
 def has_token(view: View, name: str) -> bool:
     return view.get("acl", TOKEN_PREFIX + name) is not None
+
+
+def is_released(held: list[bytes | None]) -> bool:
+    """Check whether nothing but the list refers to its only row."""
+    unreferenced = [bytes(bytearray(8))]
+    return sys.getrefcount(held[0]) == sys.getrefcount(unreferenced[0])

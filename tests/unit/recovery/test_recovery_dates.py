@@ -9,6 +9,7 @@ from restores import LATER, restore
 from stopped_nodes import T0, StoppedNode, job, rows, token
 
 from heroctl_core.base.codec import pack, unpack
+from heroctl_core.recovery.planning.content import clamp_timestamps
 from heroctl_core.state.commands import AppendMetrics, PutJobStatus, PutNode, PutNodeState
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.permissions import TOKEN_PREFIX
@@ -56,3 +57,9 @@ def test_former_versions_are_backdated_too(ahead: StoppedNode, tmp_path: Path) -
     restore(ahead.save(tmp_path / "now.tar.gz"), ahead.local())
     fields = unpack(ahead.view().get("jobs", "new") or b"")
     assert [unpack(old)["modified_ms"] for old in fields["history"]] == [LATER.time_ms()]
+
+
+def test_rows_with_correct_dates_are_not_copied(ahead: StoppedNode) -> None:
+    view = ahead.view()
+    clamped = {(kind, key): row for kind, key, row in clamp_timestamps(view, LATER.time_ms())}
+    assert clamped["jobs", "db"] is view.get("jobs", "db")

@@ -10,16 +10,19 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from stopped_nodes import CLUSTER, StoppedNode
+from stopped_nodes import CLUSTER, KEY, StoppedNode, is_released
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, RecoveryError
+from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node import lifecycle, probing
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
+from heroctl_core.snapshot.archive import open_archive
+from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process
 
@@ -60,6 +63,22 @@ def test_changes_are_captured_from_the_restored_state_on(
         revision = plane.lifecycle.force_bootstrap(archive, RestoreOptions()).plan.revision
         machine = plane._runtime.machine
         assert machine.journal.floor == machine.restored.view.revision == revision
+
+
+def test_old_state_is_held_once_and_then_released(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A server freezes the garbage collector, so no reference cycle may keep the state."""
+    archive, config = _prepare_isolated_node(tmp_path)
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
+    with ControlPlane.open(config, wait_s=0) as plane, suspend_gc():
+        held = [wait(lambda: plane._runtime.machine.get("jobs", "web"))]
+        with open_archive(archive, [KEY]) as opened:
+            prepared = plane.lifecycle._prepare_forced_bootstrap(opened, "snap", RestoreOptions())
+        assert prepared.stored.view.get("jobs", "web") is held[0]
+        del prepared
+        plane.lifecycle.force_bootstrap(archive, RestoreOptions())
+        wait(lambda: is_released(held))
 
 
 def test_confirmed_plan_is_executed_or_rejected_as_changed(

@@ -10,14 +10,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from stopped_nodes import KEY
+from stopped_nodes import KEY, T0, StoppedNode
 
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.codec import pack, pack_canonical
+from heroctl_core.node.offline import open_restore
+from heroctl_core.recovery.facts import RestoreOptions
+from heroctl_core.recovery.source.replay import load_snapshot_for_replay, read_snapshot_fingerprints
 from heroctl_core.snapshot.manifest import ManifestHeader
+from heroctl_core.state.cluster_commands import StageRows
+from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.machine import StateMachine
-
-pytestmark = pytest.mark.process
 
 ROWS = 40_000
 ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.
@@ -66,6 +69,7 @@ def peak_mb(archive: Path, data_dir: Path) -> float:
     return int(done.stdout) * 1024 / MB
 
 
+@pytest.mark.process
 def test_archive_is_never_fully_in_memory(tmp_path: Path) -> None:
     large = make_archive(tmp_path / "large", ROWS)
     state_mb = large.stat().st_size / MB
@@ -76,3 +80,24 @@ def test_archive_is_never_fully_in_memory(tmp_path: Path) -> None:
         assert (
             states * state_mb * 0.8 < extra_mb < states * state_mb * AS_OBJECTS + BUFFERS_MB[states]
         )
+
+
+def test_offline_restore_drops_the_rows_of_an_interrupted_online_restore(
+    node: StoppedNode, tmp_path: Path
+) -> None:
+    archive = node.save(tmp_path / "snap")
+    node.write(StageRows("earlier", "", []), StageRows("earlier", "jobs", [["web", b"row"]]))
+    assert node.view().count("staged-jobs") == 1
+    with open_restore(archive, node.local(), RestoreOptions(), probe=lambda _: []) as prepared:
+        assert "staged-jobs" not in prepared.stored.view.tables
+
+
+def test_replay_can_be_compared_with_a_snapshot_without_a_second_state(
+    node: StoppedNode, tmp_path: Path
+) -> None:
+    node.write(AppendMetrics([["cpu", {}, [[T0, 1.0]]]]))
+    archive = node.save(tmp_path / "snap")
+    state = load_snapshot_for_replay(archive, [KEY])
+    assert read_snapshot_fingerprints(archive, [KEY]) == state.fingerprints()
+    other = load_snapshot_for_replay(archive, [KEY], state)
+    assert other.tables["jobs"].get("web") is state.tables["jobs"].get("web")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from stopped_nodes import KEY, StoppedNode, rows
+from stopped_nodes import KEY, StoppedNode, is_released, rows
 
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -35,6 +35,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.state.staging import ABANDONED_MS
 from tests.harness.clock import ManualClock
+from tests.harness.polling import wait
 from tests.harness.replicator import InMemoryReplicator
 
 ROOT = Actor("root", operator=True, source="test")
@@ -330,3 +331,26 @@ def test_leader_drops_an_abandoned_restore(caplog: pytest.LogCaptureFixture) -> 
     catalogue.restores.abort_abandoned_restore()
     assert replicator.machine.active_restore is None
     assert "the restore of r was interrupted" in caplog.text
+
+
+@pytest.mark.process
+def test_staged_rows_are_those_of_the_archive_in_memory(
+    plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archived_rows, stage = [], RunningClusterTarget.stage
+
+    def record_row(target: RunningClusterTarget, plan: Any, state: Any) -> None:
+        archived_rows.append(state.view.get("jobs", "web"))
+        stage(target, plan, state)
+
+    monkeypatch.setattr(RunningClusterTarget, "stage", record_row)
+    plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
+    assert plane.view().get("jobs", "web") is archived_rows[0]
+    assert not plane._runtime.machine._rows.offered_tables
+
+
+@pytest.mark.process
+def test_nothing_keeps_a_replaced_row(plane: ControlPlane, archive: Path) -> None:
+    held = [plane.view().get("jobs", "mine")]
+    plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
+    wait(lambda: is_released(held))
