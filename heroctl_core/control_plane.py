@@ -162,6 +162,7 @@ class ControlPlane(NodeCoordination):
                 self._credentials and self._credentials.trusts_derived_ca
             ),
         )
+        catalogue.writer.max_state_bytes = config.limits.state_bytes
         super().__init__(catalogue, config.node.name)
         self._keyring = KeyringSource(self._runtime, catalogue.writer, lambda: self._keys.all_keys)
         self.rotation = Rotation(
@@ -280,6 +281,7 @@ class ControlPlane(NodeCoordination):
         backup: str | Path | Mapping[str, object] | None = None,
         alerts: Sequence[Mapping[str, object] | Callable[[AlertMessage], object] | str] = (),
         recover: bool = False,
+        max_state_bytes: int | None = None,
         socket: bool = False,
         bootstrap: bool = False,
         extensions: Sequence[Extension] = (),
@@ -318,6 +320,8 @@ class ControlPlane(NodeCoordination):
             recover: Whether empty members restore the latest backup instead of forming a new
                 cluster. This call then blocks until the state is restored and confirmed, however
                 long that takes, unless `wait_s` is 0. It needs `backup`.
+            max_state_bytes: The size of the state from which this node refuses writes that grow it.
+                The default and maximum is 2 GiB. Pass the same value on every member.
             socket: Whether to open the Unix socket through which the command line reaches this
                 process. A member with peers, or a node with `recover`, always opens it.
             bootstrap: Whether a server without peers may create a new cluster in an empty
@@ -345,6 +349,7 @@ class ControlPlane(NodeCoordination):
         from .node.opening import (
             MemberArguments,
             apply_recover_argument,
+            apply_state_limit_argument,
             resolve_config,
             wait_for_quorum,
             wait_for_replay,
@@ -357,6 +362,9 @@ class ControlPlane(NodeCoordination):
             config, data_dir, key_file, member, backup, channels=alert_arguments.channels
         )
         node_config = apply_recover_argument(node_config, recover, is_given=config is not None)
+        node_config = apply_state_limit_argument(
+            node_config, max_state_bytes, is_given=config is not None
+        )
         node = cls(
             node_config, alone=alone, bootstrap=bootstrap, extensions=extensions, _clock=_clock
         )
@@ -682,6 +690,7 @@ class ControlPlane(NodeCoordination):
 
     def _apply_config(self, config: Config) -> None:
         self._serving.apply_limits(config.limits)
+        self._catalogue.writer.max_state_bytes = config.limits.state_bytes
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
         self._file_reporter.examine()

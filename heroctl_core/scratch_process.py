@@ -23,7 +23,7 @@ from .control_plane import ControlPlane
 from .crypto.keys import BackupKey, generate_key_file, load_key_file
 from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
 from .node import offline
-from .node.restore_test_host import TEST_JOB
+from .node.restore_test_host import write_test_job
 from .recovery.applying.target import RestoreTestResult
 from .recovery.facts import RestoreOptions
 from .recovery.selftest.checks import examine_archive, verify_restored_state
@@ -56,7 +56,7 @@ def restore_and_verify(path: Path, keys: Sequence[BackupKey], directory: Path) -
         with ControlPlane.open(data_dir=directory / "node", key_file=directory / "key") as node:
             times.append(time.monotonic())
             view = node.view()
-            node.jobs.put(TEST_JOB, {"written": "by the restore test"})
+            write_test_job(node.jobs)
             times.append(time.monotonic())
     except (FileFault, LogFault, LogFull, NotApplied):
         raise  # A full disk here says nothing about the backup.

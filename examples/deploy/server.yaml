@@ -95,6 +95,9 @@ cluster:
 ##   The time in seconds without a heartbeat after which a machine in the node catalog is marked as
 ##   lost. The leader's value applies.
 #  node_silence_s: 60
+##   The size of the state, in bytes, from which this node refuses writes that grow it. Set the same
+##   value on every node. Default: 2 GiB, which is also the maximum.
+#  state_bytes: 400000000
 
 ## The server log, which is written to stderr.
 #log:

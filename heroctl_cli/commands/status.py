@@ -14,6 +14,7 @@ from heroctl_core.toolkit.text import format_count, format_latency
 from ..cluster import connection
 from ..cluster.joining import JOIN_ALERT, describe_recent_joins, is_waiting_to_join
 from ..cluster.lock_pause import describe_lock_pause
+from ..cluster.sizes import describe_needed_memory, describe_state_size
 from ..terminal import output
 from . import alert
 
@@ -101,6 +102,8 @@ def _print_status(status: StatusJson, *, verbose: bool) -> None:
         summary["new members"] = joins
     _print_aligned_fields(summary)
     details: dict[str, Any] = {name: status[name] for name in _VERBOSE_FIELDS} if verbose else {}
+    details["state size"] = describe_state_size(status)
+    details["memory needed"] = describe_needed_memory(status)
     if lock_pause := describe_lock_pause(status):
         details["locks"] = lock_pause
     _print_aligned_fields({**{name: status[name] for name in _FIELDS}, **details})

@@ -3,26 +3,41 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
 
 from .. import limits
+from ..base.memory_limit import MemoryLimit
 from ..state.extensions import TASKS
 from ..state.rows import LOCKS
+from ..state.sizing import estimate_loaded_bytes, estimate_needed_bytes
 from .facts import ExpiringToken, LimitUsage
-from .limit_rules import WARNING_FRACTION
+from .limit_rules import MEMORY, WARNING_FRACTION
 
 if TYPE_CHECKING:
     from ..catalogue.access_control.acl import Acl
     from ..raft.interface import Replicator
 
+# The sizing rule asks for more than a small container has even without any data. Such a node runs
+# well with a state below this size, and deleting data could not end its alert.
+SMALL_STATE_BYTES: Final = 10_000_000
+_STATUS: Final = "heroctl status -o json"
+
 
 class CapacityReader:
     """A reader that scans the tokens only after a change. Thread-safe."""
 
-    def __init__(self, replicator: Replicator, acl: Acl) -> None:
+    def __init__(
+        self,
+        replicator: Replicator,
+        acl: Acl,
+        get_state_limit_bytes: Callable[[], int] = lambda: limits.STATE_BYTES,
+        get_memory_limit: Callable[[], MemoryLimit] = MemoryLimit,
+    ) -> None:
         self._replicator = replicator
         self._acl = acl
+        self._get_state_limit_bytes = get_state_limit_bytes
+        self._get_memory_limit = get_memory_limit
         # Each result is cached together with the inputs from which it was computed.
         self._tokens: tuple[object, tuple[ExpiringToken, ...]] = (None, ())
         self._largest_share: tuple[object, int] = (None, 0)
@@ -46,15 +61,32 @@ class CapacityReader:
                 yield ExpiringToken(token.name, token.modified_ms, token.expires_ms)
 
     def measure_usage(self) -> tuple[LimitUsage, ...]:
-        """Return the usage of every limit at which the cluster refuses to store more."""
-        machine, status = self._replicator.machine, "heroctl status -o json"
+        """Return the usage of every limit at which the cluster refuses more, and of the memory."""
+        machine = self._replicator.machine
+        limit_bytes = self._get_state_limit_bytes()
+        is_lowered = limit_bytes < limits.STATE_BYTES
         return (
-            LimitUsage("rows", machine._row_count, limits.ROWS, "rows", status),
-            LimitUsage("bytes", machine.size_bytes, limits.STATE_BYTES, "bytes of state", status),
+            LimitUsage("rows", machine._row_count, limits.ROWS, "rows", _STATUS),
+            LimitUsage(
+                "bytes", machine.size_bytes, limit_bytes, "bytes of state", _STATUS, is_lowered
+            ),
             LimitUsage("tasks", machine.count(TASKS), limits.TASKS, "tasks", "heroctl task list"),
             LimitUsage("locks", machine.count(LOCKS), limits.LOCKS, "locks", "heroctl lock list"),
             self._measure_series(),
+            *self._measure_memory(),
         )
+
+    def _measure_memory(self) -> list[LimitUsage]:
+        """Compare the memory that the state needs with this node's, as far as that is known."""
+        size_bytes = self._replicator.machine.size_bytes
+        row_count = self._replicator.machine._row_count
+        if estimate_loaded_bytes(size_bytes, row_count) < SMALL_STATE_BYTES:
+            return []
+        memory_bytes = self._get_memory_limit().at_most_bytes
+        if not memory_bytes:
+            return []
+        needed_bytes = estimate_needed_bytes(size_bytes, row_count)
+        return [LimitUsage(MEMORY, needed_bytes, memory_bytes, "bytes", _STATUS, is_local=True)]
 
     def _measure_series(self) -> LimitUsage:
         """Return the usage of all metric series, or of one token's share if that is fuller."""

@@ -88,13 +88,17 @@ class ExpiringToken:
 
 @dataclass(frozen=True, slots=True)
 class LimitUsage:
-    """How much of a limit is used. `list_command` shows what uses it."""
+    """How much of a limit is used. `list_command` shows what uses it.
+
+    `is_local` marks a limit of this node, which the other members may not have.
+    """
 
     name: str
     used: int
     limit: int
     unit: str
     list_command: str
+    is_local: bool = False
 
     @property
     def fraction(self) -> float:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import math
+from dataclasses import replace
 from typing import Final
 
 from ..base.clock import DAY_MS
+from ..base.formatting import format_size
 from ..values.alerts import AlertProblem, ProblemsBySubject
-from .facts import AlertFacts
+from .facts import AlertFacts, LimitUsage
 
 WARNING_FRACTION: Final = 0.8
 FULL_FRACTION: Final = 0.99  # A write of several items is refused before the very last one is used.
 ACCEPTED_DAYS: Final = 90
+MEMORY: Final = "memory"  # The subject for the memory that a node needs by the sizing rule.
 
 
 def find_nearly_reached_limits(facts: AlertFacts) -> ProblemsBySubject:
@@ -19,17 +23,35 @@ def find_nearly_reached_limits(facts: AlertFacts) -> ProblemsBySubject:
     for usage in facts.usage:
         if usage.fraction < WARNING_FRACTION:
             continue
-        text = f"{usage.used:,} of {usage.limit:,} {usage.unit} are in use"
         accepted_ms = facts.acknowledged_ms.get(("limit_nearly_reached", usage.name))
+        problem = _describe_usage(usage, facts)
         if usage.fraction >= FULL_FRACTION:
-            problems[usage.name] = AlertProblem(
-                text, "writes beyond the limit are refused", commands=(usage.list_command,)
-            )
+            problems[usage.name] = problem
         elif accepted_ms is None or abs(facts.now_ms - accepted_ms) >= ACCEPTED_DAYS * DAY_MS:
-            problems[usage.name] = AlertProblem(
-                text,
-                advice="find and remove what is no longer needed; if this level is intended, "
-                f"acknowledge the alert, which ends it for {ACCEPTED_DAYS} days",
+            problems[usage.name] = replace(
+                problem,
+                cause="",
+                advice=f"{problem.advice}; if this level is intended, acknowledge the alert, "
+                f"which ends it for {ACCEPTED_DAYS} days",
                 commands=(usage.list_command, "heroctl alert acknowledge limit_nearly_reached {}"),
             )
     return problems
+
+
+def _describe_usage(usage: LimitUsage, facts: AlertFacts) -> AlertProblem:
+    """Describe a limit that is reached."""
+    text = f"{usage.used:,} of {usage.limit:,} {usage.unit} are in use"
+    cause = "writes beyond the limit are refused"
+    advice = "find and remove what is no longer needed"
+    if usage.name == MEMORY:
+        needed = format_size(usage.used)
+        text = f"{facts.node} needs {needed} of memory, and has {format_size(usage.limit)}"
+        cause = "it may run out during a restore, a restore test or while it catches up"
+        enough_mb = math.floor(usage.used / WARNING_FRACTION / 1e6) + 1
+        advice = f"give its machine or container at least {enough_mb:,} MB, or {advice}"
+    elif usage.is_local:
+        setting = "max_state_bytes" if facts.is_from_arguments else "limits.state_bytes"
+        advice = f"raise {setting} on {facts.node}, or {advice}"
+    return AlertProblem(
+        text, cause, advice=advice, commands=(usage.list_command,), is_local=usage.is_local
+    )

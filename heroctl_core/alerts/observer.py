@@ -155,7 +155,8 @@ class Observer:
 
     def _read_acknowledgement_times_ms(self) -> Mapping[tuple[str, str], int]:
         records = self.records.acknowledgements()
-        return {(record.alert, record.subject): record.at_ms for record in records}
+        own = [record for record in records if record.node in ("", self.node)]
+        return {(record.alert, record.subject): record.at_ms for record in own}
 
     def _measure_free_and_total_disk_bytes(self) -> tuple[int, int]:
         with wrap_os_errors(self.data_dir):

@@ -68,7 +68,7 @@ class AlertRule:
             self.severity,
             problem.text,
             format_action(problem.advice or self.advice, rendered, is_choice=self.is_choice),
-            self.is_local,
+            self.is_local or problem.is_local,
             problem.cause,
             rendered,
             problem.since_ms,

@@ -232,6 +232,7 @@ class CallQueue:
             old_members=old_members,
             is_upgraded=not list_members_with_older_schema(status, StageChanges.since_schema),
             compute_turn_ms=self._compute_turn_ms,
+            check_growth=self._writer.check_growth,
         )
         for queued, outcome in zip(batch, remembered, strict=True):
             running_s = self._clock_s() - self._started_s
@@ -297,7 +298,8 @@ def _fail(queued: QueuedWrite, error: BaseException) -> None:
     if queued.was_stale or isinstance(error, OutcomeUnknown):
         error = OutcomeUnknown(str(error), request_id=queued.write.request_id)
     elif isinstance(error, CommandRejected):
-        error = CommandRejected(error.reason, _explain_failure(queued, error.message))
+        message = _explain_failure(queued, error.message)
+        error = CommandRejected(error.reason, message, hint=error.hint)
     with suppress(InvalidStateError):
         queued.future.set_exception(error)
     queued.is_proposed = False

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from ..base.callbacks import GuardedFuture
 from ..errors import CommandRejected, NotApplied
@@ -18,6 +19,7 @@ from ..state.call_effects import CallRun, encode_if_fits, refuse_reply, run_call
 from ..state.commands import CallExtension
 from ..state.envelope import replace_command
 from ..state.extensions import CallRules, CallStamp, Extension
+from ..state.growth import estimate_changes_growth_bytes
 from ..state.machine import View
 from ..state.outcome import Outcome
 from ..state.tables import Table
@@ -56,6 +58,7 @@ class Round:
     `old_members` names the members that cannot apply effects. If there are any, `view` must be
     linearizable, because a failure is then reported without going through the log.
     `is_upgraded` means that no member would log a payload if it were the leader.
+    `check_growth` is `CommandWriter.check_growth`.
     """
 
     def __init__(
@@ -68,7 +71,9 @@ class Round:
         old_members: Sequence[str],
         is_upgraded: bool,
         compute_turn_ms: Callable[[], int],
+        check_growth: Callable[[Callable[[], int]], None],
     ) -> None:
+        self._check_growth = check_growth
         self._extensions, self._view, self._time_ms = extensions, view, time_ms
         self._origin, self._old_members = origin, old_members
         self._is_upgraded, self._compute_turn_ms = is_upgraded, compute_turn_ms
@@ -104,6 +109,7 @@ class Round:
         stamp = CallStamp(self._view.revision + len(self.writes) + 1, self._time_ms, call.version)
         rules = self._choose_rules()
         run = queued.run = run_call(self._extensions[call.name], call, table, stamp, rules)
+        self._check_growth(partial(estimate_changes_growth_bytes, run.effects.changes, table.get))
         if self._old_members:
             self._check_old_members_can_run(run)
             write_changes(table, run.effects)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol, cast
 
@@ -23,8 +24,8 @@ from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.audit import SECURITY_KINDS, AuditNames
 from ..state.cluster_commands import CommitRestore, PutBackupRecord
-from ..state.command_kinds import can_grow_state, to_operation
-from ..state.commands import ClaimIngress, Command, Expectation, PutJobStatus
+from ..state.command_kinds import to_operation
+from ..state.commands import ClaimIngress, Command, Expectation, PutJobStatus, Transaction
 from ..state.compatibility import (
     ALLOCATIONS_SCHEMA,
     AUDIT_NAMES_VERSION,
@@ -32,6 +33,7 @@ from ..state.compatibility import (
     SCHEMA_BY_VERSION,
 )
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
+from ..state.growth import estimate_growth_bytes, move_new_rows_last
 from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome, Rejected
 from ..state.permissions import TOKEN_PREFIX
@@ -135,7 +137,20 @@ class CommandWriter:
         self._handover_lock = threading.Lock()
         self._handover_count = 0  # The writes of `submit_together` that the engine has not seen.
         self.is_dry_run = False  # A dry run has no members and no concurrent writes.
+        self.max_state_bytes: int | None = None  # The operator's lower limit for this node.
         self.defer: Deferral = lambda write, *, will_wait: None
+
+    @property
+    def state_limit_bytes(self) -> int:
+        """The size of the state from which this node refuses writes that grow it."""
+        return min(self.max_state_bytes or limits.STATE_BYTES, limits.STATE_BYTES)
+
+    def check_growth(self, estimate_bytes: Callable[[], int]) -> None:
+        """Raise TooLarge if the state is full and `estimate_bytes` says that a write adds to it."""
+        size_bytes = self._replicator.machine.size_bytes
+        limit_bytes = self.state_limit_bytes
+        if size_bytes >= limit_bytes and estimate_bytes() > 0:
+            raise _build_state_full_error(size_bytes, limit_bytes)
 
     def new_request_id(self) -> bytes:
         """Return a new request id for one write and all its retries."""
@@ -240,9 +255,8 @@ class CommandWriter:
             stamp_ms = request_stamp_ms(request_id, now_ms)
         scoped_id = scope_request_id(request_id, actor)
         machine = self._replicator.machine
-        is_full = machine.size_bytes >= limits.STATE_BYTES
-        if is_full and can_grow_state(command) and not machine.has_outcome(scoped_id):
-            raise _build_state_full_error(machine.size_bytes)
+        if kind == Transaction.kind and len(body[0]) > limits.ROWS - machine._row_count:
+            body = [move_new_rows_last(body[0], machine.get, limits.ROWS - machine._row_count)]
         is_upgraded = kind == PutJobStatus.kind and has_schema(
             self._replicator.status(), ALLOCATIONS_SCHEMA
         )
@@ -252,6 +266,8 @@ class CommandWriter:
         if kind in _ROW_LIMIT_EXEMPT and self._should_exempt_from_row_limit():
             envelope = envelopes.raise_version(envelope, ROW_LIMIT_EXEMPT_VERSION)
         check_command_size(envelope)
+        if machine.size_bytes >= self.state_limit_bytes and not machine.has_outcome(scoped_id):
+            self.check_growth(partial(estimate_growth_bytes, kind, body, machine.get))
         return PreparedWrite(envelope, scoped_id, request_id)
 
     def _authorize(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Command:
@@ -381,12 +397,14 @@ def parse_request_id(request_id: bytes | str) -> bytes:
     return request_id
 
 
-def _build_state_full_error(size_bytes: int) -> CommandRejected:
+def _build_state_full_error(size_bytes: int, limit_bytes: int) -> CommandRejected:
+    hint = "every node keeps it in memory; delete data that is no longer needed"
+    if limit_bytes < limits.STATE_BYTES:
+        hint += ", or raise limits.state_bytes (max_state_bytes in an embedded node)"
     return CommandRejected(
         "too_large",
-        f"cannot write: the stored data takes {size_bytes} bytes, "
-        f"the limit is {limits.STATE_BYTES}",
-        hint="every node keeps it in memory; delete data that is no longer needed",
+        f"cannot write: the stored data takes {size_bytes} bytes, the limit is {limit_bytes}",
+        hint=hint,
     )
 
 

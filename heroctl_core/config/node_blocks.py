@@ -17,6 +17,8 @@ RAFT_PORT: Final = 7101
 DEFAULT_DATA_DIR: Final = Path("/var/lib/heroctl")
 # The allowed range. Below it, a busy machine is mistaken for a dead one.
 ELECTION_TIMEOUT_MS: Final = (100, 60_000)
+# The allowed range. A smaller number was probably meant as megabytes.
+STATE_BYTES: Final = (65_536, limits.STATE_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +187,8 @@ class Secrets:
 class Limits:
     """The `limits:` block: limits that may differ between nodes.
 
-    Limits on the replicated state (limits.py) are the same everywhere and cannot be configured.
+    Each applies before a write enters the log. The limits that decide how a log entry is applied
+    (limits.py) are the same everywhere and cannot be configured.
     """
 
     api_body_bytes: int = option(
@@ -218,6 +221,14 @@ class Limits:
         "The time in seconds without a heartbeat after which a machine in the node catalog is "
         "marked as lost. The leader's value applies.",
         bounds=(1, 86_400),
+    )
+    state_bytes: int | None = option(
+        None,
+        "The size of the state, in bytes, from which this node refuses writes that grow it. Set "
+        "the same value on every node.",
+        example="400000000",
+        computed="2 GiB, which is also the maximum",
+        bounds=STATE_BYTES,
     )
 
 

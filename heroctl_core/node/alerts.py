@@ -14,6 +14,7 @@ from ..alerts.function_channel import AlertFunction, open_function_channels
 from ..alerts.message import NotificationChannel
 from ..alerts.observer import Observer
 from ..base.formatting import shell_quote
+from ..base.memory_limit import get_memory_limit
 from ..base.secret_files import read_secret
 from ..base.text import from_base64
 from ..config.model import AlertChannel, Config, Secret
@@ -42,7 +43,12 @@ def open_alerts(
         return {path: int(end_s * 1000) for path, end_s in credentials.reported_expiries_s.items()}
 
     current, started_s = config(), clock.monotonic_s()
-    capacity = CapacityReader(node.runtime, node.catalogue.acl)
+    capacity = CapacityReader(
+        node.runtime,
+        node.catalogue.acl,
+        lambda: node.catalogue.writer.state_limit_bytes,
+        get_memory_limit,
+    )
     observer = Observer(
         current.node.name,
         data_dir.path,

@@ -27,6 +27,7 @@ from ..config.model import (
     Tls,
     find_recovery_obstacle,
 )
+from ..config.node_blocks import STATE_BYTES
 from ..errors import ConfigError, NodeFault, NotApplied, UsageError
 from ..raft.datadir.identity import read_identity
 from ..state.extensions import Extension
@@ -183,6 +184,26 @@ def apply_recover_argument(config: Config, recover: object, *, is_given: bool) -
 
     refuse_url_as_path(config.backup.storage, "backup")
     return replace(config, cluster=replace(config.cluster, recover=True))
+
+
+def apply_state_limit_argument(config: Config, limit_bytes: object, *, is_given: bool) -> Config:
+    """Return `config` with the argument `max_state_bytes`. `is_given` marks the caller's own.
+
+    Raises:
+        ConfigError: The value is not an integer in the allowed range.
+        UsageError: The argument is combined with a configuration.
+    """
+    if limit_bytes is None:
+        return config
+    if is_given:
+        raise UsageError(
+            "max_state_bytes cannot be combined with a configuration",
+            hint="set limits.state_bytes in it",
+        )
+    low, high = STATE_BYTES
+    if type(limit_bytes) is not int or not low <= limit_bytes <= high:
+        raise ConfigError._for_key("max_state_bytes", f"must be an integer from {low} to {high}")
+    return replace(config, limits=replace(config.limits, state_bytes=limit_bytes))
 
 
 def _name_missing_backup_setting(backup: Backup) -> str:

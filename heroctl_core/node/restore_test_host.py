@@ -25,9 +25,10 @@ from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.record_types import HostingMember, ModeStart
 from ..catalogue.records import PAUSED, TEST_HOST
+from ..catalogue.resources.jobs import Jobs
 from ..config.model import Config
 from ..crypto.keys import BackupKey
-from ..errors import ArchiveError, Busy, CommandRejected, FileFault, RecoveryError
+from ..errors import ArchiveError, Busy, CommandRejected, FileFault, RecoveryError, TooLarge
 from ..raft.interface import Replicator
 from ..recovery.applying.target import RestoreTestResult
 from ..recovery.facts import RestoreOptions
@@ -37,10 +38,10 @@ from ..recovery.selftest.checks import (
     find_malformed_tables,
     verify_restored_state,
 )
+from ..state.names import RESTORE_TEST_JOB
 from .lifecycle import Lifecycle
 
 RESTORE_TEST_ACTOR: Final = Actor("drill", operator=True, source="drill")
-TEST_JOB: Final = "heroctl-restore-test"
 _WAIT_HINT: Final = "wait until it is done"
 _LOST_AFTER_S: Final = 5.0
 
@@ -231,9 +232,7 @@ class DrillHost(Service):
             raise
         times.append(time.monotonic())
         view = self._catalogue.view()
-        self._catalogue.jobs.put(
-            TEST_JOB, {"written": "by the restore test"}, actor=RESTORE_TEST_ACTOR
-        )
+        write_test_job(self._catalogue.jobs)
         times.append(time.monotonic())
         rows, keyring = examined.rows, unwrap_keyring(view, self._keys)
         checks: list[Check] = []
@@ -243,3 +242,10 @@ class DrillHost(Service):
             checks += verify_restored_state(checked_view, {kind: rows[kind]}, keyring)
         seconds = {"restore": times[1] - times[0], "write": times[2] - times[1]}
         return RestoreTestResult(tuple(checks), seconds)
+
+
+def write_test_job(jobs: Jobs) -> None:
+    """Commit one write, to show that a restored cluster works."""
+    # At the row limit, the rejection is committed instead, and the backup is not at fault.
+    with suppress(TooLarge):
+        jobs.put(RESTORE_TEST_JOB, {"written": "by the restore test"}, actor=RESTORE_TEST_ACTOR)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from ..base.file_limit import accept_failures
 from ..base.files import runs_in_systemd_unit
 from ..base.log_handler import count_dropped_lines, list_drop_warnings
+from ..base.memory_limit import get_memory_limit
 from ..catalogue.backup_records import CopyState
 from ..catalogue.earlier_cluster import (
     KEEP_NEW_CLUSTER,
@@ -20,6 +21,7 @@ from ..config.destinations import RECOVER_HINT
 from ..kinds import EXTRA_SECTIONS
 from ..server.status import Status
 from ..state.rows import KINDS, LOCKS
+from ..state.sizing import estimate_needed_bytes
 from .keys import get_tls_status
 
 if TYPE_CHECKING:
@@ -56,6 +58,8 @@ def gather_status(
     is_held = node.runtime.generations.hold is not None  # The hold has its own warning.
     if config.expected_voters == 0 and not raft.cluster_id and not is_held:
         raft = replace(raft, warnings=(*raft.warnings, _describe_empty_node(config)))
+    size_bytes = machine.size_bytes
+    needed_bytes = estimate_needed_bytes(size_bytes, machine._row_count)
     return Status(
         cluster=config.cluster.name,
         node=config.node.name,
@@ -63,6 +67,10 @@ def gather_status(
         revision=machine.revision,
         epoch=machine.epoch,
         rows={kind: machine.count(table) for kind, table in tables.items()},
+        state_bytes=None if machine.is_incomplete else size_bytes,
+        state_limit_bytes=node.catalogue.writer.state_limit_bytes,
+        memory_needed_bytes=None if machine.is_incomplete else needed_bytes,
+        memory_limit_bytes=get_memory_limit().exact_bytes,
         tls=get_tls_status(node.credentials),
         exposed=node.catalogue.acl.warnings(),
         is_paused=machine.is_paused,

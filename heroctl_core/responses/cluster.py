@@ -159,8 +159,16 @@ class OptionalStatusJson(TypedDict):
     listings: NotRequired[dict[str, int]]  # The objects that running listings have found so far.
 
 
+class SizesJson(TypedDict):
+    # Each is None if it is unknown, or hidden from the caller.
+    state_bytes: NotRequired[Newer[int | None]]
+    state_limit_bytes: NotRequired[Newer[int | None]]
+    memory_needed_bytes: NotRequired[Newer[int | None]]
+    memory_limit_bytes: NotRequired[Newer[int | None]]
+
+
 @component
-class StatusJson(OptionalStatusJson):
+class StatusJson(OptionalStatusJson, SizesJson):
     cluster: str
     cluster_id: str
     node: str

@@ -179,6 +179,16 @@ FAMILIES: Final[dict[str, MetricFamily]] = {
     ),
     "heroctl_revision": MetricFamily("gauge", "Current revision of the replicated state."),
     "heroctl_state_rows": MetricFamily("gauge", "Number of rows in the state, by kind.", ("kind",)),
+    "heroctl_state_bytes": MetricFamily("gauge", "Total size of the rows in the state."),
+    "heroctl_state_limit_bytes": MetricFamily(
+        "gauge", "Size of the state from which this node refuses writes that grow it."
+    ),
+    "heroctl_memory_needed_bytes": MetricFamily(
+        "gauge", "Memory that a node needs to run and to recover the state."
+    ),
+    "heroctl_memory_limit_bytes": MetricFamily(
+        "gauge", "Memory of this node's machine or container; absent if it is unknown."
+    ),
     "heroctl_tls_certificate_expiry_timestamp_seconds": MetricFamily(
         "gauge", "Expiry time of the node and CA certificates; absent without TLS.", ("kind",)
     ),
@@ -300,6 +310,7 @@ def render_exposition(
         "heroctl_generation": status.generation,
         "heroctl_revision": status.revision,
         "heroctl_state_rows": {(kind,): count for kind, count in status.rows.items()},
+        **_collect_sizes(status, actor),
         "heroctl_tls_certificate_expiry_timestamp_seconds": _collect_certificate_expiry(status),
         "heroctl_backup_failures_total": status.backup_failures,
         "heroctl_backup_duration_seconds": {
@@ -358,6 +369,11 @@ def _may_see_label(actor: Actor, label: str, name: str) -> bool:
 def _get_own_clock_offset_s(raft: RaftStatus) -> float:
     own = (member for member in raft.members if member.member_id == raft.member_id)
     return round(sum(member.clock_ahead_s or 0.0 for member in own), 3)
+
+
+def _collect_sizes(status: Status, actor: Actor) -> dict[str, MetricValue]:
+    sizes = status._serialize_sizes(actor).items()
+    return {f"heroctl_{name}": size for name, size in sizes if isinstance(size, int)}
 
 
 def _collect_recovery_point(status: Status) -> Samples:

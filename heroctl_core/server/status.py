@@ -21,7 +21,7 @@ from ..catalogue.members import serialize_members
 from ..catalogue.reads import may_list_any, may_see_table
 from ..raft.interface import Member, Mode, RaftStatus
 from ..responses.backups import LagJson
-from ..responses.cluster import OptionalStatusJson, StatusJson, TlsJson
+from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJson
 from ..state.permissions import RESOURCES
 from ..values.alerts import Alert
 from ..version import __version__
@@ -93,6 +93,10 @@ class Status:
         process_warnings: Warnings about failing listeners and periodic tasks.
         is_rehearsal: Whether the cluster was restored as a rehearsal, so that it makes no backups
             and sends no alerts.
+        state_bytes: The total size of all rows, or None while the node does not have its state.
+        state_limit_bytes: The size from which the node refuses writes that grow the state.
+        memory_needed_bytes: The memory that a node needs to run and to recover this state.
+        memory_limit_bytes: The memory of the node's machine or container, or None if unknown.
     """
 
     cluster: str
@@ -118,6 +122,10 @@ class Status:
     process_warnings: tuple[str, ...] = ()
     is_rehearsal: bool = False
     _is_config_shared: bool = False
+    state_bytes: int | None = None
+    state_limit_bytes: int | None = None
+    memory_needed_bytes: int | None = None
+    memory_limit_bytes: int | None = None
 
     @property
     def mode(self) -> Mode:
@@ -189,6 +197,19 @@ class Status:
             known["restore_tested_at"] = rfc3339(self.tested_ms) if self.tested_ms else None
         return known
 
+    def _serialize_sizes(self, actor: Actor) -> SizesJson:
+        """Return the sizes, or none of them to an actor who may not see the alert about them.
+
+        The exact size of the state would reveal the length of each value that is written.
+        """
+        is_visible = actor.may("read", "operator", "alerts")
+        return {
+            "state_bytes": self.state_bytes if is_visible else None,
+            "state_limit_bytes": self.state_limit_bytes if is_visible else None,
+            "memory_needed_bytes": self.memory_needed_bytes if is_visible else None,
+            "memory_limit_bytes": self.memory_limit_bytes if is_visible else None,
+        }
+
     def to_json(self, actor: Actor = OPERATOR) -> StatusJson:
         """Return the status in the form that the API and the CLI use.
 
@@ -242,6 +263,7 @@ class Status:
             "failed_installs": raft.failed_installs,
             "peers_cut_off": raft.peers_cut_off,
             "rows": {kind: n for kind, n in self.rows.items() if may_see_table(actor, kind)},
+            **self._serialize_sizes(actor),
             "tls": self.tls.to_json() if self.tls else None,
             **self._serialize_recovery_status(),
             "alert_channels": [name if sees_channels else HIDDEN for name in self.channels],

@@ -7,24 +7,8 @@ from operator import attrgetter
 from typing import Any, Final
 
 from . import acl_commands, cluster_commands, commands, lock_commands
-from .commands import (
-    EXPECT,
-    ROW_COMMANDS,
-    CallExtension,
-    Command,
-    CommitEffects,
-    Deletion,
-    Expectation,
-    PutJobStatus,
-    PutNodeStatus,
-    Transaction,
-)
+from .commands import EXPECT, Command, Expectation
 
-# The commands with which a caller can fill the state. All others shrink it, have their own bound,
-# or are needed to recover a full cluster.
-_GROWING_COMMANDS: Final = {CallExtension, CommitEffects, PutJobStatus, PutNodeStatus} | {
-    command for command in ROW_COMMANDS if not issubclass(command, Deletion)
-}
 KINDS: Final[dict[int, type[Command]]] = {
     member.kind: member
     for module in (commands, acl_commands, cluster_commands, lock_commands)
@@ -57,10 +41,3 @@ def from_operation(operation: list[Any]) -> Command:
     kind, body = operation
     command_class: Callable[..., Command] = KINDS[kind]
     return command_class(*body)
-
-
-def can_grow_state(command: Command) -> bool:
-    """Check whether a command, or any operation of a transaction, can fill up the state."""
-    if isinstance(command, Transaction):
-        return any(KINDS.get(kind) in _GROWING_COMMANDS for kind, _ in command.operations)
-    return type(command) in _GROWING_COMMANDS

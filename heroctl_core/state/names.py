@@ -8,6 +8,7 @@ from typing import Final
 from .. import limits
 
 TASK_LOCK_PREFIX: Final = "task/"  # A task's lock is named by this prefix and the task's name.
+RESTORE_TEST_JOB: Final = "heroctl-restore-test"  # A restore test writes it to the restored state.
 
 # These are listed explicitly because `str.isprintable` depends on Python's Unicode tables, and
 # nodes with different Python versions must agree.

@@ -102,7 +102,8 @@ class AlertProblem:
 
     `since_ms` is None if the start of the problem is known only from when it was first observed.
     `argument` completes the rule's commands in place of the subject. `advice` and `commands`
-    replace those of the rule, if they are set.
+    replace those of the rule, if they are set. `is_local` marks a problem that only this node can
+    detect, although the rule is not local.
     """
 
     what: str
@@ -111,6 +112,7 @@ class AlertProblem:
     argument: str = ""
     advice: str = ""
     commands: tuple[str, ...] = ()
+    is_local: bool = False
 
     @property
     def text(self) -> str:

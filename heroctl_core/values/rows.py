@@ -365,6 +365,10 @@ class NodeStatus:
         epoch: The epoch of the state, which each restore increases.
         is_paused: Whether backups, alerts and expiry are suspended since a restore.
         rows: The number of rows in each table that the caller may see.
+        state_bytes: The total size of all rows, or None if the node does not report it.
+        state_limit_bytes: The size from which the node refuses writes that grow the state.
+        memory_needed_bytes: The memory that a node needs to run and to recover this state.
+        memory_limit_bytes: The memory of the node's machine or container, or None if unknown.
     """
 
     cluster: str
@@ -381,6 +385,10 @@ class NodeStatus:
     epoch: int = 0
     is_paused: bool = False
     rows: dict[str, int] = field(default_factory=dict)
+    state_bytes: int | None = None
+    state_limit_bytes: int | None = None
+    memory_needed_bytes: int | None = None
+    memory_limit_bytes: int | None = None
 
 
 # The classes of this module by kind, for decoding the events of a watch.

@@ -53,6 +53,7 @@ from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.server.status import Status
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.rows import KINDS
+from heroctl_core.state.sizing import estimate_needed_bytes
 
 from .memory_storage import MemoryStorage
 from .replicator import InMemoryReplicator
@@ -242,6 +243,9 @@ class MemoryNode(CatalogueParts):
             revision=machine.revision,
             epoch=machine.epoch,
             rows={kind: machine.count(kind) for kind in KINDS},
+            state_bytes=machine.size_bytes,
+            state_limit_bytes=self._catalogue.writer.state_limit_bytes,
+            memory_needed_bytes=estimate_needed_bytes(machine.size_bytes, machine._row_count),
             exposed=self.acl.warnings(),
             alerts=self.alerts.current,
             channels=self.alerts.deliveries,

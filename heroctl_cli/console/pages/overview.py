@@ -17,6 +17,7 @@ from heroctl_core.toolkit.clock import rfc3339
 from heroctl_core.toolkit.text import format_latency
 
 from ...cluster.lock_pause import describe_lock_pause
+from ...cluster.sizes import describe_needed_memory, describe_state_size
 from ...commands.audit import format_actor
 from .. import charts, copies, facts, next_steps, recovery
 from ..cluster import ClusterApi, T, call_if_permitted
@@ -97,6 +98,8 @@ class OverviewPage:
     changes: tuple[RecentChange, ...]
     week: tuple[charts.LineChart, ...]
     has_jobs: bool
+    state_size: str
+    needed_memory: str
 
 
 def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -169,6 +172,8 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
         changes=tuple(_list_recent_changes(responses.records, now_ms))[:_CHANGE_ROWS],
         week=_build_weekly_charts(responses, now_ms),
         has_jobs=bool(status["rows"].get("jobs")),
+        state_size=describe_state_size(status),
+        needed_memory=describe_needed_memory(status),
     )
 
 

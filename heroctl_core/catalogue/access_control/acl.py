@@ -31,6 +31,7 @@ from .authorization import (
     list_anonymous_risks,
 )
 from .policies import Policies, Roles
+from .token_reset import reset_at_row_limit
 from .tokens import Tokens, format_replace_command
 
 ANONYMOUS: Final = "anonymous"  # Callers without a token get this policy, if it exists.
@@ -105,6 +106,7 @@ class Acl(Service):
         """Revoke every token and create a new first token. Policies and roles are kept.
 
         Use this when all tokens are lost or one has leaked. It waits at most 5 s for a quorum.
+        At the row limit it takes several writes, so after an error some tokens may be revoked.
 
         Args:
             actor: The caller, who must be the local operator of a node.
@@ -122,6 +124,8 @@ class Acl(Service):
         try:
             return self.tokens._put_first(revoke=True, actor=actor)
         except TooLarge as error:
+            if written := reset_at_row_limit(self.tokens, self._reader._replicator, actor):
+                return written
             error.hint = (
                 "no token was revoked; delete data until two rows are free and try again, or "
                 f"replace each leaked or lost secret: {format_replace_command('NAME')}"

@@ -262,13 +262,24 @@ class Tokens(AclResource[Token], kind="token"):
                 return None
             return DeleteToken(key.removeprefix(TOKEN_PREFIX), fields["revision"])
 
-        deletions = iter(
-            self._reader.read_page(
-                "acl", TOKEN_PREFIX, None, None, LOCAL, build_deletion_if_expired
-            )
+        deletions = self._reader.read_page(
+            "acl", TOKEN_PREFIX, None, None, LOCAL, build_deletion_if_expired
         )
-        while batch := list(islice(deletions, _DELETE_BATCH_SIZE)):
-            for future in [self._writer.submit(command, LEADER) for command in batch]:
+        self._submit_deletions(deletions, LEADER)
+
+    def _delete_all_except(self, accessor: str | None, actor: Actor) -> bool:
+        """Delete every token but the one with `accessor`, and return whether there were any."""
+        rows = self._reader.view("linearizable").items("acl", TOKEN_PREFIX)
+        accessors = (key.removeprefix(TOKEN_PREFIX) for key, _ in rows)
+        others = [other for other in accessors if other != accessor]
+        self._submit_deletions(map(DeleteToken, others), actor)
+        return bool(others)
+
+    def _submit_deletions(self, deletions: Iterable[DeleteToken], actor: Actor) -> None:
+        """Delete tokens in batches, skipping those that have changed or are already gone."""
+        remaining = iter(deletions)
+        while batch := list(islice(remaining, _DELETE_BATCH_SIZE)):
+            for future in [self._writer.submit(command, actor) for command in batch]:
                 try:
                     unwrap_outcome(future.result())
                 except CommandRejected as error:

@@ -24,7 +24,12 @@ from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
 from ..key_files import find_missing_key
-from ..opening import MemberArguments, apply_recover_argument, resolve_config
+from ..opening import (
+    MemberArguments,
+    apply_recover_argument,
+    apply_state_limit_argument,
+    resolve_config,
+)
 from ..restore_hooks import RestoreHooks
 from .callers import choose_request, find_omitted
 from .request import (
@@ -94,6 +99,7 @@ def connect(
     backup: str | Path | Mapping[str, object] | None = None,
     alerts: Sequence[Mapping[str, object] | str] = (),
     recover: bool = False,
+    max_state_bytes: int | None = None,
     socket: bool = True,
     bootstrap: bool = False,
     extensions: Sequence[str] = (),
@@ -124,6 +130,7 @@ def connect(
             `"module:attribute"`, because the node's process imports and calls it.
         recover: Whether empty members restore the latest backup instead of forming a new cluster.
             The call still returns after `wait_s`, and reads raise NotApplied until then.
+        max_state_bytes: A lower limit for the state, as for `ControlPlane.open`.
         socket: Ignored, because this node always opens its Unix socket.
         bootstrap: Whether a server without peers may create a new cluster in an empty directory.
         extensions: The application's own replicated tables, each as `"module:attribute"`. The node
@@ -148,6 +155,7 @@ def connect(
     node_config, _ = resolve_config(config, data_dir, key_file, member, backup, channels=channels)
     sealed = SealedArguments(backup, alerts)
     node_config = apply_recover_argument(node_config, recover, is_given=config is not None)
+    apply_state_limit_argument(node_config, max_state_bytes, is_given=config is not None)
     reset_data_directory_modes(node_config.node.data_dir)
     caller = describe_caller(
         {"config": config, "data_dir": data_dir, "key_file": key_file, "backup": sealed.backup}
@@ -155,7 +163,8 @@ def connect(
         | {"bootstrap": bool(bootstrap)}
         # A node of 0.8.0 does not know these arguments, so they are passed only if they are used.
         | ({"alerts": sealed.alerts} if sealed.alerts else {})
-        | ({"recover": True} if recover else {}),
+        | ({"recover": True} if recover else {})
+        | ({"max_state_bytes": max_state_bytes} if max_state_bytes else {}),
         extensions,
     )
     socket_path = node_config.socket_path().absolute()

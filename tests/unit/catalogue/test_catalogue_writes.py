@@ -45,7 +45,7 @@ def test_read_only_node_serves_only_stale_reads(
     assert catalogue.jobs.put("web", {}) == Written(2)
 
 
-def test_full_state_accepts_only_deletes_and_retries(
+def test_full_state_refuses_growth_but_accepts_deletes_and_retries(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Unlimited growth would crash every node, and again on each restart."""
@@ -53,7 +53,8 @@ def test_full_state_accepts_only_deletes_and_retries(
     filled = catalogue.jobs.put("web", {"a": "x" * 1000}, request_id=request_id)
     monkeypatch.setattr(limits, "STATE_BYTES", 500)
     assert catalogue.jobs.put("web", {"a": "x" * 1000}, request_id=request_id) == filled
-    put, delete = catalogue.jobs.put_command("api", {}), catalogue.jobs.delete_command("web")
+    put = catalogue.jobs.put_command("api", {"a": "x" * 2000})
+    delete = catalogue.jobs.delete_command("web")
     for write in (catalogue.submit, lambda command: catalogue.transaction([delete, command])):
         with pytest.raises(CommandRejected, match="bytes, the limit is 500") as caught:
             write(put)

@@ -19,6 +19,8 @@ from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.observer import Observer
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.base.clock import DAY_MS, SystemClock
+from heroctl_core.base.memory_limit import MemoryLimit
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.config.model import Backup
 from heroctl_core.crypto import pki
@@ -38,8 +40,11 @@ class AgingNode:
 
     def __init__(self, node: MemoryNode, clock: ManualClock, directory: Path) -> None:
         self.node, self._clock = node, clock
+        self.memory = MemoryLimit()
         catalogue, replicator = node._catalogue, node.replicator
-        capacity = CapacityReader(replicator, node.acl)
+        capacity = CapacityReader(
+            replicator, node.acl, lambda: catalogue.writer.state_limit_bytes, lambda: self.memory
+        )
         observer = Observer(
             "n1", directory, replicator, int, dict, Backup, catalogue.backups, lambda: None,
             clock.monotonic_s, dict, catalogue.tasks, tokens=capacity.list_expiring_tokens,
@@ -211,6 +216,51 @@ def test_limit_raises_an_alert_that_can_be_accepted_for_a_time(
     run(cli, *alert.commands)
     assert not aging.alerts_after(0) and not aging.alerts_after(89)
     assert bool(aging.alerts_after(1)) is (subject != "locks")  # The locks have expired by now.
+
+
+def fill_settings(aging: AgingNode, count: int) -> None:
+    for number in range(count):
+        aging.node.settings.put(f"s{number}", "x" * 150_000)
+
+
+def test_node_warns_before_the_state_outgrows_its_memory(aging: AgingNode, cli: Cli) -> None:
+    aging.memory = MemoryLimit(128_000_000, is_exact=True)
+    fill_settings(aging, 1)
+    assert not aging.alerts_after(0)  # A nearly empty state fits into a small container.
+    fill_settings(aging, 80)
+    [alert] = aging.alerts_after(0)
+    assert alert.key == ("limit_nearly_reached", "memory")
+    assert alert.what == "n1 needs 224.1 MB of memory, and has 128.0 MB"
+    assert alert.is_local  # A follower must send it, because the leader may have more memory.
+    assert "at least 281 MB" in alert.advice
+    aging.memory = MemoryLimit(281_000_000, is_exact=True)
+    assert not aging.alerts_after(0)
+    aging.memory = MemoryLimit()
+    assert not aging.alerts_after(0)
+    aging.memory = MemoryLimit(280_000_000, is_exact=False)
+    run(cli, *aging.alerts_after(0)[0].commands)
+    assert not aging.alerts_after(0)
+
+
+def test_lower_limit_raises_a_local_alert_that_names_its_key(aging: AgingNode) -> None:
+    writer = aging.node._catalogue.writer
+    writer.max_state_bytes = 180_000
+    fill_settings(aging, 1)
+    [alert] = aging.alerts_after(0)
+    assert alert.key == ("limit_nearly_reached", "bytes")
+    assert alert.is_local
+    assert "raise limits.state_bytes on n1" in alert.advice
+    writer.max_state_bytes = 200_000
+    assert not aging.alerts_after(0)
+
+
+def test_acknowledgement_of_one_nodes_memory_does_not_silence_another(aging: AgingNode) -> None:
+    aging.memory = MemoryLimit(250_000_000, is_exact=True)
+    fill_settings(aging, 80)
+    [alert] = aging.alerts_after(0)
+    other_node = Acknowledgements(aging.node._catalogue.backups, "n2")
+    other_node.put(alert, OPERATOR, aging.node.replicator.clock_ms())
+    assert aging.alerts_after(0)
 
 
 def test_reset_at_the_row_limit_names_the_ways_to_revoke_a_token(

@@ -12,9 +12,12 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.cluster.sizes import describe_needed_memory, describe_state_size
 from heroctl_core import ControlPlane
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.raft.interface import Mode
+from heroctl_core.server.metrics import render_exposition
 from tests.harness.memory_node import ServedNode
 from tests.harness.polling import wait
 from tests.harness.site import Site, find_loopback_addresses
@@ -145,3 +148,31 @@ def test_new_cluster_without_backups_says_how_to_turn_them_on(cli: Cli, tmp_path
         point = plane.status().to_json()["recovery_point"]
     assert point["text"] == "none: backups are off; to turn them on: heroctl config share FILE"
     assert point["seconds"] is None
+
+
+def test_status_and_metrics_show_the_size_and_the_needed_memory(
+    cli: Cli, served: ServedNode
+) -> None:
+    served.node.settings.put("large", "x" * 150_000)
+    fields = parse_fields(cli("status").out)
+    assert re.fullmatch(r"150\.\d kB of at most 2\.1 GB", fields["state size"])
+    assert fields["memory needed"].startswith("200.3 MB (the limit of ")
+    status = json.loads(cli("status", "-o", "json").out)
+    state_bytes = status["state_bytes"]
+    needed_bytes = 2 * (state_bytes + 300 * sum(1 for _ in served.node.view().rows())) + 200_000_000
+    assert status["memory_needed_bytes"] == needed_bytes
+    metrics = served.client().get("/metrics").body
+    assert f"\nheroctl_state_bytes {state_bytes}\n" in metrics
+    assert f"\nheroctl_memory_needed_bytes {needed_bytes}\n" in metrics
+    assert "heroctl_memory_limit_bytes" not in metrics
+
+
+def test_size_is_unknown_from_an_older_node_or_without_permission(served: ServedNode) -> None:
+    status = served.node.status()
+    hidden = status.to_json(Actor("reader"))
+    older = status.to_json()
+    del older["state_bytes"], older["state_limit_bytes"]
+    del older["memory_needed_bytes"], older["memory_limit_bytes"]
+    for response in (hidden, older):
+        assert describe_state_size(response) == describe_needed_memory(response) == "unknown"
+    assert "heroctl_state_bytes" not in render_exposition(status, {}, Actor("reader"))

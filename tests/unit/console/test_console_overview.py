@@ -56,6 +56,7 @@ def test_new_cluster_shows_the_setup_steps(served: ServedNode, browser: ConsoleB
         "heroctl key confirm recovery-kit.txt",
         "Done: Backup destinations are configured Backups are stored at near and far.",
         "heroctl backup run && heroctl backup test --run",
+        "of at most 2.1 GB. Memory needed: 200.0 MB",
     )
 
 
@@ -75,6 +76,7 @@ def test_healthy_cluster_shows_the_verdict_before_the_details(
         "Restore test Passed 60 minutes ago",
         "Node’s disk near far, offsite",
         "24 25 26 27 28 29 30 31 32 33 34 35",
+        "of at most 2.1 GB. Memory needed: 200.",
         "payments-ci put job web",
         "Changes not yet offsite",
         "Writes per minute 6",
