@@ -1,16 +1,19 @@
 """How much data a site loss costs with continuous backup, and what the backup costs.
 
 Three nodes upload changes to a local S3 server every ten seconds, while the leader's process writes
-at a steady rate. Then a million rows and a day of changes are restored.
+at a steady rate to 500 jobs, each of which already has a full history. Then a million rows and a
+day of changes are restored.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -23,6 +26,7 @@ from benchmarks.cluster import run_in_new_process, run_on_leader
 from benchmarks.filled import CLUSTER, job_name, job_spec
 from benchmarks.memory import measure_peak_mb
 from benchmarks.report import Line, show
+from heroctl_core import limits
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.control_plane import ControlPlane
@@ -30,11 +34,12 @@ from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
-from heroctl_core.state.outcome import Stamp
+from heroctl_core.state.outcome import Outcome, Stamp
 from tests.harness.s3_server import s3_server
 
 RATES: Final = (1, 10, 100, 1000)
 SEGMENTS: Final = 2  # The number of segments uploaded at each write rate.
+JOBS: Final = 500
 APPLIED: Final = 50_000
 ROUNDS: Final = 5
 PER_S: Final = 1  # Changes per second in the day that is restored.
@@ -53,21 +58,31 @@ LINES: Final = (
 )
 
 
-def main(as_json: bool) -> int:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add this benchmark's options."""
+    parser.add_argument("--volume", action="store_true", help="measure only what a day stores")
+
+
+def main(as_json: bool, *, volume: bool = False) -> int:
     """Print the figures."""
-    figures = run_in_new_process(_measure_apply)
+    title = (__doc__ or "").partition("\n")[0]
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name, s3_server(Path(name)) as far:
         backup = Backup(enabled=True, continuous=Continuous(day.EVERY_S), storage=(far.storage(),))
-        figures |= run_on_leader(partial(_measure_with_backup, far.directory), backup=backup)
-        figures |= run_on_leader(_measure_without_backup)
+        figures = run_on_leader(partial(_measure_with_backup, far.directory), backup=backup)
+    if volume:
+        lines = [line for line in LINES if line.key.startswith("mb_")]
+        return show(title, lines, {line.key: figures[line.key] for line in lines}, as_json=as_json)
+    figures |= run_on_leader(_measure_without_backup)
+    figures |= run_in_new_process(_measure_apply)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         figures |= _measure_restore(Path(name))
-    return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
+    return show(title, LINES, figures, as_json=as_json)
 
 
 def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
     """Measure lag, CPU and storage use in the leader, which sends all S3 requests."""
     requests, figures = _count_requests(), dict[str, float]()
+    numbers = _fill_histories(plane)
     while _read_lag_s(plane) or not _list_segment_sizes(bucket):  # Wait for the first snapshot.
         plane.jobs.put("first", {"at": time.time()})
         time.sleep(day.EVERY_S + 1)
@@ -75,7 +90,7 @@ def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
     for rate in RATES:
         before, lost = _list_segment_sizes(bucket), list[float]()
         figures[f"cpu_{rate}"] = _write_at_rate(
-            plane, rate, lambda lost=lost: lost.append(_read_lag_s(plane))
+            plane, rate, numbers, lambda lost=lost: lost.append(_read_lag_s(plane))
         )
         while _read_lag_s(plane):
             time.sleep(0.1)
@@ -90,10 +105,30 @@ def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
 
 
 def _measure_without_backup(plane: ControlPlane) -> dict[str, float]:
-    return {f"plain_{rate}": _write_at_rate(plane, rate, lambda: None) for rate in RATES}
+    numbers = _fill_histories(plane)
+    return {f"plain_{rate}": _write_at_rate(plane, rate, numbers, lambda: None) for rate in RATES}
 
 
-def _write_at_rate(plane: ControlPlane, rate: int, poll: Callable[[], object]) -> float:
+def _fill_histories(plane: ControlPlane) -> Iterator[int]:
+    """Give every job a full history, and return the numbers of the specs that are still unused.
+
+    A change is stored with the row's earlier versions, so new jobs would understate the volume. So
+    would a repeated spec, which adds no version.
+    """
+    numbers = count()
+    for _ in range(limits.HISTORY_VERSIONS + 1):
+        for future in [_submit_job(plane, next(numbers)) for _ in range(JOBS)]:
+            future.result()
+    return numbers
+
+
+def _submit_job(plane: ControlPlane, number: int) -> Future[Outcome]:
+    return plane.submit(plane.jobs.put_command(job_name(number % JOBS), job_spec(number)))
+
+
+def _write_at_rate(
+    plane: ControlPlane, rate: int, numbers: Iterator[int], poll: Callable[[], object]
+) -> float:
     """Write for SEGMENTS intervals, and return the CPU use in percent of one core.
 
     `poll` is called ten times per second.
@@ -101,7 +136,7 @@ def _write_at_rate(plane: ControlPlane, rate: int, poll: Callable[[], object]) -
     started, cpu_s, written = time.monotonic(), time.process_time(), 0
     while (past_s := time.monotonic() - started) < SEGMENTS * day.EVERY_S:
         while written < past_s * rate:
-            plane.submit(plane.jobs.put_command(job_name(written % 500), job_spec(written)))
+            _submit_job(plane, next(numbers))
             written += 1
         poll()
         time.sleep(0.1)
@@ -133,7 +168,7 @@ def _count_requests() -> Any:
 def _measure_apply() -> dict[str, float]:
     """Measure the CPU time to apply a write, as the best of several rounds."""
     specs = [pack_canonical(job_spec(number)) for number in range(APPLIED)]
-    puts = [PutJob(job_name(n % 500), spec, {}, None) for n, spec in enumerate(specs)]
+    puts = [PutJob(job_name(n % JOBS), spec, {}, None) for n, spec in enumerate(specs)]
     best = {"write_us": float("inf"), "noted_us": float("inf")}
     for _ in range(ROUNDS):
         for name in best:
