@@ -253,6 +253,7 @@ class PreparedRestore:
                 self.target.spool,
                 stored.audit.head(),
                 overwrite=True,
+                pause=self.target.note_progress,
             )
         except HeroctlError as error:
             if required and isinstance(error, FileFault):

@@ -283,6 +283,9 @@ class DataDirTarget:
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
         files.chown_to_match_owner(staged, self._data_dir.path)
 
+    def note_progress(self) -> None:
+        """Do nothing, because a staged generation does not expire."""
+
     def publish(self, plan: RestorePlan) -> None:
         """Move the staged generation into the generations directory with one rename."""
         name = f"{plan.generation}-{plan.restore_id}"

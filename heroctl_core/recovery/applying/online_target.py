@@ -39,6 +39,7 @@ from ...errors import (
     CommandRejected,
     ConfigError,
     FileFault,
+    HeroctlError,
     NodeFault,
     NotApplied,
     OutcomeUnknown,
@@ -57,7 +58,7 @@ from ...state.machine import DumpState, StateMachine, View
 from ...state.outcome import Outcome
 from ...state.rows import NOT_ARCHIVED
 from ...state.shared_config import SHARED_CONFIG_KEY
-from ...state.staging import collect_user_data_fingerprints
+from ...state.staging import ABANDONED_MS, collect_user_data_fingerprints
 from ...state.tables import STAGED
 from ..facts import TargetFacts
 from ..planning.content import ArchiveContent, build_restored_state, replace_shared_config
@@ -70,6 +71,7 @@ log = logging.getLogger("heroctl.restore")
 _BATCH_BYTES: Final = 64 * 1024
 _RECORD_OVERHEAD_BYTES: Final = 8  # The msgpack headers of a pair of key and row.
 _COMMANDS_IN_FLIGHT: Final = 16
+_RENEW_AFTER_MS: Final = ABANDONED_MS // 2
 _RETRY_HINT: Final = "run it again when heroctl status shows a leader"
 
 Row = tuple[str, bytes]
@@ -111,6 +113,7 @@ class RunningClusterTarget:
         self._name = ""  # The name of the restore, once it has started.
         self._fingerprints: dict[str, bytes] = {}
         self._versions: dict[str, int] = {}
+        self._renewed_ms = 0
 
     def get_wrapping_key(self) -> BackupKey:
         """Return the key that wraps the cluster's keyring."""
@@ -171,6 +174,21 @@ class RunningClusterTarget:
             for kind in kinds
             for command in build_staging_commands(self._name, kind, view.items(kind))
         )
+
+    def note_progress(self) -> None:
+        """Stage an empty batch if the leader would soon take the restore for abandoned.
+
+        The safety copy of a large state can take longer than the leader waits for more rows.
+        """
+        active = self._replicator.machine.active_restore
+        if active is None or active[0] != self._name or not self._fingerprints:
+            return
+        now_ms = self._replicator.time_ms()
+        if now_ms - max(active[1], self._renewed_ms) >= _RENEW_AFTER_MS:
+            self._renewed_ms = now_ms
+            kind = next(iter(self._fingerprints))  # Any other kind would add a staged table.
+            with suppress(HeroctlError):  # If the restore expires, its commit reports that.
+                self._writer.submit(StageRows(self._name, kind, []), self._actor)
 
     def publish(self, plan: RestorePlan) -> None:
         """Do nothing, because every node already has the staged rows."""

@@ -81,6 +81,9 @@ class RestoreTarget(Protocol):
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Write the new generation to a staging location, durably and verified."""
 
+    def note_progress(self) -> None:
+        """Note that the safety copy is advancing. This is called often, and never raises."""
+
     def publish(self, plan: RestorePlan) -> None:
         """Move the staged generation into place with one rename, without activating it."""
 

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from stopped_nodes import KEY, StoppedNode, is_released, rows
 
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.control_plane import ControlPlane
@@ -28,8 +29,10 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery.applying import execution
 from heroctl_core.recovery.applying.online_target import RunningClusterTarget
+from heroctl_core.recovery.applying.restore import make_archive_source, prepare_restore
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive, outline
+from heroctl_core.snapshot.sections import no_pause
 from heroctl_core.state.cluster_commands import AbortRestore, StageRows
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Rejected
@@ -354,3 +357,41 @@ def test_nothing_keeps_a_replaced_row(plane: ControlPlane, archive: Path) -> Non
     held = [plane.view().get("jobs", "mine")]
     plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     wait(lambda: is_released(held))
+
+
+def test_restore_outlasts_a_safety_copy_that_takes_minutes(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = ManualClock(time_ms=SystemClock().time_ms())
+    replicator, keyring = InMemoryReplicator(clock), Keyring.create()
+    catalogue = Catalogue(replicator, lambda: keyring)
+    catalogue.jobs.put("mine", {"image": "mine:1"})
+    write_view = execution.write_view
+
+    def write_slowly(*arguments: Any, pause: Callable[[], None] = no_pause, **options: Any) -> Any:
+        def take_slow_steps() -> None:
+            for _ in range(10):
+                clock.advance(ABANDONED_MS / 1000 / 4)
+                catalogue.restores.abort_abandoned_restore()
+                pause()
+
+        return write_view(*arguments, pause=take_slow_steps, **options)
+
+    monkeypatch.setattr(execution, "write_view", write_slowly)
+    started_ms = clock.time_ms()
+    target = RunningClusterTarget(
+        replicator,
+        catalogue,
+        ROOT,
+        names=("node", "cluster"),
+        wrapping=KEY,
+        spool=tmp_path,
+        backups=tmp_path,
+        reports=None,
+    )
+    options = replace(build_confirmed_options(archive), online=True)
+    with open_archive(archive, [KEY]) as opened:
+        source = make_archive_source(opened, archive.name, [KEY])
+        prepare_restore(source, target, [KEY], options, clock, lambda _: ()).execute()
+    assert clock.time_ms() - started_ms > 2 * ABANDONED_MS
+    assert [job.name for job in catalogue.jobs.list()] == ["db", "web"]
