@@ -102,16 +102,23 @@ class Serving:
         election_ms: int,
         backup: Backup | None = None,
         limits: Limits | None = None,
+        adjust: Callable[[list[Config]], list[Config]] = list,
     ) -> None:
         configs = _build_configs(directory, size, tls=tls, election_ms=election_ms, backup=backup)
+        configs = adjust(configs)
         self._build_configs = {c.node.name: c for c in configs}
         self.folder = directory
         self.environment: dict[str, str] | None = None  # None inherits this process's environment.
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.names = list(self._build_configs)
-        for name, config in self._build_configs.items():
+        for config in configs:
             quiet = replace(config, log=Log(level="error"), limits=limits or config.limits)
-            (directory / f"{name}.yaml").write_text(_render_config(quiet))
+            self.write_config(quiet)
+
+    def write_config(self, config: Config) -> None:
+        """Replace a node's configuration file. A running node reads it on SIGHUP."""
+        self._build_configs[config.node.name] = config
+        (self.folder / f"{config.node.name}.yaml").write_text(_render_config(config))
 
     def start(self, *names: str) -> None:
         """Start the named nodes, or all."""
@@ -134,6 +141,14 @@ class Serving:
     def process_ids(self) -> dict[str, int]:
         """Return the process id of each running node."""
         return {name: process.pid for name, process in self._processes.items()}
+
+    def has_exited(self, name: str) -> bool:
+        """Check whether a node that was started has exited by itself."""
+        return self._processes[name].poll() is not None
+
+    def config(self, name: str) -> Config:
+        """Return a node's configuration."""
+        return self._build_configs[name]
 
     def socket(self, name: str) -> Path:
         """Return the path of a node's unix socket."""

@@ -127,6 +127,13 @@ def fill_directories(
 ) -> None:
     """Create a cluster's data directories, with the rows in an initial Raft snapshot."""
     machine = build_filled_machine(key_file, jobs, secrets, series, small=small)
+    store_machine(machine, folders, addresses)
+
+
+def store_machine(
+    machine: StateMachine, folders: Mapping[str, Path], addresses: Mapping[str, str]
+) -> None:
+    """Create a cluster's data directories, with `machine` as their initial Raft snapshot."""
     opened = {
         name: DataDirectory.open(path, node_name=name, cluster_name=CLUSTER)
         for name, path in folders.items()
@@ -142,6 +149,7 @@ def fill_directories(
         configuration=header.members.encode(),
         state=machine.dump(),
         pause=_skip_pause,
+        is_fresh=True,
     )
     for directory in opened.values():
         if directory is not first:

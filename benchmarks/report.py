@@ -38,12 +38,16 @@ def show(
     print(question)
     for line in lines:
         if line.key in figures:
-            value = figures[line.key]
-            number, goal = _format_number(value), _format_goal(line, value)
-            print(f"  {line.text:<52} {number:>10} {line.unit:<9} {goal}")
+            print(format_line(line, figures[line.key]))
     for note in notes:
         print(f"  note: {note}")
     return 0
+
+
+def format_line(line: Line, value: float) -> str:
+    """Return one figure with its label, unit and goal."""
+    number, goal = _format_number(value), _format_goal(line, value)
+    return f"  {line.text:<52} {number:>10} {line.unit:<9} {goal}"
 
 
 def percentile(values: Sequence[float], share: float) -> float:
