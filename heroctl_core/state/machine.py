@@ -37,6 +37,7 @@ from .outcome import Applied, Outcome, Rejected, Stale, Stamp
 from .requests import RequestTable
 from .rows import BACKUPS, KINDS, NOT_ARCHIVED, Lease, RuleViolation, StateRows
 from .rules import RULES
+from .sharing import share_with_live_table
 from .staged_changes import CALL, STAGED_CHANGES
 from .table_view import TableView
 from .tables import STAGED, Table
@@ -601,7 +602,10 @@ def _load_rows(
         table_name = kind.removeprefix(STAGED)
         if table_name not in _BUILTIN_TABLES and not is_extension(table_name):
             raise ValueError(f"section {kind} is not known to this release")
-        rows.bulk_load(kind, map(itemgetter(1, 2), table_rows), fingerprints.get(kind))
+        records: Iterable[tuple[str, bytes]] = map(itemgetter(1, 2), table_rows)
+        if kind != table_name:  # This Raft snapshot was taken during an online restore.
+            records = share_with_live_table(kind, records, rows.tables)
+        rows.bulk_load(kind, records, fingerprints.get(kind))
     for kind, version in (versions or {}).items():
         if kind in rows.tables:
             rows.tables[kind].version = version

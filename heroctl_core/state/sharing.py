@@ -14,7 +14,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from .table_view import TableView, build_sorted_key_caches, part_index_for_key
-from .tables import STAGED
+from .tables import STAGED, Table
 
 _Records = Iterable[tuple[str, bytes]]
 
@@ -29,6 +29,18 @@ def share_records(kind: str, records: _Records, held: Mapping[str, TableView]) -
         if table is not None and table.count:
             records = _replace_equal_records(records, table)
     return records
+
+
+def share_with_live_table(kind: str, records: _Records, tables: Mapping[str, Table]) -> _Records:
+    """Return the records of the staged table `kind`, using the equal objects of the live table.
+
+    Rows that a restore does not change then stay where they are. Python rarely returns the memory
+    of small objects, so replacing them with equal copies would leave the process a state larger.
+    """
+    name = kind.removeprefix(STAGED)
+    if (live := tables.get(name)) is None:
+        return records
+    return _replace_equal_records(records, live.current_rows())
 
 
 def share_rows(

@@ -29,7 +29,7 @@ from .rows import (
     require_bytes,
     require_text,
 )
-from .sharing import share_records
+from .sharing import share_records, share_with_live_table
 from .table_view import TableView
 from .tables import STAGED, Table
 
@@ -186,7 +186,8 @@ def _add_rows_to_staged_table(
         )
     # The node that sends the rows would otherwise hold them twice, next to the old state.
     archive_tables = rows.offered_tables.get(restore, {})
-    table.bulk_load(share_records(kind, ((key, row) for key, row in records), archive_tables))
+    shared = share_records(kind, ((key, row) for key, row in records), archive_tables)
+    table.bulk_load(share_with_live_table(table.kind, shared, rows.tables))
     rows.tables[STAGED + kind] = table
 
 

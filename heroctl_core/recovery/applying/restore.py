@@ -52,8 +52,8 @@ def make_archive_source(
 ) -> RestoreSource:
     """Return a restore source that reads an archive, shown to the operator as `name`."""
 
-    def read_archive(_: TargetState) -> tuple[ArchiveFacts, ArchiveContent]:
-        content, outline = read_content(archive, keys), archive.outline
+    def read_archive(stored: TargetState) -> tuple[ArchiveFacts, ArchiveContent]:
+        content, outline = read_content(archive, keys, stored.view), archive.outline
         facts = ArchiveFacts(
             name,
             outline.sha256,

@@ -29,6 +29,7 @@ from ...state.requests import RequestTable
 from ...state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
 from ...state.secrets import KEYRING_KEY, list_ciphertexts
 from ...state.shared_config import SHARED_CONFIG_KEY
+from ...state.sharing import share_rows
 from ...state.tables import FINGERPRINT_MASK, STAGED, row_digest, sum_row_digests
 from ...state.versions import HISTORY
 from ..facts import METRICS, ROW_OUTCOMES, Loss
@@ -54,8 +55,12 @@ class ArchiveContent:
     audit_head: bytes
 
 
-def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> ArchiveContent:
+def read_content(
+    archive: ArchiveReader, keys: Sequence[BackupKey], held: View | None = None
+) -> ArchiveContent:
     """Decode and verify a whole archive in one pass, returning nothing from a damaged one.
+
+    Rows that equal those of `held` use no further memory.
 
     Raises:
         WrongKey: The archive is unencrypted and none of `keys` unwraps its keyring.
@@ -73,6 +78,8 @@ def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> ArchiveCo
     versions = {
         section.name: section.schema_version for section in sections if section.is_extension
     }
+    if held is not None:
+        rows = share_rows(rows, held.tables)
     view = load_view(rows, head.revision, head.epoch, head.time_ms, versions)
     fingerprints = {name: view.fingerprint(name) for name in names if name in view.tables}
     archive.verify_fingerprints(

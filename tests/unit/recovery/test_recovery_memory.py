@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from stopped_nodes import KEY, T0, StoppedNode
+from stopped_nodes import KEY, T0, StoppedNode, job
 
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.codec import pack, pack_canonical
@@ -25,8 +25,9 @@ from heroctl_core.state.machine import StateMachine
 ROWS = 40_000
 ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.
 MB = 1_000_000
-# The fixed overhead by the number of states. With two, the old one is also saved and read back.
-BUFFERS_MB = {1: 20, 2: 45}
+# The fixed overhead of a restore into an empty directory, and of one in place. The second also
+# saves the old state and reads it back.
+BUFFERS_MB = (20, 45)
 # Free-threaded Python has larger objects, and its allocator gives memory back later.
 AS_OBJECTS = 1.5 if sysconfig.get_config_var("Py_GIL_DISABLED") else 1.3
 STAMP = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
@@ -75,11 +76,9 @@ def test_archive_is_never_fully_in_memory(tmp_path: Path) -> None:
     state_mb = large.stat().st_size / MB
     assert state_mb > 40
     idle_mb = peak_mb(make_archive(tmp_path / "tiny", 1), tmp_path / "idle")
-    for states in (1, 2):
+    for buffers_mb in BUFFERS_MB:  # In place, the two equal states share their rows.
         extra_mb = peak_mb(large, tmp_path / "data") - idle_mb
-        assert (
-            states * state_mb * 0.8 < extra_mb < states * state_mb * AS_OBJECTS + BUFFERS_MB[states]
-        )
+        assert state_mb * 0.8 < extra_mb < state_mb * AS_OBJECTS + buffers_mb
 
 
 def test_offline_restore_drops_the_rows_of_an_interrupted_online_restore(
@@ -101,3 +100,14 @@ def test_replay_can_be_compared_with_a_snapshot_without_a_second_state(
     assert read_snapshot_fingerprints(archive, [KEY]) == state.fingerprints()
     other = load_snapshot_for_replay(archive, [KEY], state)
     assert other.tables["jobs"].get("web") is state.tables["jobs"].get("web")
+
+
+def test_archive_shares_the_rows_that_the_target_already_has(
+    node: StoppedNode, tmp_path: Path
+) -> None:
+    archive = node.save(tmp_path / "snap")
+    node.write(job("web", 2))
+    with open_restore(archive, node.local(), RestoreOptions(), probe=lambda _: []) as prepared:
+        restored, stored = prepared.content.view, prepared.stored.view
+        assert restored.get("jobs", "db") is stored.get("jobs", "db")
+        assert restored.get("jobs", "web") != stored.get("jobs", "web")

@@ -232,3 +232,16 @@ def test_replaced_state_is_captured_on_request() -> None:
     stage(machine, view)
     assert isinstance(apply(machine, commit(view)), Applied)
     assert machine.take_replaced_view("r") is None, "nobody awaited this one"
+
+
+def test_staged_rows_share_the_memory_of_equal_live_rows_also_after_a_restart() -> None:
+    machine = make_machine(job("a"), job("b"))
+    rows = [["a", machine.get("jobs", "a")], ["b", machine.get("jobs", "a")]]
+    apply(machine, StageRows("restore", "", []))
+    apply(machine, StageRows("restore", "jobs", rows))
+    restarted = StateMachine()
+    copies = [(kind, key, bytes(bytearray(row))) for kind, key, row in machine.view().rows()]
+    restarted.load(copies, revision=machine.revision, epoch=1, time_ms=T0)
+    for view in (machine.view(), restarted.view()):
+        assert view.get("staged-jobs", "a") is view.get("jobs", "a")
+        assert view.get("staged-jobs", "b") == view.get("jobs", "a") != view.get("jobs", "b")
