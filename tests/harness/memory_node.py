@@ -246,6 +246,7 @@ class MemoryNode(CatalogueParts):
             state_bytes=machine.size_bytes,
             state_limit_bytes=self._catalogue.writer.state_limit_bytes,
             memory_needed_bytes=estimate_needed_bytes(machine.size_bytes, machine._row_count),
+            memory_limit_bytes=8_000_000_000,
             exposed=self.acl.warnings(),
             alerts=self.alerts.current,
             channels=self.alerts.deliveries,

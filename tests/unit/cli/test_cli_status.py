@@ -156,7 +156,7 @@ def test_status_and_metrics_show_the_size_and_the_needed_memory(
     served.node.settings.put("large", "x" * 150_000)
     fields = parse_fields(cli("status").out)
     assert re.fullmatch(r"150\.\d kB of at most 2\.1 GB", fields["state size"])
-    assert fields["memory needed"].startswith("200.3 MB (the limit of ")
+    assert re.fullmatch(r"200\.3 MB \(\S+ has 8\.0 GB\)", fields["memory needed"])
     status = json.loads(cli("status", "-o", "json").out)
     state_bytes = status["state_bytes"]
     needed_bytes = 2 * (state_bytes + 300 * sum(1 for _ in served.node.view().rows())) + 200_000_000
@@ -164,7 +164,10 @@ def test_status_and_metrics_show_the_size_and_the_needed_memory(
     metrics = served.client().get("/metrics").body
     assert f"\nheroctl_state_bytes {state_bytes}\n" in metrics
     assert f"\nheroctl_memory_needed_bytes {needed_bytes}\n" in metrics
-    assert "heroctl_memory_limit_bytes" not in metrics
+    assert "\nheroctl_memory_limit_bytes 8000000000\n" in metrics
+    unknown = replace(served.node.status(), memory_limit_bytes=None)
+    assert describe_needed_memory(unknown.to_json()).endswith(" is unknown)")
+    assert "heroctl_memory_limit_bytes" not in render_exposition(unknown, {})
 
 
 def test_size_is_unknown_from_an_older_node_or_without_permission(served: ServedNode) -> None:
