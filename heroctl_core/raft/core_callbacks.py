@@ -6,6 +6,7 @@ They run on the engine thread, inside `RaftCore.tick` or `RaftCore.receive`. The
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from ..base import codec
@@ -14,11 +15,14 @@ from ..state.envelope import read_request_id
 from ..state.outcome import Stamp
 from . import guard
 from .apply_failure import explain_apply_failure
+from .log.unloading import REFERENCE_KIND, ReadPostponed
 
 if TYPE_CHECKING:
     from .node import RaftNode
 
 APPLY_SLICE_S: Final = 0.005
+
+_logger = logging.getLogger("heroctl.raft")
 
 
 class CoreCallbacks:
@@ -26,6 +30,7 @@ class CoreCallbacks:
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
+        self.is_read_postponed = False  # The next entry to apply could not be read from disk.
 
     def send_message(self, member_id: str, message: dict[str, Any]) -> None:
         """Translate a pysyncobj message into a frame for `member_id`."""
@@ -44,7 +49,12 @@ class CoreCallbacks:
             raise NodeFault(f"pysyncobj sent a message of unknown type {kind!r}")
 
     def apply_committed_entries(self) -> bool:
-        """Apply committed entries to the state machine for at most one time slice."""
+        """Apply committed entries to the state machine for at most one time slice.
+
+        Raises:
+            Damaged: An entry was damaged on disk before it was applied, so the node must stop.
+            StateDefect: An entry cannot be applied.
+        """
         node = self._node
         core, log, machine = node.core, node.log, node.machine
         first = log.entries[0][1]
@@ -54,6 +64,10 @@ class CoreCallbacks:
         while index < core.commit_index:
             index += 1
             data = log.entries[index - first][0]
+            if data[0] == REFERENCE_KIND:
+                if (stored := self._read_entry(index)) is None:
+                    break
+                data = stored
             if data[0] == guard.REGULAR:
                 try:
                     time_ms, commands = codec.unpack(memoryview(data)[1:])
@@ -74,6 +88,8 @@ class CoreCallbacks:
             elif data[0] == guard.CHECK:
                 node.divergence.record_own_fingerprints(index)
             core.applied_index = index
+            self.is_read_postponed = False
+            node.compaction.bytes_since_dump += len(data)
             now_s = node.clock.monotonic_s()
             if now_s > started_s + APPLY_SLICE_S:
                 break
@@ -84,6 +100,17 @@ class CoreCallbacks:
         node.completeness.update()
         node.reads.complete_applied_reads(core.applied_index)
         return False
+
+    def _read_entry(self, index: int) -> bytes | None:
+        """Read an entry's data from disk, or return None if that must be tried again later."""
+        try:
+            data = self._node.log.read_for_apply(index)
+        except ReadPostponed as error:
+            if not self.is_read_postponed:
+                _logger.warning("log index %d cannot be applied for now: %s", index, error)
+            self.is_read_postponed = True
+            return None
+        return data
 
     def batch_proposals(self) -> None:
         """Batch the pending proposals into one log entry (raft/node.py, step 4)."""
@@ -97,14 +124,13 @@ class CoreCallbacks:
         self._node.on_become_leader()
 
     def on_log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
-        """Update the membership and the log size after an append or truncation."""
+        """Update the membership after an append or truncation."""
         node = self._node
         if truncated:
             if node.configurations.truncate_from(index):
                 node.on_membership_changed()
             return
         assert data is not None
-        node.compaction.bytes_since_dump += len(data)
         if data[0] == guard.MEMBERSHIP:
             node.configurations.record_append(index, data[1:])
             node.on_membership_changed()

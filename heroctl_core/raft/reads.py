@@ -221,6 +221,11 @@ class Freshness:
     current_at_s: float = -math.inf
     _pending_notice: _CommitNotice | None = None  # A commit index that is not applied yet.
 
+    @property
+    def awaited_index(self) -> int:
+        """A leader's commit index that this node has yet to apply, or 0."""
+        return 0 if self._pending_notice is None else self._pending_notice.commit_index
+
     def record_leader_commit(self, term: int, commit_index: int, now_s: float) -> None:
         """Record that the leader of `term` reported `commit_index`."""
         # Track one at a time: under load, the latest commit index is always ahead.

@@ -48,7 +48,7 @@ class MemoryLog(LogState):
         self.entries.append((data, index, term))
         self._dirty = True
 
-    def unload_through(self, applied_index: int) -> None:
+    def unload_through(self, committed_index: int) -> None:
         """Do nothing; there is no disk from which the data could be read back."""
 
     def load(self, entries: list[Entry]) -> list[Entry]:

@@ -35,6 +35,7 @@ from heroctl_core.raft import guard
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.log.scan import scan_log
+from heroctl_core.raft.log.unloading import load_entries
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 
@@ -199,7 +200,8 @@ def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMach
             path, header = directory.generation_directory, directory.header
             return read_stored_state(path, header, include_uncommitted=True).machine
         machine = StateMachine()
-        for data, index, _ in scan_log(directory.generation_directory / "log").replay.known:
+        log_directory = directory.generation_directory / "log"
+        for data, index, _ in load_entries(log_directory, scan_log(log_directory).replay.known):
             if data[:1] != bytes([guard.REGULAR]):
                 continue
             time_ms, commands = unpack(memoryview(data)[1:])

@@ -46,7 +46,7 @@ class LogModel:
 
 
 def read_state(log: RaftLog) -> State:
-    (_, index, term), *rest = log.entries
+    (_, index, term), *rest = log.load(log.entries)
     return (index, term, {i: (data, t) for data, i, t in rest}, log.term, log.vote, log.dump)
 
 
@@ -70,7 +70,8 @@ class LogMachine(RuleBasedStateMachine):
     @rule(sizes=st.lists(st.sampled_from([0, 1, 100, 3000, 20_000]), min_size=1, max_size=4))
     def append(self, sizes: list[int]) -> None:
         for size in sizes:
-            index, data = self.model.last + 1, self.chance.randbytes(size)
+            index = self.model.last + 1
+            data = (b"\0" + self.chance.randbytes(size))[:size]  # The first byte is the kind.
             term = max(self.model.term, self.model.term_at(self.model.last))
             self.log.append(data, index, term)
             self.model.rows[index] = (data, term)

@@ -5,12 +5,14 @@ This module only reads, because the directory may be needed to investigate a fai
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from ...base import codec
 from ...base.formatting import format_count
-from ...errors import StateDefect
+from ...errors import LogFault, StateDefect
 from ...state.machine import StateMachine
 from ...state.outcome import Stamp
 from .. import guard
@@ -19,6 +21,7 @@ from ..dumps.writer import load_dump
 from ..log.records import DumpRef
 from ..log.replay import Entry
 from ..log.scan import scan_log
+from ..log.unloading import ReadPostponed, iter_loaded_entries, load_entries
 from ..members import membership
 from ..members.membership import Configuration
 from .header import Header
@@ -100,7 +103,7 @@ def read_state_until_failure(
         committed = last_index
     until = last_index if include_uncommitted else committed
     uncommitted, doubtful, unapplied = last_index - committed, 0, None
-    for data, index, _ in pending[: until - applied]:
+    for data, index, _ in _read_entries(directory, pending[: until - applied]):
         try:
             writes = _apply_entry(machine, data, index)
         except Exception as error:  # noqa: BLE001 - the caller reports it, whatever the cause
@@ -112,12 +115,21 @@ def read_state_until_failure(
         until = unapplied.first_index - 1
         uncommitted = max(0, until - committed)
         machine, _ = _load_initial_state(directory, header, replay.dump)
-        for data, index, _ in pending[: until - applied]:
+        for data, index, _ in _read_entries(directory, pending[: until - applied]):
             _apply_entry(machine, data, index)
     term = entries[until - first_index][2]
     return StoredState(
         machine, configuration, until, term, last_index, last_term, uncommitted, doubtful, unapplied
     )
+
+
+def _read_entries(directory: Path, entries: list[Entry]) -> Iterator[Entry]:
+    """Yield `entries` with their data, of which only a little is in memory at a time."""
+    log_directory = directory / "log"
+    try:
+        yield from iter_loaded_entries(entries, partial(load_entries, log_directory))
+    except ReadPostponed as error:
+        raise LogFault(f"cannot read the log in {log_directory}: {error.strerror}") from error
 
 
 def _load_initial_state(

@@ -19,7 +19,7 @@ from ...interpreter import is_process_shared
 from ...version import __version__
 from ..datadir.directory import DataDirectory
 from ..datadir.header import parse_header
-from ..log.unloading import ReadPostponed
+from ..log.unloading import ReadPostponed, iter_loaded_entries
 from ..members import compatibility
 from ..members.membership import CERTIFICATE_PREFIX, EMPTY, Candidate
 from ..members.reachability import Reachability
@@ -524,7 +524,8 @@ class GenerationActions:
         assert header is not None
         known = 0 if yielded else parse_header(peer.header).known_index
         try:
-            summary = summarize_abandoned_commands(node.log.load(node.log.entries), known)
+            entries = iter_loaded_entries(node.log.entries, node.log.load)
+            summary = summarize_abandoned_commands(entries, known)
         except (Damaged, ReadPostponed) as error:
             summary = f"its commands cannot be listed: {error}"
         number, restore_id = peer.lineage[-1]

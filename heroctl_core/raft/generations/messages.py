@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from ...base import codec
@@ -124,7 +124,7 @@ def describe_pending_join(departure: DepartureRecord) -> str:
     )
 
 
-def summarize_abandoned_commands(entries: Sequence[Entry], known_index: int) -> str:
+def summarize_abandoned_commands(entries: Iterable[Entry], known_index: int) -> str:
     """Summarize the commands after `known_index`, naming the last twenty.
 
     Returns "" if there are none. Some may never have been committed. The entries are quarantined

@@ -39,6 +39,14 @@ class Disk:
         while written < len(data):
             written += os.pwrite(fd, memoryview(data)[written:], offset + written)
 
+    def get_free_bytes(self, fd: int) -> int:
+        """Return the free space on the disk of an open file, or 0 if it is unknown."""
+        try:
+            status = os.fstatvfs(fd)
+        except OSError:
+            return 0
+        return status.f_bavail * status.f_frsize
+
     def sync_data(self, fd: int) -> None:
         portable.sync_data(fd)
 

@@ -21,7 +21,7 @@ from .records import DumpRef, LogCheckpoint
 from .replay import Entry, LogState
 from .scan import LogScan, scan_log
 from .segments import Segment, describe_lost_file
-from .unloading import EntryUnloader, has_unloaded_entry, load_entries
+from .unloading import EntryUnloader, has_unloaded_entry, load_entries, select_read_batch
 
 __all__ = ["DumpRef", "Entry", "RaftLog"]
 
@@ -56,11 +56,15 @@ class RaftLog(LogState):
         self._end = self._zeroed = scan.end  # Zero-filling was attempted up to `_zeroed`.
         self._opened = os.fstat(fd)
         self._file_bytes = self._opened.st_size
+        self.free_bytes = disk.get_free_bytes(fd)
         self._partial_write_end = (
             scan.end
         )  # How far a write that ran out of space may have reached.
         self._pending: list[bytes] = []
         self._unloader = EntryUnloader(self.entries)
+        # Uncommitted entries stay in memory, because no Raft snapshot can replace a damaged one.
+        self._unloader.load_from(directory, self.commit_index + 1)
+        self._read_ahead: dict[int, bytes] = {}  # The data of committed entries, by index.
         self._synced_checkpoint = scan.replay.build_checkpoint()
         self._failed: HeroctlError | None = None
 
@@ -111,13 +115,13 @@ class RaftLog(LogState):
             fd = disk.open(scan.segments[-1].path)
             try:
                 _repair_after_crash(disk, directory, scan, fd)
-            except OSError:
+                log = cls(directory, scan, fd, segment_bytes=segment_bytes, disk=disk)
+            except (OSError, HeroctlError):
                 disk.close(fd)
                 raise
         except OSError as error:
             text = (error.strerror or str(error)).lower()
             raise LogFault(f"cannot open the log in {directory}: {text}") from error
-        log = cls(directory, scan, fd, segment_bytes=segment_bytes, disk=disk)
         while log._delete_oldest_segment():
             disk.wait_for_deletion()
         return log
@@ -158,17 +162,32 @@ class RaftLog(LogState):
         self._pending += (records.encode_entry_head(index, term, len(data)), data)
         self._unloader.record_append(index, data, len(self._pending) - 1)
 
-    def unload_through(self, applied_index: int) -> None:
-        """Free the data of durable entries up to `applied_index`; `load` reads it back.
+    def unload_through(self, committed_index: int) -> None:
+        """Free the data of durable entries up to `committed_index`; `load` reads it back.
 
-        Small entries, and those that were read when the log was opened, stay in memory. So do all
-        entries while the log is damaged.
+        Small entries stay in memory. So do all entries while the log is damaged.
         """
         if self.damage is None:
-            self._unloader.unload_through(applied_index)
+            self._unloader.unload_through(committed_index)
+
+    def read_for_apply(self, index: int) -> bytes:
+        """Return the data of the committed entry at `index`, and read ahead for the next calls.
+
+        Unlike `load`, this reads a damaged log too, because the damage may be in an applied entry.
+
+        Raises:
+            Damaged: The data cannot be read back, so the entry can never be applied.
+            ReadPostponed: The process cannot open a file at the moment.
+        """
+        if index not in self._read_ahead:
+            batch = select_read_batch(self.entries, index - self.first_index)
+            committed = batch[: self.commit_index - index + 1]
+            loaded = load_entries(self._directory, committed)
+            self._read_ahead = {entry_index: data for data, entry_index, _ in loaded}
+        return self._read_ahead.pop(index)
 
     def load(self, entries: list[Entry]) -> list[Entry]:
-        """Return a slice of `self.entries` with the data that `unload_through` has freed.
+        """Return a slice of `self.entries` with the data that is only on disk.
 
         Raises:
             Damaged: The data cannot be read back. Until `repair` succeeds, the disk is not read
@@ -409,6 +428,7 @@ class RaftLog(LogState):
         fd = self._disk.open(path)
         self._disk.close(self._fd)
         self._fd, self._file_bytes, self._opened = fd, size, os.fstat(fd)
+        self.free_bytes = self._disk.get_free_bytes(fd)
         self._end = self._zeroed = self._partial_write_end = end
         self._segments.append(Segment(number, path, base.last_index))
         self._frame_number += 1 if content is None else 2

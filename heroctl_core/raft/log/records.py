@@ -72,8 +72,8 @@ def make_initial_checkpoint(
     return LogCheckpoint(index, term, index, term, term, None, index, dump)
 
 
-def iter_records(data: bytes, start: int, stop: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the (kind, body) of each record in `data[start:stop]`.
+def iter_records(data: bytes, start: int, stop: int) -> Iterator[tuple[int, int, int]]:
+    """Yield the kind of each record in `data[start:stop]`, and where its body starts and stops.
 
     Raises:
         ValueError: The records do not fill the range exactly.
@@ -86,7 +86,7 @@ def iter_records(data: bytes, start: int, stop: int) -> Iterator[tuple[int, byte
         position += _RECORD.size
         if position + length > stop:
             raise ValueError("a record extends beyond its frame")
-        yield kind, data[position : position + length]
+        yield kind, position, position + length
         position += length
 
 
@@ -95,12 +95,12 @@ def encode_entry_head(index: int, term: int, size_bytes: int) -> bytes:
     return _ENTRY.pack(ENTRY, size_bytes + _U64_PAIR.size, index, term)
 
 
-def decode_entry(body: bytes) -> tuple[bytes, int, int]:
-    """Decode an entry record into (data, index, term)."""
-    if len(body) < _U64_PAIR.size:
+def decode_entry(data: bytes, start: int, stop: int) -> tuple[bytes, int, int]:
+    """Decode the body of an entry record, `data[start:stop]`, into (data, index, term)."""
+    if stop - start < _U64_PAIR.size:
         raise ValueError("an entry record is too short")
-    index, term = _U64_PAIR.unpack_from(body)
-    return body[_U64_PAIR.size :], index, term
+    index, term = _U64_PAIR.unpack_from(data, start)
+    return data[start + _U64_PAIR.size : stop], index, term
 
 
 def _encode_record(kind: int, body: bytes) -> bytes:
@@ -198,8 +198,8 @@ def _unpack_dump_ref(value: object) -> DumpRef:
     return DumpRef(int(index), int(term), str(sha256), str(name))
 
 
-@dataclass(frozen=True, slots=True)
-class LogFrame:
+# This is a named tuple because a start builds one for every frame of the log.
+class LogFrame(NamedTuple):
     """A complete frame. Its payload is `data[start:stop]`; the next frame starts at `end`."""
 
     number: int

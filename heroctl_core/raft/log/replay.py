@@ -7,6 +7,8 @@ module is pure.
 
 from __future__ import annotations
 
+import math
+
 from . import records
 from .records import DumpRef, LogCheckpoint
 
@@ -48,10 +50,8 @@ class LogReplay:
         return [(ANCHOR_DATA, *self.anchor), *self.known[max(skip, 0) :]]
 
     def apply_record(self, kind: int, body: bytes) -> None:
-        """Apply one log record."""
-        if kind == records.ENTRY:
-            self._replay_append(*records.decode_entry(body))
-        elif kind == records.COMMIT:
+        """Apply one log record other than an entry."""
+        if kind == records.COMMIT:
             # Never decrease it: the frame of an install ends with the replaced log's commit index.
             self.commit_index = max(self.commit_index, records.decode_commit(body))
         elif kind == records.TERM:
@@ -65,7 +65,8 @@ class LogReplay:
         else:
             raise ValueError(f"unknown record kind {kind}")
 
-    def _replay_append(self, data: bytes, index: int, term: int) -> None:
+    def append_entry(self, data: bytes, index: int, term: int) -> None:
+        """Apply an entry record. `data` may be a reference to the disk."""
         last_index, last_term = self.last
         if index != last_index + 1:
             raise ValueError(
@@ -112,8 +113,8 @@ class LogState:
     """The in-memory log: entries, term, vote, commit index and current Raft snapshot.
 
     `entries[0]` is the anchor, a placeholder without data for everything up to its index. `entries`
-    remains the same list object for the lifetime of the log. The data of an applied entry may be a
-    reference to the disk, which `RaftLog.load` resolves. `damage` says why that has failed.
+    remains the same list object for the lifetime of the log. The data of a committed entry may be
+    a reference to the disk, which `RaftLog.load` resolves. `damage` says why that has failed.
     """
 
     def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:
@@ -125,6 +126,7 @@ class LogState:
         self.commit_index: int = max(lowest, min(base.commit_index, entries[-1][1]))
         self.synced_index: int = entries[-1][1]
         self.damage: str | None = None
+        self.free_bytes: float = math.inf  # On the disk, when the newest segment was opened.
 
     @property
     def first_index(self) -> int:

@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import Final, cast
 
 from ...errors import LogFault, NotAnArchive
+from ..guard import REGULAR
 from . import records, segments
 from .records import LogCheckpoint, LogFrame
 from .replay import LogReplay
 from .segments import Segment
+from .unloading import MIN_UNLOADED_BYTES, make_reference
 
 _ZEROS: Final = bytes(64 * 1024)
 _NAME: Final = re.compile(r"([0-9]{16})\.segment(\.new)?")
@@ -36,6 +38,9 @@ class LogScan:
 
 def scan_log(directory: Path) -> LogScan:
     """Read and verify every segment of the log in `directory`.
+
+    Large entries with commands are returned as references to the disk, which `load_entries`
+    resolves. Otherwise a start would need memory for the whole log, which a running node does not.
 
     Raises:
         Damaged: The log is corrupt.
@@ -82,27 +87,40 @@ def _find_latest_contiguous_segments(
     return run, leftovers
 
 
-def _read_sparse_file(path: Path) -> tuple[bytes, int]:
-    """Return a file's content, and its length without trailing zeros.
+class _SegmentBuffer:
+    """Holds the content of one segment file at a time.
 
     A segment is preallocated, so it is often mostly zeros, and blocks of zeros occupy no memory in
     the buffer. It is an anonymous mapping, because malloc keeps a freed block of this size for the
-    life of the process. The file itself is not mapped, because a read error would then kill the
-    process.
+    life of the process. It is reused, because touching new pages takes longer than reading the
+    file. The file itself is not mapped, because a read error would then kill the process.
     """
-    with path.open("rb") as file:
-        size_bytes = os.fstat(file.fileno()).st_size
-        if not size_bytes:
-            return b"", 0
-        buffer = mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY)
-        last_start, last_block = 0, b""
-        for start in range(0, size_bytes, len(_ZEROS)):
-            block = file.read(min(len(_ZEROS), size_bytes - start))
-            if not _ZEROS.startswith(block):
-                buffer[start : start + len(block)] = block
-                last_start, last_block = start, block
-    data = cast("bytes", buffer)  # The scanner only slices, searches and unpacks it.
-    return data, last_start + len(last_block.rstrip(b"\0"))
+
+    def __init__(self) -> None:
+        self._mapping: mmap.mmap | None = None
+        self._used_bytes = 0  # The mapping has only zeros after this offset.
+
+    def read_file(self, path: Path) -> tuple[bytes, int]:
+        """Return a file's content, valid until the next call, and its length without end zeros."""
+        with path.open("rb") as file:
+            size_bytes = os.fstat(file.fileno()).st_size
+            if not size_bytes:
+                return b"", 0
+            if self._mapping is None or len(self._mapping) != size_bytes:
+                self._mapping = mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY)
+                self._used_bytes = 0
+            last_start, last_block = 0, b""
+            for start in range(0, size_bytes, len(_ZEROS)):
+                block_bytes = min(len(_ZEROS), size_bytes - start)
+                block = file.read(block_bytes).ljust(block_bytes, b"\0")  # The file may shrink.
+                has_data = not _ZEROS.startswith(block)
+                if has_data or start < self._used_bytes:
+                    self._mapping[start : start + block_bytes] = block
+                if has_data:
+                    last_start, last_block = start, block
+        self._used_bytes = last_start + len(last_block.rstrip(b"\0"))
+        data = cast("bytes", self._mapping)  # The scanner only slices, searches and unpacks it.
+        return data, self._used_bytes
 
 
 class _SegmentScanner:
@@ -111,6 +129,7 @@ class _SegmentScanner:
     def __init__(self) -> None:
         # The first segment's checkpoint replaces this.
         self._replay = LogReplay(LogCheckpoint(0, 0, 0, 0, 0, None, 0, None))
+        self._buffer = _SegmentBuffer()
         self._log_id = b""
         self._salt = 0
         self._number = 0
@@ -120,7 +139,7 @@ class _SegmentScanner:
         self._segments: list[Segment] = []
 
     def read_segment(self, segment: Segment, *, is_last: bool) -> None:
-        data, written_bytes = _read_sparse_file(segment.path)
+        data, written_bytes = self._buffer.read_file(segment.path)
         log_id, number = segments.decode_preamble(segment.path, data)
         if number != segment.number or (self._segments and log_id != self._log_id):
             raise NotAnArchive(
@@ -158,22 +177,31 @@ class _SegmentScanner:
         return True
 
     def _read_checkpoint(self, data: bytes, frame: LogFrame) -> None:
-        (kind, body), *more = records.iter_records(data, frame.start, frame.stop)
+        (kind, start, stop), *more = records.iter_records(data, frame.start, frame.stop)
         if kind != records.CHECKPOINT or more:
             raise ValueError("the first frame must contain only the checkpoint record")
-        base = records.decode_checkpoint(body)
+        base = records.decode_checkpoint(data[start:stop])
         if not self._segments:
             self._replay = LogReplay(base)
         elif base != self._replay.build_checkpoint():
             raise ValueError("the checkpoint record does not match the previous segments")
 
     def _replay_frame_records(self, data: bytes, frame: LogFrame) -> None:
-        for kind, body in records.iter_records(data, frame.start, frame.stop):
-            self._replay.apply_record(kind, body)
+        for kind, start, stop in records.iter_records(data, frame.start, frame.stop):
+            if kind == records.ENTRY:
+                self._replay_entry(data, start, stop)
+                continue
+            self._replay.apply_record(kind, data[start:stop])
             if kind in (records.TRUNCATE, records.INSTALL):
                 bound = self._replay.last[0] if kind == records.TRUNCATE else 0
                 for segment in self._segments:
                     segment.last_index = min(segment.last_index, bound)
+
+    def _replay_entry(self, data: bytes, start: int, stop: int) -> None:
+        content, index, term = records.decode_entry(data, start, stop)
+        if len(content) >= MIN_UNLOADED_BYTES and content[0] == REGULAR:
+            content = make_reference(content, self._segments[-1].number, stop - len(content))
+        self._replay.append_entry(content, index, term)
 
     def _measure_torn_tail(
         self, segment: Segment, data: bytes, written_bytes: int, *, is_last: bool

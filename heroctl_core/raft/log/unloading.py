@@ -1,6 +1,7 @@
-"""Drop the data of applied log entries from memory, and read it back from the segment files.
+"""Keep the data of committed log entries out of memory, and read it back from the segment files.
 
-An applied entry is rarely needed again: mainly when a follower has fallen behind. Its data is
+An applied entry is rarely needed again: mainly when a follower has fallen behind. And the entries
+that a starting or lagging node has yet to apply can be much larger than its state. Their data is
 replaced by a short reference to the bytes on disk. A reference starts with a byte that is not a
 kind of entry, so a follower would reject one that was sent by mistake.
 
@@ -14,17 +15,22 @@ from __future__ import annotations
 import os
 import struct
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import accumulate, groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
+from ... import limits
 from ...base.file_limit import EXHAUSTED
 from . import segments
 from .replay import Entry
 
 MIN_UNLOADED_BYTES: Final = 256  # Unloading a smaller entry would save almost nothing.
-_REFERENCE_KIND: Final = 0xFF
+READ_AHEAD_BYTES: Final = 256 * limits.KIB
+_READ_AHEAD_ENTRIES: Final = 256
+REFERENCE_KIND: Final = 0xFF
+_REFERENCE_PREFIX: Final = bytes([REFERENCE_KIND])
 _REFERENCE: Final = struct.Struct(">BQQIq")  # kind, segment number, offset, size, checksum
 
 
@@ -53,6 +59,16 @@ class EntryUnloader:
             self._synced += [(index, segment_number, offsets[at]) for index, at in self._unsynced]
             self._unsynced.clear()
 
+    def load_from(self, directory: Path, first_index: int) -> None:
+        """Load the entries from `first_index` onward of a log that was just opened."""
+        start = first_index - self._entries[0][1]
+        stored = self._entries[start:]
+        self._entries[start:] = load_entries(directory, stored)
+        for data, index, _ in stored:
+            if data[:1] == _REFERENCE_PREFIX:
+                _, number, offset, _, _ = _REFERENCE.unpack(data)
+                self._synced.append((index, number, offset))
+
     def forget_from(self, index: int) -> None:
         """Forget the locations of the entries from `index` onward, which were deleted."""
         for locations in (self._unsynced, self._synced):
@@ -66,18 +82,43 @@ class EntryUnloader:
             position = index - self._entries[0][1]
             if position > 0:  # Otherwise the entry was compacted away.
                 data, _, term = self._entries[position]
-                reference = _REFERENCE.pack(_REFERENCE_KIND, number, offset, len(data), hash(data))
-                self._entries[position] = (reference, index, term)
+                self._entries[position] = (make_reference(data, number, offset), index, term)
+
+
+def make_reference(data: bytes, segment_number: int, offset: int) -> bytes:
+    """Return the reference to an entry's `data`, which is stored at `offset` in a segment."""
+    return _REFERENCE.pack(REFERENCE_KIND, segment_number, offset, len(data), hash(data))
 
 
 def has_unloaded_entry(entries: list[Entry]) -> bool:
     """Return whether the data of any of `entries` is only on disk."""
-    return any(data[0] == _REFERENCE_KIND for data, _, _ in entries)
+    return any(data[:1] == _REFERENCE_PREFIX for data, _, _ in entries)
 
 
 def get_data_size(data: bytes) -> int:
     """Return the size in bytes of an entry's data, whether or not it is in memory."""
-    return _REFERENCE.unpack(data)[3] if data[0] == _REFERENCE_KIND else len(data)
+    return _REFERENCE.unpack(data)[3] if data[:1] == _REFERENCE_PREFIX else len(data)
+
+
+def select_read_batch(entries: list[Entry], start: int) -> list[Entry]:
+    """Return the entries from position `start` to read together, which are at least one."""
+    batch = entries[start : start + _READ_AHEAD_ENTRIES]
+    size_bytes = 0
+    for count, (data, _, _) in enumerate(batch, 1):
+        size_bytes += get_data_size(data)
+        if size_bytes >= READ_AHEAD_BYTES:
+            return batch[:count]
+    return batch
+
+
+def iter_loaded_entries(
+    entries: list[Entry], load: Callable[[list[Entry]], list[Entry]]
+) -> Iterator[Entry]:
+    """Yield consecutive `entries` with their data, passing only a few at a time to `load`."""
+    start = 0
+    while batch := select_read_batch(entries, start):
+        yield from load(batch)
+        start += len(batch)
 
 
 def load_entries(directory: Path, entries: list[Entry]) -> list[Entry]:
@@ -88,23 +129,26 @@ def load_entries(directory: Path, entries: list[Entry]) -> list[Entry]:
         ReadPostponed: The process cannot open a file at the moment.
         Damaged: The data on disk has changed, or the disk cannot read it.
     """
-    references = [_REFERENCE.unpack(data) for data, _, _ in entries if data[0] == _REFERENCE_KIND]
+    references = [
+        _REFERENCE.unpack(data) for data, _, _ in entries if data[:1] == _REFERENCE_PREFIX
+    ]
     if not references:
         return entries
     loaded = _read_referenced_data(directory, references)
     return [
-        (next(loaded) if data[0] == _REFERENCE_KIND else data, index, term)
+        (next(loaded) if data[:1] == _REFERENCE_PREFIX else data, index, term)
         for data, index, term in entries
     ]
 
 
 def _read_referenced_data(directory: Path, references: list[tuple[int, ...]]) -> Iterator[bytes]:
-    for number, group in groupby(references, lambda reference: reference[1]):
+    for number, group in groupby(references, itemgetter(1)):
         path = directory / segments.make_segment_name(number)
-        locations = [reference[2:] for reference in group]
-        (start, _, _), (last_offset, last_size, _) = locations[0], locations[-1]
+        locations = list(group)
+        _, _, start, _, _ = locations[0]
+        _, _, last_offset, last_size, _ = locations[-1]
         content = _read_range(path, start, last_offset + last_size - start)
-        for offset, size, checksum in locations:
+        for _, _, offset, size, checksum in locations:
             data = content[offset - start : offset - start + size]
             if hash(data) != checksum:
                 raise segments.make_damaged_error(path, offset, "an entry has changed on disk")

@@ -11,7 +11,7 @@ from heroctl_core.raft.log.records import DumpRef
 
 
 def data_of(index: int) -> bytes:
-    return random.Random(index).randbytes(index * 37 % 3000)
+    return b"\0" + random.Random(index).randbytes(index * 37 % 3000)
 
 
 def main(folder: Path, seed: int) -> None:

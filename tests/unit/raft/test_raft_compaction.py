@@ -108,6 +108,7 @@ def test_leader_keeps_its_log_while_a_follower_loads_a_snapshot(
 
     leader.machine.apply = slow  # type: ignore[method-assign]
     monkeypatch.setattr(SimulatedDumps, "start_load", load)
+    bench.run(5.0, cut="c")  # The leader now considers c to be down.
     for number in range(8):
         bench.write("a", number)
         bench.run(0.05, cut="c")

@@ -20,7 +20,7 @@ ROUNDS = 20
 
 
 def data_of(index: int) -> bytes:
-    return random.Random(index).randbytes(index * 37 % 3000)
+    return b"\0" + random.Random(index).randbytes(index * 37 % 3000)
 
 
 def run_and_kill(folder: Path, seed: int, lines: int) -> list[list[str]]:
@@ -57,7 +57,7 @@ def test_synced_entries_and_term_survive_repeated_sigkill(tmp_path: Path) -> Non
                 assert log.dump is not None
                 assert log.dump.index >= int(index)
         assert log.vote == f"{seed:032x}"
-        for data, at, _ in log.entries[1:]:
+        for data, at, _ in log.load(log.entries[1:]):
             assert data == data_of(at)
         assert log.commit_index <= log.last_index
         log.close()

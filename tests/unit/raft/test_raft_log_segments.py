@@ -48,7 +48,7 @@ def test_compaction_keeps_exactly_the_needed_segments(tmp_path: Path, keep_from:
     log.compact(dump_at(log, 8), keep_from)
     log.close()
     again = reopened(folder)
-    assert again.entries == log.entries
+    assert again.load(again.entries) == log.entries
     assert numbers(folder) == list(range(keep_from, 8))
 
 
