@@ -93,23 +93,26 @@ def move_new_rows_last(
     """Reorder a transaction whose new rows fit only after its deletions, or return it unchanged.
 
     The state machine checks the row limit at each new row. Operations with an ingress route keep
-    their order, because the route depends on the jobs that exist at that point.
+    their order, because the route depends on the jobs that exist at that point. So do those that
+    cannot fit in any order, because the rejection identifies an operation by its position.
     """
     new: list[Operation] = []
     others: list[Operation] = []
+    deleted_rows = 0
     for operation in operations:
         kind, body = operation
         if kind in _ROUTE_KINDS:
             return operations
         command = COMMANDS.get(kind)
-        is_new = (
-            command is not None
-            and command in _TABLES
-            and not issubclass(command, Deletion)
-            and get_row(_TABLES[command], body[0]) is None
-        )
+        is_new = False
+        if command is not None and command in _TABLES:
+            exists = get_row(_TABLES[command], body[0]) is not None
+            if issubclass(command, Deletion):
+                deleted_rows += int(exists)
+            else:
+                is_new = not exists
         (new if is_new else others).append(operation)
-    return others + new if len(new) > free_rows else operations
+    return others + new if free_rows < len(new) <= free_rows + deleted_rows else operations
 
 
 def _is_own_write(command: type[Command], name: str, *, exists: bool) -> bool:

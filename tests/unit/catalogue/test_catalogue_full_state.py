@@ -100,6 +100,16 @@ def test_writes_that_grow_the_state_are_refused_before_the_log(
     assert replicator.machine.audit.head() == audit_head
 
 
+def test_transaction_that_cannot_fit_is_rejected_with_its_own_numbering(
+    filled: Catalogue, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`heroctl apply` uses the number to name the file that caused an error."""
+    monkeypatch.setattr(limits, "ROWS", replicator.machine._row_count)
+    settings = filled.settings
+    with pytest.raises(TooLarge, match="operation 1: "):
+        filled.transaction([settings.put_command("new", 1), settings.put_command("old", 1)])
+
+
 def test_full_cluster_can_still_drain_a_machine(filled: Catalogue) -> None:
     filled.writer.max_state_bytes = 1
     filled.settings.put("heroctl/drains/m1", {})
