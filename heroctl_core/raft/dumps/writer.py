@@ -6,15 +6,15 @@ before it gets its final name, and again before its state is used.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from ...base.background_hash import BackgroundSha256
 from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
 from ...errors import Damaged, StateDefect
 from ...interpreter import yield_gil
@@ -24,7 +24,7 @@ from ...state.tables import FINGERPRINT_MASK, sum_row_digests
 from ..interface import Lineage
 from ..log.records import DumpRef
 from ..log.segments import CORRUPTION_HINT
-from .format import FRAME_BYTES, DumpHeader, DumpReader, Pause, encode_dump
+from .format import FRAME_BYTES, DumpHeader, DumpReader, Pause, Read, encode_dump
 
 SUFFIX: Final = ".dump"
 _NAME: Final = re.compile(r"[0-9]+-[0-9a-z]{1,8}-[0-9]+-[0-9]+\.dump")
@@ -82,8 +82,8 @@ def write_dump(
         {kind: view.fingerprint(kind) for kind in view.kinds},
         view.versions,
     )
-    digest = hashlib.sha256()
-    with AtomicFile(directory / make_dump_name(lineage, index, term)) as file:
+    path = directory / make_dump_name(lineage, index, term)
+    with closing(BackgroundSha256()) as digest, AtomicFile(path) as file:
         for chunk in encode_dump(header, state, pause):
             digest.update(chunk)
             file.write(chunk)
@@ -114,8 +114,7 @@ def load_dump(
         Damaged: The snapshot does not match `ref`, `lineage` or its own header.
     """
     path = directory / ref.name
-    with _open_dump_file(path) as fd:
-        reader = _open_verified_reader(fd, path, ref, lineage, pause)
+    with _open_dump_file(path) as fd, _read_and_hash(fd, path, ref, lineage, pause) as reader:
         header, machine = reader.header, StateMachine()
         rows = reader.iter_rows()
         try:
@@ -159,15 +158,30 @@ def _open_dump_file(path: Path) -> Iterator[int]:
         os.close(fd)
 
 
-def _open_verified_reader(
+@contextmanager
+def _read_and_hash(
     fd: int, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause
+) -> Iterator[DumpReader]:
+    """Yield a reader positioned after the header, and verify the file's hash after the block.
+
+    Nothing that was read may be used before the block has ended. A wrong hash replaces any error
+    of the block, because damaged content can fail in any way.
+    """
+    with closing(BackgroundSha256()) as digest:
+        read = _HashingReader(fd, path, digest)
+        try:
+            yield _open_reader(read, path, ref, lineage, pause)
+        except Exception:
+            read.verify_hash(ref, pause)
+            raise
+        read.verify_hash(ref, pause)
+
+
+def _open_reader(
+    read: Read, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause
 ) -> DumpReader:
-    """Verify that the file matches `ref` and return a reader positioned after the header."""
-    sha256 = _compute_file_sha256(fd, path, pause)
-    if sha256 != ref.sha256:
-        detail = f"its sha256 is {sha256[:16]}..., the log says {ref.sha256[:16]}..."
-        raise Damaged(f"{path}: {detail}", hint=CORRUPTION_HINT)
-    reader = DumpReader(_DescriptorReader(fd, path), str(path), pause)
+    """Return a reader positioned after the header, which must match `ref` and `lineage`."""
+    reader = DumpReader(read, str(path), pause)
     header = reader.header
     if (header.index, header.term) != (ref.index, ref.term):
         detail = f"it has index {header.index} term {header.term}"
@@ -184,15 +198,15 @@ def _verify_written_dump(
     fd: int, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause, *, rehash: bool
 ) -> None:
     """Read the whole snapshot back and raise Damaged if it differs from what was written."""
-    reader = _open_verified_reader(fd, path, ref, lineage, pause)
-    reader.skip_to_rows()
-    expected = reader.header.fingerprints
-    actual = {kind: (0, 0 if rehash else expected[kind]) for kind in reader.header.counts}
-    for kind, rows in reader.iter_row_batches():
-        count, total = actual.get(kind, (0, 0))
-        if rehash:
-            total = (total + sum_row_digests(kind, rows)) & FINGERPRINT_MASK
-        actual[kind] = count + len(rows), total
+    with _read_and_hash(fd, path, ref, lineage, pause) as reader:
+        reader.skip_to_rows()
+        expected = reader.header.fingerprints
+        actual = {kind: (0, 0 if rehash else expected[kind]) for kind in reader.header.counts}
+        for kind, rows in reader.iter_row_batches():
+            count, total = actual.get(kind, (0, 0))
+            if rehash:
+                total = (total + sum_row_digests(kind, rows)) & FINGERPRINT_MASK
+            actual[kind] = count + len(rows), total
     _check_rows_match_header(path, reader.header, actual)
 
 
@@ -207,22 +221,23 @@ def _check_rows_match_header(
             raise Damaged(f"{path}: the fingerprint of {kind} does not match", hint=CORRUPTION_HINT)
 
 
-def _compute_file_sha256(fd: int, path: Path, pause: Pause) -> str:
-    digest = hashlib.sha256()
-    read = _DescriptorReader(fd, path)
-    while data := read(FRAME_BYTES):
-        digest.update(data)
-        pause()
-    return digest.hexdigest()
+class _HashingReader:
+    """Reads a descriptor from the start, independently of its file position, and hashes it."""
 
-
-class _DescriptorReader:
-    """Reads a descriptor from the start, independently of its file position."""
-
-    def __init__(self, fd: int, path: Path) -> None:
+    def __init__(self, fd: int, path: Path, digest: BackgroundSha256) -> None:
         self._fd = fd
         self._path = path
+        self._digest = digest
         self._offset = 0
+
+    def verify_hash(self, ref: DumpRef, pause: Pause) -> None:
+        """Read the rest of the file, and raise Damaged unless it has the hash in `ref`."""
+        while self(FRAME_BYTES):
+            pause()
+        sha256 = self._digest.hexdigest()
+        if sha256 != ref.sha256:
+            detail = f"its sha256 is {sha256[:16]}..., the log says {ref.sha256[:16]}..."
+            raise Damaged(f"{self._path}: {detail}", hint=CORRUPTION_HINT)
 
     def __call__(self, length: int) -> bytes:
         chunks: list[bytes] = []
@@ -233,6 +248,7 @@ class _DescriptorReader:
                 raise Damaged(f"{self._path}: {error.strerror}", hint=CORRUPTION_HINT) from error
             if not data:
                 break
+            self._digest.update(data)
             chunks.append(data)
             self._offset += len(data)
             length -= len(data)

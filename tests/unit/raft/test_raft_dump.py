@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import hashlib
 import os
+import threading
 import tracemalloc
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from heroctl_core import limits
+from heroctl_core.base import background_hash
 from heroctl_core.errors import Damaged, FileFault, UnsupportedVersion
 from heroctl_core.raft.dumps import format as dump_format
 from heroctl_core.raft.dumps.writer import (
@@ -126,6 +129,19 @@ def test_request_table_is_written_and_verified_without_a_copy_in_memory(tmp_path
     assert loaded.dump().serialize_requests() == machine.dump().serialize_requests()
 
 
+def test_hash_that_falls_behind_holds_only_a_few_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(background_hash, "INLINE_BYTES", 0)
+    tracemalloc.start()
+    try:
+        with closing(background_hash.BackgroundSha256()) as digest:
+            for _ in range(100):
+                digest.update(bytes(dump_format.FRAME_BYTES))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2 * background_hash.PENDING_CHUNKS_MAX * dump_format.FRAME_BYTES
+
+
 def test_writer_pauses_at_least_every_500_rows(tmp_path: Path) -> None:
     pauses: list[int] = []
     write_dump(
@@ -148,6 +164,27 @@ def test_every_flipped_byte_is_detected(tmp_path: Path) -> None:
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :])
         with pytest.raises(Damaged, match=r"2-12345678-9-3\.dump: its sha256 is"):
             load_dump(tmp_path, ref, LINEAGE, pause=no_pause)
+
+
+@pytest.mark.parametrize("damaged", ["nothing", "first frame", "last frame", "end"])
+def test_hash_on_a_second_thread_covers_the_whole_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damaged: str
+) -> None:
+    """A wrong hash is reported instead of the decoding error, and the thread always ends."""
+    monkeypatch.setattr(background_hash, "INLINE_BYTES", 100)
+    monkeypatch.setattr(dump_format, "FRAME_BYTES", 100)
+    ref = write_test_dump(tmp_path, machine_with(40))
+    path = tmp_path / ref.name
+    content = bytearray(path.read_bytes())
+    assert ref.sha256 == hashlib.sha256(content).hexdigest()
+    if damaged == "nothing":
+        assert load_dump(tmp_path, ref, LINEAGE, pause=no_pause).machine.count("jobs") == 40
+    else:
+        content[{"first frame": 30, "last frame": -20, "end": -1}[damaged]] ^= 4
+        path.write_bytes(content)
+        with pytest.raises(Damaged, match=f"sha256 is {hashlib.sha256(content).hexdigest()[:16]}"):
+            load_dump(tmp_path, ref, LINEAGE, pause=no_pause)
+    assert not [thread for thread in threading.enumerate() if "heroctl-hash" in thread.name]
 
 
 def with_file_digest(path: Path, ref: DumpRef) -> DumpRef:
