@@ -4,17 +4,29 @@ Both systems run three nodes on the same disk, with fsync and 256-byte values. P
 plain TCP to one node, and HeroCtl's carry a token. Each round measures HeroCtl and then etcd's
 APIs, of which the better one counts. Clients and nodes share the cores and the machine's speed can
 change within seconds, so each ratio is the median of the ratios of many short rounds.
+
+With `--baseline`, each round also measures a release. Its nodes and clients are driven by a second
+process, which runs this module.
 """
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
 from benchmarks import catch_up, client_workloads, etcd, etcd_grpc, watchers
+from benchmarks.baseline import (
+    Environment,
+    add_baseline_argument,
+    install_baseline,
+    order_for_round,
+)
 from benchmarks.client_workloads import Measurement, Measurements
 from benchmarks.load import medians, prefixed
 from benchmarks.report import Line, show
@@ -88,8 +100,12 @@ _DETAILS: Final = {
 
 
 def _list_lines(name: str, row: Row) -> list[Line]:
-    lines = [Line(f"{name}_ratio", f"{row.text} / {row.reference}", "", row.at_most, row.at_least)]
-    for side, title in (("heroctl", "HeroCtl"), (row.reference, row.reference)):
+    lines = [
+        Line(f"{name}_ratio", f"{row.text} / {row.reference}", "", row.at_most, row.at_least),
+        Line(f"{name}_baseline_ratio", "  HeroCtl / baseline", ""),
+    ]
+    sides = {"heroctl": "HeroCtl", "baseline": "baseline", row.reference: row.reference}
+    for side, title in sides.items():
         lines.append(Line(f"{name}_{side}_value", f"  {title}", row.unit))
         lines += (Line(f"{name}_{side}_{k}", f"    {t}", u) for k, (t, u) in _DETAILS.items())
     return lines
@@ -102,29 +118,84 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the options of `main`."""
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=(), help="only these rows")
     parser.add_argument("--rounds", type=int, default=0, help="this many rounds of each row")
+    add_baseline_argument(parser)
 
 
-def main(as_json: bool, *, rows: Sequence[str] = (), rounds: int = 0) -> int:
-    """Print each ratio next to its goal, followed by the figures of both systems."""
+def main(
+    as_json: bool, *, rows: Sequence[str] = (), rounds: int = 0, baseline: str | None = None
+) -> int:
+    """Print each ratio next to its goal, followed by the figures of each system."""
     notes = [etcd.describe_version()]
     notes += [] if etcd_grpc.is_installed() else [etcd_grpc.MISSING]
+    if baseline:
+        notes.append(f"the baseline is release {baseline}; for a rate, a higher ratio is better")
     figures: dict[str, float] = {}
-    for name in rows or ROWS:
-        figures |= prefixed(name, _measure_row(ROWS[name], rounds))
+    with install_baseline(baseline) as environment:
+        for name in rows or ROWS:
+            figures |= prefixed(name, _measure_row(name, rounds, environment))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _measure_row(row: Row, rounds: int) -> dict[str, float]:
+def _measure_row(name: str, rounds: int, baseline: Environment | None) -> dict[str, float]:
+    row = ROWS[name]
     with ExitStack() as stack:
         ours, theirs = row.prepare(stack)
-        return medians([_measure_round(row, ours, theirs) for _ in range(rounds or row.rounds)])
+        versions = [("heroctl", ours)]
+        if baseline is not None:
+            versions.append(("baseline", stack.enter_context(_prepare_baseline(name, baseline))))
+        orders = (order_for_round(versions, number) for number in range(rounds or row.rounds))
+        return medians([_measure_round(row, order, theirs) for order in orders])
 
 
-def _measure_round(row: Row, ours: Measurement, theirs: Sequence[Measurement]) -> dict[str, float]:
-    figures = prefixed("heroctl", ours())
+def _measure_round(
+    row: Row, versions: Sequence[tuple[str, Measurement]], theirs: Sequence[Measurement]
+) -> dict[str, float]:
+    figures: dict[str, float] = {}
+    for side, measure in versions:
+        figures |= prefixed(side, measure())
+    if "baseline_value" in figures:
+        figures["baseline_ratio"] = figures["heroctl_value"] / figures["baseline_value"]
     if not theirs:
         return figures
     choose_best = min if row.at_least is None else max
     best = choose_best((api() for api in theirs), key=lambda f: f["value"])
     figures["ratio"] = figures["heroctl_value"] / best["value"]
     return figures | prefixed(row.reference, best)
+
+
+@contextmanager
+def _prepare_baseline(name: str, environment: Environment) -> Iterator[Measurement]:
+    """Prepare a row in a process that imports the release, and yield its measurement."""
+    with subprocess.Popen(
+        [sys.executable, "-m", __name__, name],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env={**environment, etcd.SKIP_VARIABLE: "1"},
+        text=True,
+    ) as process:
+
+        def read_figures() -> dict[str, float]:
+            assert process.stdout is not None
+            if not (line := process.stdout.readline()):
+                raise RuntimeError(f"the baseline has failed in row {name}")
+            return dict(json.loads(line))
+
+        def measure() -> dict[str, float]:
+            print(file=process.stdin, flush=True)
+            return read_figures()
+
+        read_figures()  # Wait until its clusters have started.
+        yield measure
+
+
+def _serve_rounds(row: Row) -> None:
+    """Prepare a row, and measure one round for each line of input until the input ends."""
+    with ExitStack() as stack:
+        measure, _ = row.prepare(stack)
+        print("{}", flush=True)
+        for _line in sys.stdin:
+            print(json.dumps(measure()), flush=True)
+
+
+if __name__ == "__main__":
+    _serve_rounds(ROWS[sys.argv[1]])

@@ -4,33 +4,46 @@ The time covers the command, the node's start and one acknowledged write. The ta
 empty directory, as on a new machine, or a lost cluster's directory, whose state is first saved as a
 safety copy. For etcd, it covers `etcdutl snapshot restore` of as many keys, the start and one put,
 without decryption, decompression or a copy. Memory is measured with a million rows.
+
+The rounds alternate between the systems. With `--baseline`, they include a release, which restores
+an archive that it has written itself.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from benchmarks import etcd
+from benchmarks.baseline import (
+    Environment,
+    add_baseline_argument,
+    install_baseline,
+    order_for_round,
+)
 from benchmarks.bench_online import make_archive
 from benchmarks.bench_snapshot import JOBS, SECRETS, etcd_rows
 from benchmarks.cluster import free_addresses, run_in_new_process, wait_until_ready
 from benchmarks.filled import CLUSTER, fill_directories
+from benchmarks.load import medians, prefixed
 from benchmarks.memory import measure_peak_mb, resident_mb
 from benchmarks.report import Line, show
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 
-ROUNDS: Final = 3
-ETCD_ROUNDS: Final = 15  # etcd's start includes an election, which randomly takes up to a second.
+ROUNDS: Final = 5
+# etcd's start includes an election, which randomly takes up to a second, so it needs more samples.
+ETCD_RESTORES_PER_ROUND: Final = 3
 NODE: Final = "node-1"
 LINES: Final = (
     Line("empty_s", "into an empty directory, until the first write", "s", at_most=3),
@@ -43,53 +56,115 @@ LINES: Final = (
     Line("etcd_s", "etcd: restore, start and first put", "s"),
     Line("etcd_restore_s", "etcd: etcdutl snapshot restore only", "s"),
     Line("ratio", "into an empty directory / etcd", "", at_most=1.5),
+    Line("baseline_empty_s", "baseline: into an empty directory", "s"),
+    Line("baseline_full_s", "baseline: into an existing directory", "s"),
+    Line("baseline_empty_restore_s", "baseline: restore command only, empty directory", "s"),
+    Line("baseline_start_s", "baseline: node startup only", "s"),
+    Line("baseline_empty_ratio", "into an empty directory / baseline", ""),
+    Line("baseline_full_ratio", "into an existing directory / baseline", ""),
 )
 
 
-def main(as_json: bool) -> int:
-    """Print the figures of both sides: medians of ROUNDS rounds."""
-    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
-        figures = {**_measure_heroctl(Path(folder)), **_measure_memory(Path(folder))}
-    notes = ["times include starting each process"]
-    if etcd.program() is None:
-        notes.append(etcd.MISSING)
-    else:
-        figures |= _measure_etcd()
-        figures["ratio"] = figures["empty_s"] / figures["etcd_s"]
+@dataclass(frozen=True, slots=True)
+class _Version:
+    """A version of HeroCtl, with the directory of its key, archive and filled data directory."""
+
+    name: str
+    directory: Path
+    environment: Environment | None  # None runs this checkout.
+
+    def run(self, *arguments: str | Path) -> str:
+        """Run Python with this version, and return its output."""
+        command = [sys.executable, *arguments]
+        done = subprocess.run(
+            command, check=False, capture_output=True, text=True, env=self.environment
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the options of `main`."""
+    add_baseline_argument(parser)
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="restores of each kind")
+    parser.add_argument("--skip-memory", action="store_true", help="measure only the times")
+
+
+def main(
+    as_json: bool, *, baseline: str | None = None, rounds: int = ROUNDS, skip_memory: bool = False
+) -> int:
+    """Print the medians of each system, and their ratios."""
+    notes = ["times include starting each process", etcd.describe_version()]
+    with (
+        tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name,
+        install_baseline(baseline) as environment,
+    ):
+        directory = Path(name)
+        versions = [_Version("checkout", directory / "checkout", None)]
+        if environment is not None:
+            versions.append(_Version("baseline", directory / "baseline", environment))
+            notes.append(f"the baseline is release {baseline}")
+        figures = _measure_times(directory, versions, rounds)
+        if not skip_memory:
+            figures |= _measure_memory(versions[0].directory)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _measure_heroctl(folder: Path) -> dict[str, float]:
-    key, full = folder / "key", folder / "full"
-    generate_key_file(key)
-    run_in_new_process(_fill_and_save, full, key, folder / "snap.tar.gz")
-    rounds = []
-    for number in range(ROUNDS):
-        figures = _time_restore(folder, folder / f"empty-{number}", "empty")
-        copy = folder / f"full-{number}"
-        shutil.copytree(full, copy)
-        figures |= _time_restore(folder, copy, "full", "--force-bootstrap")
-        rounds.append(figures)
-    return {name: statistics.median(r[name] for r in rounds) for name in rounds[0]}
+def _measure_times(directory: Path, versions: Sequence[_Version], rounds: int) -> dict[str, float]:
+    for version in versions:
+        version.run("-m", __name__, version.directory)
+    if has_etcd := etcd.program() is not None:
+        _save_etcd_snapshot(directory / "snap.db")
+    ours = []
+    theirs = []
+    for number in range(rounds):
+        ours.append(_measure_round(order_for_round(versions, number)))
+        if has_etcd:
+            theirs += (_time_etcd_restore(directory) for _ in range(ETCD_RESTORES_PER_ROUND))
+    figures = medians(ours)
+    if has_etcd:
+        figures |= medians(theirs)
+        figures["ratio"] = figures["empty_s"] / figures["etcd_s"]
+    return figures
 
 
-def _time_restore(folder: Path, data_dir: Path, name: str, *more: str) -> dict[str, float]:
+def _measure_round(versions: Sequence[_Version]) -> dict[str, float]:
+    """Time both kinds of restore for each version."""
+    figures: dict[str, float] = {}
+    for kind in ("full", "empty"):
+        for version in versions:
+            times = _time_restore(version, kind)
+            figures |= prefixed("baseline", times) if version.name == "baseline" else times
+        if baseline_s := figures.get(f"baseline_{kind}_s"):
+            figures[f"baseline_{kind}_ratio"] = figures[f"{kind}_s"] / baseline_s
+    return figures
+
+
+def _time_restore(version: _Version, kind: str) -> dict[str, float]:
+    """Time a restore into an "empty" or a "full" directory, until the first write."""
+    data_dir = version.directory / "restored"
+    key = version.directory / "key"
+    arguments = _build_arguments(version.directory / "snap.tar.gz", data_dir, key)
+    if kind == "full":
+        shutil.copytree(version.directory / "full", data_dir)
+        arguments.append("--force-bootstrap")
     started = time.monotonic()
-    command = _build_command(folder / "snap.tar.gz", data_dir, folder / "key")
-    done = subprocess.run([*command, *more], check=False, capture_output=True, text=True)
+    version.run(*arguments)
     restored = time.monotonic()
-    assert done.returncode == 0, done.stderr
-    written = _time_first_write(data_dir, folder / "key")
+    first_write = json.loads(version.run("-m", "benchmarks.first_write", data_dir, key))
+    rows = first_write["rows"]
+    assert (rows["jobs"], rows["secrets"]) == (JOBS + 1, SECRETS), rows
+    shutil.rmtree(data_dir)
     return {
-        f"{name}_s": written - started,
-        f"{name}_restore_s": restored - started,
-        "start_s": written - restored,
+        f"{kind}_s": first_write["written_s"] - started,
+        f"{kind}_restore_s": restored - started,
+        "start_s": first_write["written_s"] - restored,
     }
 
 
-def _build_command(archive: Path, data_dir: Path, key: Path) -> list[str | Path]:
+def _build_arguments(archive: Path, data_dir: Path, key: Path) -> list[str | Path]:
     return [
-        *(sys.executable, "-m", "heroctl_cli", "snapshot", "restore", archive),
+        *("-m", "heroctl_cli", "snapshot", "restore", archive),
         *("--data-dir", data_dir, "--key-file", key, "--yes", "--confirm-cluster", CLUSTER),
     ]
 
@@ -98,7 +173,7 @@ def _measure_memory(folder: Path) -> dict[str, float]:
     """Measure the command's peak memory above what a node needs for the same state."""
     data_dir, key = folder / "million", folder / "key"
     run_in_new_process(make_archive, folder)
-    command = _build_command(folder / "archive", data_dir, key)
+    command = [sys.executable, *_build_arguments(folder / "archive", data_dir, key)]
     first_mb = measure_peak_mb(command)
     state_mb = run_in_new_process(_measure_state_mb, data_dir, key)
     return {"memory_mb": first_mb - state_mb, "second_mb": measure_peak_mb(command) - 2 * state_mb}
@@ -112,20 +187,16 @@ def _measure_state_mb(data_dir: Path, key: Path) -> float:
         return resident_mb() - empty_mb
 
 
-def _fill_and_save(data_dir: Path, key: Path, target: Path) -> None:
+def _fill_and_save(directory: Path) -> None:
+    """Create `directory` with a key, a filled data directory and an archive of it."""
+    data_dir = directory / "full"
+    key = directory / "key"
+    directory.mkdir()
+    generate_key_file(key)
     fill_directories({NODE: data_dir}, {NODE: ""}, key, JOBS, SECRETS)
     with ControlPlane.open(_build_config(data_dir, key)) as plane:
         wait_until_ready(plane)
-        plane.snapshot.save(target)
-
-
-def _time_first_write(data_dir: Path, key: Path) -> float:
-    """Start a node, and return the monotonic time of its first acknowledged write."""
-    command = [sys.executable, "-m", "benchmarks.first_write", data_dir, key]
-    found = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
-    rows = found["rows"]
-    assert (rows["jobs"], rows["secrets"]) == (JOBS + 1, SECRETS), rows
-    return float(found["written_s"])
+        plane.snapshot.save(directory / "snap.tar.gz")
 
 
 def _build_config(data_dir: Path, key: Path) -> Config:
@@ -137,22 +208,19 @@ def _build_config(data_dir: Path, key: Path) -> Config:
     )
 
 
-def _measure_etcd() -> dict[str, float]:
-    with tempfile.TemporaryDirectory(prefix="etcd-bench-") as name:
-        folder = Path(name)
-        with etcd.running(1) as server:
-            connection = etcd.Connection(server.leader)
-            connection.put_all(etcd_rows())
-            connection.close()
-            server.save_snapshot(folder / "snap.db")
-        rounds = [_time_etcd_restore(folder, folder / f"restored-{n}") for n in range(ETCD_ROUNDS)]
-    return {name: statistics.median(r[name] for r in rounds) for name in rounds[0]}
+def _save_etcd_snapshot(target: Path) -> None:
+    with etcd.running(1) as server:
+        connection = etcd.Connection(server.leader)
+        connection.put_all(etcd_rows())
+        connection.close()
+        server.save_snapshot(target)
 
 
-def _time_etcd_restore(folder: Path, data_dir: Path) -> dict[str, float]:
+def _time_etcd_restore(directory: Path) -> dict[str, float]:
+    data_dir = directory / "etcd"
     server = etcd.Etcd(data_dir, 1)
     started = time.monotonic()
-    server.restore(folder / "snap.db")
+    server.restore(directory / "snap.db")
     restored = time.monotonic()
     try:
         server.start()
@@ -160,4 +228,9 @@ def _time_etcd_restore(folder: Path, data_dir: Path) -> dict[str, float]:
         written = time.monotonic()
     finally:
         server.stop()
+    shutil.rmtree(data_dir)
     return {"etcd_s": written - started, "etcd_restore_s": restored - started}
+
+
+if __name__ == "__main__":  # Each version prepares its own files.
+    _fill_and_save(Path(sys.argv[1]))

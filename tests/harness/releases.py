@@ -33,11 +33,16 @@ def read_schema(archive: Path) -> int:
     return versions[max(versions)][0]
 
 
-def install_release(archive: Path, folder: Path) -> Path:
-    """Build and install a release below `folder`, and return the directory for PYTHONPATH."""
+def unpack_release(archive: Path, directory: Path) -> None:
+    """Unpack the sources of a release into `directory`."""
     with tarfile.open(archive) as sources:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
-        sources.extractall(folder / "source")
+        sources.extractall(directory)
+
+
+def install_release(archive: Path, folder: Path) -> Path:
+    """Build and install a release below `folder`, and return the directory for PYTHONPATH."""
+    unpack_release(archive, folder / "source")
     installed = folder / "installed"
     install_pure(folder / "source", installed)
     where = "import heroctl_core; print(heroctl_core.__file__)"
