@@ -49,8 +49,8 @@ _PEEK_BYTES: Final = 8192  # This is enough for a typical manifest.
 class TarMember:
     """A file in the tar layer: the position of its content and its 32-byte SHA-256 digest.
 
-    `chunk_digests` holds the SHA-256 of each MiB, so that a chunk can be verified when it is
-    reread.
+    `prefix_digests` holds the SHA-256 of the content up to the end of each MiB, so that a chunk
+    can be verified when the member is reread. They are by-products of computing `sha256`.
     """
 
     name: str
@@ -58,7 +58,7 @@ class TarMember:
     size: int
     time_s: int
     sha256: bytes
-    chunk_digests: tuple[bytes, ...]
+    prefix_digests: tuple[bytes, ...]
 
     @property
     def end(self) -> int:
@@ -213,14 +213,14 @@ def _read_tar_member(
     if offset + size + padding > gzip.size:
         raise Truncated(f"{member_label} ({name}): ends too early")
     digest = hashlib.sha256()
-    chunk_digests = []
+    prefix_digests = []
     for start in range(0, size, CHUNK_BYTES):
         chunk = gzip.read(offset + start, min(CHUNK_BYTES, size - start))
         digest.update(chunk)
-        chunk_digests.append(hashlib.sha256(chunk).digest())
+        prefix_digests.append(digest.digest())
     if any(gzip.read(offset + size, padding)):
         raise Damaged(f"{member_label} ({name}): padding is not zero")
-    return TarMember(name, offset, size, time_s, digest.digest(), tuple(chunk_digests))
+    return TarMember(name, offset, size, time_s, digest.digest(), tuple(prefix_digests))
 
 
 class GzipWriter:

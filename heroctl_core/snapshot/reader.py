@@ -315,10 +315,12 @@ def _split_record_batches(batches: Iterable[list[Record]]) -> Iterator[list[Reco
 def _read_raw_chunks(
     member: TarMember, read: Callable[[int, int], bytes], location: str
 ) -> Iterator[bytes]:
-    for number, expected in enumerate(member.chunk_digests):
+    digest = hashlib.sha256()
+    for number, expected in enumerate(member.prefix_digests):
         offset = number * CHUNK_BYTES
         chunk = read(offset, min(CHUNK_BYTES, member.size - offset))
-        if hashlib.sha256(chunk).digest() != expected:
+        digest.update(chunk)
+        if digest.digest() != expected:
             raise Damaged(f"{location}: changed while it was read")
         yield chunk
 

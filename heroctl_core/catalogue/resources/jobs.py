@@ -50,7 +50,8 @@ def is_missing_replicas(fields: Fields) -> bool:
 def _find_candidate_rows(view: View) -> list[tuple[str, bytes]]:
     """Return the name and row of each job that may have `run_by: heroctl`, sorting only those."""
     rows = (item for part in view.tables["jobs"].parts for item in part.items())
-    return sorted(item for item in rows if _RUN_BY_HEROCTL in item[1])
+    # `in` is slower, because it first tries to treat its operand as an integer.
+    return sorted(item for item in rows if item[1].find(_RUN_BY_HEROCTL) >= 0)
 
 
 def has_managed_jobs(view: View) -> bool:
