@@ -6,6 +6,7 @@ library. For the same reason, the table of commands is written out here.
 
 from __future__ import annotations
 
+import gc
 import importlib
 import re
 import sys
@@ -197,7 +198,9 @@ def heroctl() -> None:
 def main(arguments: list[str] | None = None) -> None:
     """Run the command line and exit the process with its exit code."""
     streams.prepare_standard_streams()
-    sys.exit(run(sys.argv[1:] if arguments is None else arguments))
+    code = run(sys.argv[1:] if arguments is None else arguments)
+    gc.freeze()  # Otherwise Python's shutdown would scan and free every module's objects.
+    sys.exit(code)
 
 
 def run(arguments: list[str]) -> int:

@@ -23,6 +23,7 @@ from .base.threads import is_library_thread
 from .catalogue.access_control.authorization import OPERATOR, Actor, check_actor_type
 from .catalogue.time_limits import limit_calls
 from .errors import HeroctlError
+from .interpreter import suspend_gc
 from .node.coordination import NodeCoordination
 
 if TYPE_CHECKING:
@@ -94,26 +95,27 @@ class ControlPlane(NodeCoordination):
         """
         # These imports are deferred because a program that imports ControlPlane may never open a
         # node.
-        from .base.group_access import reset_data_directory_modes
-        from .base.periodic import INTERVAL_S, PeriodicRunner
-        from .catalogue.catalogue import Catalogue
-        from .catalogue.rotation import KeyringSource, Rotation
-        from .node.backups import NodeBackups
-        from .node.first_start import check_first_start
-        from .node.hooks import ExtensionHooks
-        from .node.key_change import KeyChange
-        from .node.key_files import KeyFileMonitor
-        from .node.key_follower import KeyFollower
-        from .node.keys import CLUSTER_KEY, derive_proof_key, discard_unused_key, read_node_keys
-        from .node.lifecycle import Lifecycle
-        from .node.new_members import NewMemberRecorder
-        from .node.opening import build_raft_settings, validate_extensions
-        from .node.parts import NodeParts
-        from .node.serving import ApiListeners
-        from .node.unreadable_files import UnreadableFileReporter
-        from .raft.datadir.directory import DataDirectory
-        from .raft.network.credentials import PeerCredentials
-        from .raft.runtime import Runtime
+        with suspend_gc():
+            from .base.group_access import reset_data_directory_modes
+            from .base.periodic import INTERVAL_S, PeriodicRunner
+            from .catalogue.catalogue import Catalogue
+            from .catalogue.rotation import KeyringSource, Rotation
+            from .node.backups import NodeBackups
+            from .node.first_start import check_first_start
+            from .node.hooks import ExtensionHooks
+            from .node.key_change import KeyChange
+            from .node.key_files import KeyFileMonitor
+            from .node.key_follower import KeyFollower
+            from .node.keys import CLUSTER_KEY, derive_proof_key, discard_unused_key, read_node_keys
+            from .node.lifecycle import Lifecycle
+            from .node.new_members import NewMemberRecorder
+            from .node.opening import build_raft_settings, validate_extensions
+            from .node.parts import NodeParts
+            from .node.serving import ApiListeners
+            from .node.unreadable_files import UnreadableFileReporter
+            from .raft.datadir.directory import DataDirectory
+            from .raft.network.credentials import PeerCredentials
+            from .raft.runtime import Runtime
 
         extensions = validate_extensions(extensions)
         self.config = self.local_config = config

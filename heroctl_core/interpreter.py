@@ -152,13 +152,24 @@ def suspend_gc() -> Iterator[None]:
     """Disable the garbage collector inside a `with` block.
 
     This saves about a tenth of the time when importing modules, which are never freed, or when
-    reading many rows, which contain no reference cycles.
+    reading many rows, which contain no reference cycles. A collector that the application or an
+    outer block has disabled stays disabled.
     """
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        gc.enable()
+        if was_enabled:
+            _promote_young_objects()
+            gc.enable()
+
+
+def _promote_young_objects() -> None:
+    """Move all objects to the oldest generation, so that the next collections do not scan them."""
+    if not gc.get_freeze_count():  # Objects that were frozen on purpose must stay frozen.
+        gc.freeze()
+        gc.unfreeze()
 
 
 def yield_gil() -> None:

@@ -23,8 +23,8 @@ from heroctl_core.config.model import DEFAULT_CONFIG_FILE, SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
-from heroctl_core.recovery.applying.target import FILE_KEY_HEADER
 from heroctl_core.recovery.planning.route import RestoreRoute, choose_restore_route
+from heroctl_core.responses.restores import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import (

@@ -2,6 +2,8 @@
 
 The node then has the identity and certificates of the archive's cluster, whose old members would
 join it and lose their later writes. The operator must therefore declare them destroyed first.
+
+Every offline restore imports this module, so the code that sets up a machine is imported on use.
 """
 
 from __future__ import annotations
@@ -24,12 +26,11 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import old_machines, states
 from ..cluster.local import LocalMachine
-from .node_files import NodeFiles
-from .node_options import NodeOptions, add_default_port
-from .recovered_node import plan_setup, set_up_and_restore
 
 if TYPE_CHECKING:
     from heroctl_core.responses.restores import PlanJson
+
+    from .node_files import NodeFiles
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +72,9 @@ class NewMachine:
         self, address: str | None, options: RestoreOptions, *, dry_run: bool, yes: bool
     ) -> PlanJson:
         """Replace server.yaml and restore the archive. Return the report, or a dry run's plan."""
+        from .node_options import NodeOptions
+        from .recovered_node import plan_setup, set_up_and_restore
+
         self.files.check_usable(DataDirStage.EMPTY)
         node = NodeOptions(
             self.files, address, advertise=None, name=None, key_files=(), start=False
@@ -89,6 +93,8 @@ def recognize_new_machine(
         return None
     if machine.is_embedded:
         return None
+    from .node_files import NodeFiles
+
     config_file = Path(os.environ.get("HEROCTL_CONFIG") or DEFAULT_CONFIG_FILE)
     files = NodeFiles(config_file.absolute(), machine.data_dir.absolute())
     if not files.has_sample_config:
@@ -112,8 +118,12 @@ def reject_unused_address(address: str | None, machine: LocalMachine) -> None:
 
     The configured address is accepted, so that repeating a killed command finishes it.
     """
+    if address is None:
+        return
+    from .node_options import add_default_port
+
     configured = None if machine.config is None else machine.config.raft.listen
-    if address is not None and add_default_port(address) != configured:
+    if add_default_port(address) != configured:
         raise UsageError(
             "--address applies only if the restore sets up this machine: nothing was changed",
             hint="that needs --others-destroyed, the installer's unchanged server.yaml, an empty "

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from hashlib import sha256
+from typing import Final
 
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backups import Backups
 from ..catalogue.records import ACKNOWLEDGEMENTS
 from ..values.alerts import Acknowledgement, Alert
+
+TOKEN_ALERTS: Final = ("token_expires", "token_expired")
 
 
 class Acknowledgements:

@@ -28,13 +28,13 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor, check_perm
 from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
 from ..values.alerts import Alert, Severity
-from .acknowledgements import Acknowledgements
-from .expiry_rules import TOKEN_ALERTS
-from .facts import AlertFacts
+from .acknowledgements import TOKEN_ALERTS, Acknowledgements
 from .message import QUIET_MS, AlertMessage, Event, NotificationChannel, to_single_line
 from .notifier import Delivery, Evaluation, Notifier
-from .rules import evaluate_rules
 from .visibility import redact_alert, visible_alerts
+
+if TYPE_CHECKING:
+    from .facts import AlertFacts
 
 STARTUP_GRACE_S: Final = 60.0  # A starting node that has no contact by then will not catch up soon.
 LEADERLESS_S: Final = 60.0  # This is longer than any election.
@@ -183,6 +183,8 @@ class Alerts(Service):
             self._evaluate_rules()
 
     def _evaluate_rules(self) -> None:
+        from .rules import evaluate_rules  # The rules are slow to import, and a start needs none.
+
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
         if status.leader_id is not None:
             self._leader_seen_s = now_s

@@ -10,9 +10,9 @@ from ..base.clock import DAY_MS
 from ..base.formatting import format_age
 from ..crypto.renewal import Renewal
 from ..values.alerts import AlertProblem, ProblemsBySubject
+from .acknowledgements import TOKEN_ALERTS
 from .facts import AlertFacts
 
-TOKEN_ALERTS: Final = ("token_expires", "token_expired")
 NOTICE_MS: Final = 14 * DAY_MS
 # A program that renews a token does so before the last quarter of its validity.
 _NOTICE_FRACTION: Final = 0.25

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from ..base.clock import rfc3339
 from ..values.alerts import Alert, Severity
-from .facts import HOUR_MS
 
 if TYPE_CHECKING:
     from ..responses.cluster import ActiveAlertJson, AlertJson
 
+_HOUR_MS: Final = 3_600_000
 _TEXT_MAX: Final = 500  # A destination's error may contain a whole web page.
 _TITLE_MAX: Final = 150
 _BREAKS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
@@ -31,7 +31,7 @@ TEST_ALERT: Final = Alert(
 )
 CHANNEL_TIMEOUT_S: Final = 10.0
 QUIET_MS: Final = 15 * 60_000
-REMIND_MS: Final = {Severity.CRITICAL: 4 * HOUR_MS, Severity.WARNING: 24 * HOUR_MS}
+REMIND_MS: Final = {Severity.CRITICAL: 4 * _HOUR_MS, Severity.WARNING: 24 * _HOUR_MS}
 
 
 class Event(StrEnum):
@@ -149,7 +149,7 @@ class AlertMessage:
         """
         identities = [(n.event, *n.alert.key, n.since_ms) for n in self.notices]
         is_reminder = any(n.event is Event.HOLDS for n in self.notices)
-        hour = self.time_ms // HOUR_MS if is_reminder else 0
+        hour = self.time_ms // _HOUR_MS if is_reminder else 0
         return sha256(repr((self.cluster, self.node, identities, hour)).encode()).hexdigest()[:32]
 
     @property

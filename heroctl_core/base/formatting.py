@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import binascii
 import os
 import re
 import shlex
@@ -104,3 +105,8 @@ def describe_error(error: BaseException) -> str:
     text = getattr(error, "strerror", None) or str(error) or bare
     text = re.sub(r"^_ssl\.c:\d+: ", "", text)  # Drop the source location of a handshake timeout.
     return text if text[:2].isupper() else text[:1].lower() + text[1:]  # Keep acronyms such as EOF.
+
+
+def format_repr_digest(sha256: bytes) -> str:
+    """Format a SHA-256 digest as the value of a Repr-Digest header (RFC 9530)."""
+    return f"sha-256=:{binascii.b2a_base64(sha256, newline=False).decode()}:"

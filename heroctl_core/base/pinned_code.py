@@ -14,12 +14,12 @@ from contextlib import suppress
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import spec_from_file_location
+from io import FileIO
 from pathlib import Path
 from types import CodeType, ModuleType
 
 
-def _identify_file(path: str) -> tuple[int, int, int]:
-    status = Path(path).stat()
+def _identify_file(status: os.stat_result) -> tuple[int, int, int]:
     return status.st_ino, status.st_size, status.st_mtime_ns
 
 
@@ -28,8 +28,9 @@ class _PinnedLoader(SourceFileLoader):
 
     def __init__(self, name: str, path: str) -> None:
         super().__init__(name, path)
-        self._identity = _identify_file(path)
-        self.source: bytes | None = self.get_data(path)
+        with FileIO(path) as file:
+            self._identity = _identify_file(os.fstat(file.fileno()))
+            self.source: bytes | None = file.readall()
 
     def get_code(self, fullname: str) -> CodeType | None:
         if self.source is None:
@@ -38,7 +39,7 @@ class _PinnedLoader(SourceFileLoader):
         # so that a change in the meantime is noticed too. Damaged bytecode is ignored.
         with suppress(OSError, SyntaxError, ImportError, EOFError, ValueError, TypeError):
             code = super().get_code(fullname)
-            if _identify_file(self.path) == self._identity:
+            if _identify_file(Path(self.path).stat()) == self._identity:
                 return code
         return compile(self.source, self.path, "exec", dont_inherit=True)
 

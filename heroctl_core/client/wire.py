@@ -6,7 +6,6 @@ retry.
 
 from __future__ import annotations
 
-import binascii
 import json
 import os
 import re
@@ -411,8 +410,3 @@ class EventParser:
             for event in fields
             if "data" in event
         ]
-
-
-def format_repr_digest(sha256: bytes) -> str:
-    """Format a SHA-256 digest as the value of a Repr-Digest header (RFC 9530)."""
-    return f"sha-256=:{binascii.b2a_base64(sha256, newline=False).decode()}:"

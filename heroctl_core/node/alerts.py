@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ..alerts.acknowledgements import Acknowledgements
-from ..alerts.agent_warnings import read_agent_warnings
 from ..alerts.alerts import Alerts
-from ..alerts.capacity import CapacityReader
 from ..alerts.function_channel import AlertFunction, open_function_channels
 from ..alerts.message import NotificationChannel
-from ..alerts.observer import Observer
 from ..base.formatting import shell_quote
 from ..base.memory_limit import get_memory_limit
 from ..base.secret_files import read_secret
@@ -20,6 +18,9 @@ from ..base.text import from_base64
 from ..config.model import AlertChannel, Config, Secret
 from ..errors import ChannelError, FileFault
 from .parts import NodeParts
+
+if TYPE_CHECKING:
+    from ..alerts.observer import Observer
 
 _KEY_PREFIX: Final = "whsec_"  # Other senders of signed webhooks issue their keys with this prefix.
 
@@ -32,6 +33,29 @@ def open_alerts(
     The channels come from the current configuration and from `functions`. Other settings are read
     from `config` each time they are needed.
     """
+    current = config()
+    started_s = node.clock.monotonic_s()
+    # The first evaluation is seconds away, so the start need not wait for the observer's imports.
+    get_observer = cache(lambda: _build_observer(node, config, started_s))
+    channels = [open_channel(entry) for entry in current.alerts]
+    channels += open_function_channels(functions, [channel.name for channel in channels])
+    return Alerts(
+        node.runtime,
+        lambda failing: get_observer().gather_facts(failing),
+        Acknowledgements(node.catalogue.backups, current.node.name),
+        channels,
+        node.data_dir.path / "alerts",
+        node.clock,
+        cluster=current.cluster.name,
+        node=current.node.name,
+    )
+
+
+def _build_observer(node: NodeParts, config: Callable[[], Config], started_s: float) -> Observer:
+    from ..alerts.agent_warnings import read_agent_warnings
+    from ..alerts.capacity import CapacityReader
+    from ..alerts.observer import Observer
+
     data_dir, credentials, clock = node.data_dir, node.credentials, node.clock
 
     def get_created_ms() -> int | None:
@@ -42,14 +66,14 @@ def open_alerts(
             return {}
         return {path: int(end_s * 1000) for path, end_s in credentials.reported_expiries_s.items()}
 
-    current, started_s = config(), clock.monotonic_s()
+    current = config()
     capacity = CapacityReader(
         node.runtime,
         node.catalogue.acl,
         lambda: node.catalogue.writer.state_limit_bytes,
         get_memory_limit,
     )
-    observer = Observer(
+    return Observer(
         current.node.name,
         data_dir.path,
         node.runtime,
@@ -71,18 +95,6 @@ def open_alerts(
         token_time_ms=node.catalogue.acl._time_ms,
         usage=capacity.measure_usage,
         is_from_arguments=current._is_from_arguments,
-    )
-    channels = [open_channel(entry) for entry in current.alerts]
-    channels += open_function_channels(functions, [channel.name for channel in channels])
-    return Alerts(
-        node.runtime,
-        observer.gather_facts,
-        Acknowledgements(node.catalogue.backups, current.node.name),
-        channels,
-        data_dir.path / "alerts",
-        clock,
-        cluster=current.cluster.name,
-        node=current.node.name,
     )
 
 

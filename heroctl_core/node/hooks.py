@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from ..base.threads import create_library_thread
 from ..catalogue.backups import read_restored_revision
 from ..errors import HeroctlError
+from ..raft.datadir.header import RESTORED_INDEX
 from ..raft.interface import Mode
 from ..state.extensions import Extension
 from .restore_hooks import RestoreHooks, call_hook, record_baseline
@@ -127,6 +128,4 @@ def _is_first_start_after_restore(runtime: Runtime) -> bool:
     header, node = runtime.header, runtime.node
     if header is None or node is None or header.origin != "restore":
         return False
-    from ..recovery.applying.offline_target import FIRST_INDEX
-
-    return node.log.entries[-1][1] == FIRST_INDEX
+    return node.log.entries[-1][1] == RESTORED_INDEX

@@ -27,10 +27,11 @@ from ..errors import Busy, ConfigError, Damaged, NoKey, RecoveryError, UsageErro
 from ..raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
 from ..raft.datadir.checks import is_claimed as is_claimed
 from ..raft.datadir.directory import DataDirectory
+from ..raft.datadir.header import RESTORED_INDEX
 from ..raft.datadir.identity import IDENTITY_FILE, read_identity
 from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
 from ..recovery.applying.execution import PreparedRestore
-from ..recovery.applying.offline_target import FIRST_INDEX, DataDirTarget
+from ..recovery.applying.offline_target import DataDirTarget
 from ..recovery.applying.restore import FindEnds, Probe, make_archive_source, prepare_restore
 from ..recovery.facts import RestoreOptions, StoredEnds
 from ..recovery.planning.content import ArchiveContent
@@ -457,7 +458,7 @@ def classify_data_dir(path: Path) -> DataDirStage:
         stored = _read_stored_state(data_dir, include_uncommitted=True)
     if header.origin == "bootstrap" and stored.last_term == 0:
         return DataDirStage.BOOTSTRAPPED
-    if header.origin == "restore" and stored.last_index == FIRST_INDEX:
+    if header.origin == "restore" and stored.last_index == RESTORED_INDEX:
         return DataDirStage.RESTORED
     return DataDirStage.IN_USE
 

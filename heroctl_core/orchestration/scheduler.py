@@ -10,7 +10,6 @@ import threading
 from typing import TYPE_CHECKING, Final, Self
 
 from ..errors import HeroctlError
-from ..toolkit.jobs import ALLOCATIONS_PREFIX
 
 if TYPE_CHECKING:
     from heroctl_core import Controller, ControlPlane
@@ -76,6 +75,8 @@ class Scheduler:
                     return True
                 # The last job may have been deleted just before this node started.
                 if not has_checked_allocations and cp.status().is_ready:
+                    from ..toolkit.jobs import ALLOCATIONS_PREFIX  # This import is slow.
+
                     if cp.settings.list(ALLOCATIONS_PREFIX, limit=1):
                         return True
                     has_checked_allocations = True

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, NotRequired, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from .backups import EvidenceJson
 from .common import Newer
+
+# The one-time key of a restore test on another cluster. It is a header so that it is never logged.
+KEY_HEADER: Final = "X-Heroctl-Archive-Key"
+FILE_KEY_HEADER: Final = "X-Heroctl-File-Key"  # Its key decrypts only the uploaded archive.
 
 
 class LossJson(TypedDict):

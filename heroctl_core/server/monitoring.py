@@ -5,14 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from ..backup.health.safety import read_judged_archives
 from ..base.clock import SystemClock
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly
 from ..raft.interface import Mode
-from . import metrics
 from .declaration import declare_streaming_route, operation
 from .node_interface import ApiNode
 from .query import PREFIX, SINCE, flag
@@ -83,11 +81,16 @@ def require_token_for_metrics(route: Route) -> Route:
 
 
 def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
-    return ApiReply(render_metrics_text(node, actor).encode(), content_type=metrics.CONTENT_TYPE)
+    from .metrics import CONTENT_TYPE
+
+    return ApiReply(render_metrics_text(node, actor).encode(), content_type=CONTENT_TYPE)
 
 
 def render_metrics_text(node: ApiNode, actor: Actor) -> str:
     """Return the metrics that `actor` may see, in the Prometheus text format."""
+    from ..backup.health.safety import read_judged_archives  # These imports are slow.
+    from . import metrics
+
     node_status, now_ms = node.status(), SystemClock().time_ms()
     locations = list_active_locations(
         node_status.destinations, (member.name for member in node_status.raft.members)

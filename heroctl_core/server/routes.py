@@ -22,7 +22,6 @@ from . import (
     values,
 )
 from .declaration import collect_routes, operation
-from .openapi import build_openapi_document
 from .schemas import Json
 from .wire import ApiReply, encode
 
@@ -35,6 +34,8 @@ def get_openapi() -> ApiReply:
 
 @cache
 def _encode_openapi_document() -> bytes:
+    from .openapi import build_openapi_document  # This import is slow.
+
     return encode(build_openapi_document(ROUTES))
 
 

@@ -16,7 +16,7 @@ from ..kinds import KINDS, Kind
 EXPECT: Final = 0  # used instead of a command kind for an Expectation in a Transaction
 
 
-class Command:
+class Command:  # noqa: PLW1641 - `dataclass` gives each command its hash
     """The base class of all state machine commands.
 
     Attributes:
@@ -31,6 +31,20 @@ class Command:
         since_schema: ClassVar[int]
         added_fields: ClassVar[Mapping[str, int]]
         name: str
+
+    # All commands share these methods. Generating them for each class would slow every start.
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Command) or type(other) is not type(self):
+            return NotImplemented
+        return self._get_values() == other._get_values()
+
+    def __repr__(self) -> str:
+        fields = (f"{name}={getattr(self, name)!r}" for name in self.__match_args__)
+        return f"{type(self).__qualname__}({', '.join(fields)})"
+
+    def _get_values(self) -> tuple[object, ...]:
+        return tuple(getattr(self, name) for name in self.__match_args__)
 
 
 C = TypeVar("C", bound=Command)
@@ -57,7 +71,9 @@ def command(
     """
 
     def decorate(cls: type[C]) -> type[C]:
-        command_class = dataclass(frozen=True, slots=True)(cls)
+        command_class = dataclass(frozen=True, slots=True, eq=False, repr=False, unsafe_hash=True)(
+            cls
+        )
         command_class.kind = kind
         command_class.since_schema = since_schema
         command_class.added_fields = added_fields or {}
@@ -68,7 +84,7 @@ def command(
     return decorate
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False, unsafe_hash=True)
 class Deletion(Command):
     """The base class of commands that delete one row by name."""
 
@@ -76,7 +92,7 @@ class Deletion(Command):
     expect: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False, unsafe_hash=True)
 class Reversion(Command):
     """The base class of commands that revert a row to `version`, by default the previous one."""
 

@@ -12,12 +12,10 @@ from .. import limits
 from ..base.codec import pack
 from ..errors import Invalid
 from .job_spec import RUNTIME_KEYS, JobSpec, is_job_name, parse_job_spec
+from .setting_prefixes import ALLOCATIONS_PREFIX as ALLOCATIONS_PREFIX
+from .setting_prefixes import DRAINS_PREFIX as DRAINS_PREFIX
+from .setting_prefixes import RUNNING_PREFIX as RUNNING_PREFIX
 
-ALLOCATIONS_PREFIX: Final = "heroctl/allocations/"  # followed by JOB
-DRAINS_PREFIX: Final = "heroctl/drains/"  # followed by MACHINE
-# Followed by MACHINE/JOB. After a restore, an agent publishes here the version that it runs. The
-# version contains the job's `env`, so it cannot be part of the node's status.
-RUNNING_PREFIX: Final = "heroctl/running/"
 # In place of JOB: an agent that finds its machine taken by another keeps rewriting this setting.
 RIVAL_NAME: Final = "_second-agent"
 RIVAL_REFRESH_S: Final = 60.0

@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from .. import limits
-from .allocation import RUNNING_PREFIX
+from .setting_prefixes import RUNNING_PREFIX
 
 OUTPUT_REQUESTS_PREFIX: Final = RUNNING_PREFIX + "{machine}/_logs-"  # followed by the id
 

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-PROXIES_PREFIX: Final = "heroctl/proxies/"  # followed by the name of the proxy
+from .setting_prefixes import PROXIES_PREFIX as PROXIES_PREFIX
+
 _ERROR_CHARACTERS: Final = 400
 
 

@@ -476,7 +476,7 @@ def test_alerts_are_listed_and_acknowledged(
     name = f"test_{new_request_id().hex()}"
     alert = Alert(name, "disk", Severity.WARNING, "full: no space", "run: df", cause="no space")
     alert = replace(alert, commands=("df",))
-    monkeypatch.setattr("heroctl_core.alerts.alerts.evaluate_rules", lambda *_: (alert,))
+    monkeypatch.setattr("heroctl_core.alerts.rules.evaluate_rules", lambda *_: (alert,))
     node.alerts.evaluate()
     [listed] = cp.alerts.list()
     assert replace(listed, since_ms=None) == alert

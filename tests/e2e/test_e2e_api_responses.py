@@ -13,7 +13,7 @@ import requests
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
-from heroctl_core.recovery.applying.target import KEY_HEADER
+from heroctl_core.responses.restores import KEY_HEADER
 from heroctl_core.server import wire
 from heroctl_core.server.metrics import CONTENT_TYPE
 from heroctl_core.server.openapi import build_openapi_document

@@ -48,7 +48,7 @@ def test_status_shows_that_alerts_cannot_be_evaluated(
     with ControlPlane.open(data_dir=tmp_path) as plane:
         evaluation = plane.alerts._threads[0]
         with monkeypatch.context() as broken:
-            broken.setattr("heroctl_core.alerts.alerts.evaluate_rules", None)
+            broken.setattr("heroctl_core.alerts.rules.evaluate_rules", None)
             evaluation.run_all()
             assert "Alerts._evaluate fails with TypeError" in read_warnings(plane)
         evaluation.run_all()

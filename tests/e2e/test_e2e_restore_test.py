@@ -17,7 +17,7 @@ from heroctl_core import Client
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import CommandRejected, RecoveryError
-from heroctl_core.recovery.applying.target import KEY_HEADER
+from heroctl_core.responses.restores import KEY_HEADER
 from heroctl_core.snapshot.archive import outline
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.polling import wait

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from heroctl_core import limits
 from heroctl_core.config.yaml_text import dump
-from heroctl_core.recovery.applying.target import FILE_KEY_HEADER, KEY_HEADER
+from heroctl_core.responses.restores import FILE_KEY_HEADER, KEY_HEADER
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
 

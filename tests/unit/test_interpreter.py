@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
+from functools import partial
 
 import pytest
 
@@ -35,6 +36,27 @@ def test_gc_is_reenabled_after_an_error() -> None:
         assert not gc.isenabled()
         raise LookupError
     assert gc.isenabled()
+
+
+def test_gc_stays_disabled_until_the_outer_block_ends() -> None:
+    with interpreter.suspend_gc():
+        with interpreter.suspend_gc():
+            pass
+        assert not gc.isenabled()
+    assert gc.isenabled()
+
+
+def test_suspending_gc_neither_freezes_nor_unfreezes_objects(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    calls: list[str] = []
+    monkeypatch.setattr(gc, "freeze", lambda: calls.append("freeze"))
+    monkeypatch.setattr(gc, "unfreeze", lambda: calls.append("unfreeze"))
+    for frozen_count, expected in ((1, []), (0, ["freeze", "unfreeze"])):
+        monkeypatch.setattr(gc, "get_freeze_count", partial(int, frozen_count))
+        with interpreter.suspend_gc():
+            pass
+        assert calls == expected
 
 
 def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> None:

@@ -14,7 +14,7 @@ from ...state.command_kinds import from_operation
 from ...state.commands import Command
 from ...state.compatibility import EXPECTATION_TABLES
 from ...state.rows import LOCKS
-from ...values.proxy_record import PROXIES_PREFIX
+from ...values.setting_prefixes import PROXIES_PREFIX
 from .authorization import Actor, check_actor_type, check_permission
 
 _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 from urllib.parse import parse_qsl
 
 from ...base.files import wrap_os_errors
+from ...base.formatting import format_repr_digest
 from ...errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
 from ...limits import MIB, TRANSFER_TIMEOUT_S
 from ..intermediaries import parse_media_type
@@ -27,7 +28,6 @@ from ..wire import (
     ServerSentEvent,
     UploadSource,
     build_call,
-    format_repr_digest,
     parse_error_response,
     parse_response,
 )

@@ -18,6 +18,8 @@ from ..network.handshake import Hello, is_restore_id
 
 FORMAT: Final = 1
 ORIGINS: Final = ("bootstrap", "restore", "join")
+# A restored generation starts at this index, which differs from the anchor (1, 0) of an empty log.
+RESTORED_INDEX: Final = 2
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, FileFault, NodeFault, RecoveryError
 from ...raft.datadir.checks import RECEIPT_FILE, Receipt, read_header, read_receipt
 from ...raft.datadir.directory import GENERATION_RECEIPT_FILE, DataDirectory
-from ...raft.datadir.header import Header
+from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import Identity, read_json, write_json
 from ...raft.datadir.stored_state import StoredState, read_state_until_failure
 from ...raft.dumps.writer import write_dump
@@ -40,7 +40,6 @@ from ..shared_config import StoredRow, read_copy, rebind_row, write_copy
 from .former_generations import write_seen_revisions
 from .target import TargetState
 
-FIRST_INDEX: Final = 2  # This differs from the anchor (1, 0) of an empty log.
 FIRST_TERM: Final = 1
 
 log = logging.getLogger("heroctl.config")
@@ -270,7 +269,7 @@ class DataDirTarget:
         ref = write_dump(
             staged / "dumps",
             lineage=header.lineage,
-            index=FIRST_INDEX,
+            index=RESTORED_INDEX,
             term=FIRST_TERM,
             configuration=header.members.encode(),
             state=state,
@@ -368,7 +367,7 @@ def _find_voters_to_fence(
 
 def _is_restored_but_never_started(header: Header, state: StoredState) -> bool:
     """Return whether a restored generation was never started, which would add a log entry."""
-    return header.origin == "restore" and state.last_index == FIRST_INDEX
+    return header.origin == "restore" and state.last_index == RESTORED_INDEX
 
 
 def _read_interrupted_restore_receipt(data_dir: DataDirectory, receipt: Receipt) -> Receipt:

@@ -48,6 +48,7 @@ from ...errors import (
 from ...raft.datadir.checks import Receipt
 from ...raft.interface import Replicator, has_schema
 from ...raft.members.membership import Configuration, MemberSpec
+from ...responses.restores import KEY_HEADER
 from ...snapshot.archive import rewrap
 from ...state.audit import Audit
 from ...state.cluster_commands import CommitRestore, PutBackupRecord, StageEmptyRows, StageRows
@@ -63,7 +64,7 @@ from ...state.tables import STAGED
 from ..facts import TargetFacts
 from ..planning.content import ArchiveContent, build_restored_state, replace_shared_config
 from ..planning.plan import RestorePlan
-from .target import KEY_HEADER, RestoreTestResult, TargetState
+from .target import RestoreTestResult, TargetState
 
 log = logging.getLogger("heroctl.restore")
 

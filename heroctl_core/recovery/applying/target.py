@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ...catalogue.backup_records import Check
 from ...crypto.keys import BackupKey
@@ -101,11 +101,6 @@ class RestoreTarget(Protocol):
 
     def write_receipt(self, receipt: Receipt) -> None:
         """Record that the restore is complete. This is the last step."""
-
-
-# The one-time key of a restore test on another cluster. It is a header so that it is never logged.
-KEY_HEADER: Final = "X-Heroctl-Archive-Key"
-FILE_KEY_HEADER: Final = "X-Heroctl-File-Key"  # Its key decrypts only the uploaded archive.
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,9 +9,9 @@ import os
 import re
 import time
 from collections.abc import Mapping
-from email.utils import formatdate
 from typing import Any, Final
 from urllib.parse import parse_qsl
+from wsgiref.handlers import format_date_time
 
 from ...errors import HeroctlError, UsageError
 from .. import wire
@@ -67,7 +67,7 @@ def _build_status_headers(status: Status) -> dict[str, str]:
         "X-Heroctl-Generation": str(status.generation),
         "X-Heroctl-Leader": status.leader or "",
         "Cache-Control": "no-store",
-        "Date": formatdate(usegmt=True),
+        "Date": format_date_time(time.time()),
         "Server": "heroctl",  # No version is disclosed.
     }
 

@@ -15,11 +15,11 @@ from typing import Final
 
 from ... import limits
 from ...base.files import wrap_os_errors, write_all
+from ...base.formatting import format_repr_digest
 from ...catalogue.access_control.authorization import Actor, check_no_rows_hidden
-from ...client.wire import format_repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
-from ...recovery.applying.target import FILE_KEY_HEADER, KEY_HEADER
+from ...responses.restores import FILE_KEY_HEADER, KEY_HEADER
 from .. import restores, wire
 from ..documents import make_invalid_error
 from ..node_interface import ApiNode

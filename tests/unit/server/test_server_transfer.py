@@ -21,8 +21,8 @@ from test_server_api import raw
 
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, Damaged, FileFault, RecoveryError, Unreachable
-from heroctl_core.recovery.applying.target import FILE_KEY_HEADER
 from heroctl_core.recovery.facts import RestoreOptions
+from heroctl_core.responses.restores import FILE_KEY_HEADER
 from heroctl_core.server import restores
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.memory_node import KEY, ServedNode

@@ -11,7 +11,7 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core.errors import CommandRejected, ConfigError, UsageError
-from heroctl_core.recovery.applying.target import FILE_KEY_HEADER
+from heroctl_core.responses.restores import FILE_KEY_HEADER
 from heroctl_core.server import schemas
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
