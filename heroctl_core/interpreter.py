@@ -156,7 +156,8 @@ def suspend_gc() -> Iterator[None]:
     outer block has disabled stays disabled.
     """
     was_enabled = gc.isenabled()
-    gc.disable()
+    if was_enabled:  # Otherwise this could undo, for good, another thread's `gc.enable()`.
+        gc.disable()
     try:
         yield
     finally:

@@ -13,7 +13,7 @@ from dataclasses import fields, is_dataclass
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
-from typing import is_typeddict
+from typing import get_type_hints, is_typeddict
 
 import pytest
 
@@ -90,6 +90,11 @@ def test_types_returned_by_control_plane_are_exported(tmp_path: Path) -> None:
             ]
     assert len(seen) > 100
     assert not missing
+
+
+def test_annotations_of_the_status_can_be_resolved() -> None:
+    """Serializers such as pydantic resolve them at run time."""
+    assert get_type_hints(heroctl_core.Status)["cluster"] is str
 
 
 def test_docstrings_state_timeout_and_errors(tmp_path: Path) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ..alerts.message import serialize_active_alert
 from ..alerts.notifier import Delivery
 from ..alerts.visibility import visible_alerts
+from ..backup.health.lag import LagSummary
+from ..backup.health.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
 from ..base.formatting import format_count
 from ..base.json_text import HIDDEN
@@ -23,10 +25,6 @@ from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJs
 from ..state.permissions import RESOURCES
 from ..values.alerts import Alert
 from ..version import __version__
-
-if TYPE_CHECKING:
-    from ..backup.health.lag import LagSummary
-    from ..backup.health.recovery_point import RecoveryPoint
 
 STALLED_AFTER_S: Final = 10.0
 _REHEARSAL_WARNING: Final = (

@@ -46,6 +46,20 @@ def test_gc_stays_disabled_until_the_outer_block_ends() -> None:
     assert gc.isenabled()
 
 
+def test_gc_stays_enabled_if_another_thread_ends_its_block_meanwhile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The other block ends right after this one has found the collector disabled."""
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(gc, "isenabled", lambda: False)
+            with interpreter.suspend_gc():
+                pass
+        assert gc.isenabled()
+    finally:
+        gc.enable()
+
+
 def test_suspending_gc_neither_freezes_nor_unfreezes_objects(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
