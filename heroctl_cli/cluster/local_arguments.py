@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
@@ -23,8 +22,7 @@ if TYPE_CHECKING:
 _WARNED: Final = "heroctl.local_arguments.warned"
 
 
-@dataclass(frozen=True, slots=True)
-class EmbeddedNode:
+class EmbeddedNode(NamedTuple):
     """What a command knows about an embedded node. `config` is set only for a restore."""
 
     key_files: tuple[Path, ...]

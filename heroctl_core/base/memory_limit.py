@@ -9,10 +9,9 @@ import os
 import re
 import time
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Final, NamedTuple
 
 from . import portable
 
@@ -21,8 +20,7 @@ _V1_INHERITED_LIMIT: Final = re.compile(r"^hierarchical_memory_limit (\d+)$", re
 _MOUNT_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
-@dataclass(frozen=True, slots=True)
-class MemoryLimit:
+class MemoryLimit(NamedTuple):
     """What is known about the memory of a process.
 
     Attributes:

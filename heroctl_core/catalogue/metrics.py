@@ -8,9 +8,8 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .. import limits
 from ..base.cancellation import iter_cancellable
@@ -297,8 +296,7 @@ def compute_window_start_ms(now_ms: int) -> int:
     return max(0, now_ms - limits.METRIC_WINDOW_MS)
 
 
-@dataclass(frozen=True, slots=True)
-class _SeriesBlocks:
+class _SeriesBlocks(NamedTuple):
     """Lazy access to the stored blocks of one series.
 
     There can be a thousand series with thirty blocks each, so a block is decoded only if it is

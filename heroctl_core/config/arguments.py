@@ -12,10 +12,10 @@ import logging
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..base.redaction import is_plain_word
 from ..errors import ConfigError, UsageError
@@ -32,8 +32,7 @@ _DESTINATION_RULE: Final = "s3://BUCKET/PREFIX/ without credentials, or the path
 log = logging.getLogger("heroctl.config")
 
 
-@dataclass(frozen=True, slots=True)
-class AlertArguments:
+class AlertArguments(NamedTuple):
     """The entries of `alerts=`: the channels of the configuration, and the program's functions."""
 
     channels: tuple[AlertChannel, ...] = ()

@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 
-@dataclass(frozen=True, slots=True)
-class S3Provider:
+class S3Provider(NamedTuple):
     """The defaults for one S3 provider.
 
     Attributes:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, is_dataclass, replace
+from dataclasses import is_dataclass, replace
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..base.json_text import HIDDEN
 from ..base.redaction import redact
@@ -20,8 +20,7 @@ from .options import get_key_name, list_keys, list_option_fields
 _NEWER_DEFAULTS: Final = (("continuous", None), ("verify_every_days", 1))
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigChange:
+class ConfigChange(NamedTuple):
     """A key whose value differs between two configurations.
 
     `is_reloadable` is true if a running server can apply the new value without a restart.

@@ -12,10 +12,10 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from ..base.clock import Clock
 from ..base.files import has_systemd_unit
@@ -62,8 +62,7 @@ _PENDING_PLANS_MAX: Final = 8
 log = logging.getLogger("heroctl.backup")
 
 
-@dataclass(frozen=True, slots=True)
-class DryRunResult:
+class DryRunResult(NamedTuple):
     """The result of a dry run: a restore plan that was not executed."""
 
     plan: RestorePlan

@@ -7,9 +7,9 @@ import os
 import socket
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from .. import limits
 from ..base.addresses import split_address
@@ -42,8 +42,7 @@ _REPLAY_POLL_S: Final = 0.005
 log = logging.getLogger("heroctl.config")
 
 
-@dataclass(frozen=True, slots=True)
-class MemberArguments:
+class MemberArguments(NamedTuple):
     """The arguments of `ControlPlane.open` that describe a cluster member."""
 
     listen: str | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from ..base.clock import Clock
 from ..catalogue.catalogue import Catalogue
@@ -14,8 +14,7 @@ from .key_files import KeyFileMonitor
 from .unreadable_files import UnreadableFileReporter
 
 
-@dataclass(frozen=True, slots=True)
-class NodeParts:
+class NodeParts(NamedTuple):
     """The objects that last as long as the node, across reloads and generations."""
 
     runtime: Runtime

@@ -10,9 +10,9 @@ import logging
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..base.codec import pack, unpack
 from ..config.model import Backup, Config, Node, Raft, Storage, Tls
@@ -30,8 +30,7 @@ _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 log = logging.getLogger("heroctl.config")
 
 
-@dataclass(frozen=True, slots=True)
-class RecordedArguments:
+class RecordedArguments(NamedTuple):
     """The record in a data directory. A node without a `key_file` has nothing to seal."""
 
     data_dir: Path

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 import random
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from .. import limits
 from ..base.clock import Clock
@@ -38,8 +38,7 @@ NO_LEADER_FOUND: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Timing:
+class Timing(NamedTuple):
     """Raft timeouts in seconds, all derived from the election timeout."""
 
     election_timeout_s: float = 1.0

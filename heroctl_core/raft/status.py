@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from typing import NamedTuple
 
 from ..base.clock import Clock
 from ..errors import HeroctlError
@@ -16,8 +17,7 @@ from .node import RaftNode
 from .pysyncobj_adapter import CANDIDATE, LEADER
 
 
-@dataclass(frozen=True, slots=True)
-class StatusSample:
+class StatusSample(NamedTuple):
     """A Raft status and the monotonic time at which it was sampled."""
 
     at_s: float

@@ -8,9 +8,8 @@ it may be a secret.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from types import NoneType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..base.formatting import describe_type
 from ..errors import CommandRejected
@@ -32,8 +31,7 @@ _KEY_CHARACTERS: Final = 40
 _Mismatch = tuple[tuple[str | int, ...], str]  # The path of a value and a description of its error.
 
 
-@dataclass(frozen=True, slots=True)
-class SchemaValidator:
+class SchemaValidator(NamedTuple):
     """The types that a schema allows for one value and for the values inside it."""
 
     kind: str  # The kind of the document, or "" if the schema does not fix one.

@@ -8,10 +8,10 @@ contained in another only if that is certain.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...base.json_text import HIDDEN
 from ...errors import CommandRejected
@@ -88,8 +88,7 @@ def _may_reveal_denied_rows(allow: Rule, deny: Rule) -> bool:
     return _may_rules_overlap(allow, replace(deny, actions=("list",)))
 
 
-@dataclass(frozen=True, slots=True)
-class _RuleChange:
+class _RuleChange(NamedTuple):
     """The rules that an `acl` row grants before and after a command.
 
     `revision` is the revision of the row that was inspected, or 0 if the row does not exist.

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from ... import limits
 from ...base.quoting import quote
@@ -29,8 +28,7 @@ _GLOB_ELEMENT: Final = re.compile(r"\[!?+\]?+[^]]*\]|.", re.DOTALL)
 Match = Callable[[str], object]
 
 
-@dataclass(frozen=True, slots=True)
-class SelectorTerm:
+class SelectorTerm(NamedTuple):
     """One condition of a selector: the label `key` has one of `values`, or any value if None.
 
     With `is_negated`, the label must be absent or have none of the values.

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from ...base import codec
 from ...base.formatting import format_count
@@ -27,8 +28,7 @@ from ..members.membership import Configuration
 from .header import Header
 
 
-@dataclass(frozen=True, slots=True)
-class UnappliedEntries:
+class UnappliedEntries(NamedTuple):
     """The tail of a log, starting at the first entry that cannot be applied."""
 
     first_index: int

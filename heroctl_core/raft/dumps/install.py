@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from ... import limits
 from ...base.clock import Clock
@@ -40,8 +40,7 @@ class DumpSink(Protocol):
     def abort(self) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class InstallableDump:
+class InstallableDump(NamedTuple):
     """A verified and decoded Raft snapshot: its configuration and its state machine."""
 
     ref: DumpRef
@@ -49,8 +48,7 @@ class InstallableDump:
     machine: Any
 
 
-@dataclass(frozen=True, slots=True)
-class LoadFailed:
+class LoadFailed(NamedTuple):
     """The result for a received Raft snapshot that is unusable. Nothing was changed."""
 
     reason: str

@@ -10,9 +10,8 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...base.background_hash import BackgroundSha256
 from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
@@ -30,8 +29,7 @@ SUFFIX: Final = ".dump"
 _NAME: Final = re.compile(r"[0-9]+-[0-9a-z]{1,8}-[0-9]+-[0-9]+\.dump")
 
 
-@dataclass(frozen=True, slots=True)
-class LoadedDump:
+class LoadedDump(NamedTuple):
     """A verified Raft snapshot: its header and its state machine."""
 
     header: DumpHeader

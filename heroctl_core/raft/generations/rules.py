@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from ..members.membership import Configuration
 from ..network.handshake import Hello, Relation, extends_lineage
@@ -46,8 +46,7 @@ class StepKind(Enum):
     REMOVED = "removed"  # `peer` reports that this node is no longer a member.
 
 
-@dataclass(frozen=True, slots=True)
-class GenerationStep:
+class GenerationStep(NamedTuple):
     """An action and the peer that caused it."""
 
     kind: StepKind
@@ -55,8 +54,7 @@ class GenerationStep:
     others: tuple[Hello, ...] = ()  # The other founding members of a new cluster.
 
 
-@dataclass(frozen=True, slots=True)
-class DepartureRecord:
+class DepartureRecord(NamedTuple):
     """A node's record of the generation (Raft history) it left and the one it must join.
 
     Attributes:
@@ -78,8 +76,7 @@ class DepartureRecord:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Hold:
+class Hold(NamedTuple):
     """Why an empty node with `cluster.recover` forms no cluster, and what ends the wait.
 
     The defaults describe a node that has just started. See recovery/automatic/rules.py.

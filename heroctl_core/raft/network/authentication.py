@@ -20,7 +20,7 @@ import hmac
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...base import codec
 from ...base.clock import rfc3339
@@ -70,8 +70,7 @@ class Greeting:
         return ["greet", value]
 
 
-@dataclass(frozen=True, slots=True)
-class HandshakeResult:
+class HandshakeResult(NamedTuple):
     """The result of processing one handshake frame.
 
     At most one of `hello` and `refusal` is set.

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...base import secret_files
 from ...base.addresses import is_host
@@ -73,8 +73,7 @@ class DerivedTls:
 TlsSource = TlsFiles | DerivedTls
 
 
-@dataclass(frozen=True, slots=True)
-class TlsContexts:
+class TlsContexts(NamedTuple):
     """A node's SSL contexts and their expiry in Unix seconds.
 
     `api` is for API clients, which present a token instead of a certificate.

@@ -13,7 +13,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...config.model import split_address
 from ...state.envelope import SCHEMA
@@ -198,8 +198,7 @@ class Relation(Enum):
     REFUSED = "refused"
 
 
-@dataclass(frozen=True, slots=True)
-class PeerClassification:
+class PeerClassification(NamedTuple):
     """Another node's relation to this one, with a readable reason for a refusal or fork."""
 
     relation: Relation
