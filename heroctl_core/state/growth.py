@@ -35,6 +35,8 @@ GetRow = Callable[[str, str], bytes | None]  # Returns the row for a table and a
 Operation = list[Any]  # kind, body
 
 _OWN_SETTINGS: Final = "heroctl/"  # allocations, drains, proxies and what agents run
+_RESTART_VARIABLE: Final = "HEROCTL_RESTARTED_AT"  # `heroctl job restart` sets it to the time.
+_RESTART_STAMP_CHARACTERS: Final = 32
 _TABLES: Final = {command: kind.table for command, kind in ROW_COMMANDS.items()} | {
     ClaimIngress: KINDS["ingress"].table
 }
@@ -133,14 +135,27 @@ def _extract_fields(command: type[Command], body: list[Any]) -> dict[str, Any]:
 
 
 def _measure_fields(command: type[Command], fields: dict[str, Any]) -> int:
-    if command is PutJob:
-        # A job that leaves `replicas` at its default can be scaled to zero only by adding the key.
-        spec = _decode_spec(fields["spec"])
-        if spec is not None:
-            if type(spec.get("replicas")) is int:
-                del spec["replicas"]
-            return len(pack(fields | {"spec": spec}))
+    if command is PutJob and (spec := _decode_spec(fields["spec"])) is not None:
+        return len(pack(fields | {"spec": _omit_routine_keys(spec)}))
     return len(pack(fields))
+
+
+def _omit_routine_keys(spec: dict[str, Any]) -> dict[str, Any]:
+    """Return a job's spec without the short values that scaling and restarting set.
+
+    The first restart of a job adds a key, as does scaling one that has the default `replicas`. A
+    full cluster would otherwise refuse both.
+    """
+    spec = dict(spec)
+    if type(spec.get("replicas")) is int:
+        del spec["replicas"]
+    env = spec.get("env", {})
+    if type(env) is dict:
+        spec["env"] = dict(env)
+        stamp = env.get(_RESTART_VARIABLE)
+        if type(stamp) is str and len(stamp) <= _RESTART_STAMP_CHARACTERS:
+            del spec["env"][_RESTART_VARIABLE]
+    return spec
 
 
 def _estimate_status_growth_bytes(status: bytes, row: bytes | None) -> int:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.cluster.job_status import RESTART_VARIABLE
 from heroctl_core import limits
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -23,6 +24,10 @@ def rename(cp: Catalogue, value: str) -> None:
     cp.transaction([cp.settings.put_command("new", value), cp.settings.delete_command("old")])
 
 
+def restart(cp: Catalogue, stamp: str) -> None:
+    cp.jobs.put("web", {**MANAGED, "env": {RESTART_VARIABLE: stamp}})
+
+
 NOT_GROWING: dict[str, Write] = {
     "shrink a setting": lambda cp: cp.settings.put("old", "y"),
     "rewrite a setting": lambda cp: cp.settings.put("old", "y" * 100),
@@ -30,6 +35,7 @@ NOT_GROWING: dict[str, Write] = {
     "delete a setting": lambda cp: cp.settings.delete("old"),
     "rotate a secret": lambda cp: cp.secrets.put("password", "87654321"),
     "scale a job to zero": lambda cp: cp.jobs.put("web", {**MANAGED, "replicas": 0}),
+    "restart a job": lambda cp: restart(cp, "2027-01-01T14:05:00.123456+00:00"),
     "revert a job": lambda cp: cp.jobs.revert("batch"),
     "rewrite a status": lambda cp: cp.jobs.put_status("batch", {"done": 2}),
     "move a route": lambda cp: cp.ingress.put("shop", host="b.example", job="web", port=80),
@@ -48,6 +54,7 @@ GROWING: dict[str, Write] = {
     "extend a secret": lambda cp: cp.secrets.put("password", "123456789"),
     "add a label": lambda cp: cp.jobs.put("web", MANAGED, labels={"team": "shop"}),
     "hide data in replicas": lambda cp: cp.jobs.put("batch", {"replicas": "x" * 100}),
+    "hide data in a restart": lambda cp: restart(cp, "x" * 100),
     "extend a status": lambda cp: cp.jobs.put_status("batch", {"done": 1, "more": 1}),
     "add a route": lambda cp: cp.ingress.put("new", host="b.example", job="web", port=80),
     "add an extension's row": lambda cp: cp.extensions["flags"].call(b"new=on"),
