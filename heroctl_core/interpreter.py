@@ -47,7 +47,7 @@ def dedicate_process() -> None:
     """Declare that this process only runs a node, so that no service competes for the GIL."""
     _dedicated.set()
     let_threads_alternate()
-    _use_one_malloc_arena()
+    use_one_malloc_arena()
 
 
 def is_dedicated_process() -> bool:
@@ -55,7 +55,7 @@ def is_dedicated_process() -> bool:
     return _dedicated.is_set()
 
 
-def _use_one_malloc_arena() -> None:
+def use_one_malloc_arena() -> None:
     """Make all threads share one heap, unless the operator has set a number.
 
     glibc creates up to eight for each core, and each keeps the memory of its largest past use. With

@@ -22,6 +22,7 @@ from .config.model import Cluster
 from .control_plane import ControlPlane
 from .crypto.keys import BackupKey, generate_key_file, load_key_file
 from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
+from .interpreter import use_one_malloc_arena
 from .node import offline
 from .node.restore_test_host import write_test_job
 from .recovery.applying.target import RestoreTestResult
@@ -96,6 +97,7 @@ def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -
 
 
 def _main() -> None:
+    use_one_malloc_arena()  # Each download thread would otherwise keep its largest segment.
     with suppress(OSError):  # A seccomp filter may forbid this call; the test should run anyway.
         os.nice(_NICE)
     request: dict[str, Any] = json.load(sys.stdin)

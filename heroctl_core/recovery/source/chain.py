@@ -157,6 +157,7 @@ class _SegmentWalk:
         for name, oldest in zip(
             order, _list_lowest_start_revisions([names[key] for key in order]), strict=True
         ):
+            segment = None  # Release the previous one first, because a segment can be large.
             self.undo_log = [undo for undo in self.undo_log if undo.position.revision >= oldest]
             parsed, now = names[name], self.state.now.revision
             if self.is_at_target or parsed.revision <= now:
