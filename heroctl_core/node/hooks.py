@@ -128,4 +128,4 @@ def _is_first_start_after_restore(runtime: Runtime) -> bool:
     header, node = runtime.header, runtime.node
     if header is None or node is None or header.origin != "restore":
         return False
-    return node.log.entries[-1][1] == RESTORED_INDEX
+    return node.log.last_index == RESTORED_INDEX

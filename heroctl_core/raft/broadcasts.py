@@ -78,5 +78,5 @@ class Broadcasts:
             node.replication.send_commit_notices(self._forwarders & node.connected)
             has_held = node.locks.handoffs.has_pending or node.leader_calls.is_holding
             has_unsent = has_held or node.proposals.unsent_count
-            if not has_unsent and self._commit_index == node.log.entries[-1][1]:
+            if not has_unsent and self._commit_index == node.log.last_index:
                 self._forwarders.clear()

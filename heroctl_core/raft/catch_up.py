@@ -21,8 +21,9 @@ def plan_catch_up(node: RaftNode, member_id: str) -> bool:
     """Choose how a reconnected follower catches up, and return whether it gets a snapshot."""
     if (follower := node.replication.followers.get(member_id)) is None:
         return False
-    start = node.core.next_index(member_id) - node.log.entries[0][1]
-    missed_bytes = sum(get_data_size(entry[0]) for entry in node.log.entries[max(1, start) :])
+    start = node.core.next_index(member_id) - node.log.first_index
+    missed_entries = node.log.entries[max(1, start) :]
+    missed_bytes = sum(get_data_size(data) for data, _, _ in missed_entries)
     limit_bytes = max(MISSED_BYTES_MIN, _MISSED_TO_STATE_RATIO * node.machine.size_bytes)
     if follower.shortcut is None and missed_bytes > limit_bytes:
         until_s = node.clock.monotonic_s() + SHORTCUT_TIMEOUT_S

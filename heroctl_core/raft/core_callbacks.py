@@ -9,12 +9,11 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from ..base import codec
 from ..errors import NodeFault, StateDefect
 from ..state.envelope import read_request_id
 from ..state.outcome import Stamp
-from . import guard
 from .apply_failure import explain_apply_failure
+from .log.entries import CHECK, MEMBERSHIP, REGULAR, decode_commands, get_kind, get_payload
 from .log.unloading import REFERENCE_KIND, ReadPostponed
 
 if TYPE_CHECKING:
@@ -57,20 +56,22 @@ class CoreCallbacks:
         """
         node = self._node
         core, log, machine = node.core, node.log, node.machine
-        first = log.entries[0][1]
+        first = log.first_index
         started_s = now_s = node.clock.monotonic_s()
         has_pending = node.proposals.has_pending
         index = core.applied_index
         while index < core.commit_index:
             index += 1
-            data = log.entries[index - first][0]
-            if data[0] == REFERENCE_KIND:
+            data, _, term = log.entries[index - first]
+            kind = get_kind(data)
+            if kind == REFERENCE_KIND:
                 if (stored := self._read_entry(index)) is None:
                     break
                 data = stored
-            if data[0] == guard.REGULAR:
+                kind = get_kind(data)
+            if kind == REGULAR:
                 try:
-                    time_ms, commands = codec.unpack(memoryview(data)[1:])
+                    time_ms, commands = decode_commands(data)
                     stamp = Stamp(index, time_ms)
                     outcomes = [machine.apply(command, stamp) for command in commands]
                 except Exception as error:
@@ -81,11 +82,10 @@ class CoreCallbacks:
                 if has_pending:
                     for command, outcome in zip(commands, outcomes, strict=True):
                         node.proposals.resolve(read_request_id(command), outcome)
-                term = log.entries[index - first][2]
                 node.clocks.state.record_applied_entry(
                     term, machine.time_ms, node.clock.monotonic_s()
                 )
-            elif data[0] == guard.CHECK:
+            elif kind == CHECK:
                 node.divergence.record_own_fingerprints(index)
             core.applied_index = index
             self.is_read_postponed = False
@@ -94,9 +94,7 @@ class CoreCallbacks:
             if now_s > started_s + APPLY_SLICE_S:
                 break
         node.compaction.applying_s += now_s - started_s
-        node.freshness.record_applied_index(
-            core.applied_index, log.entries[core.applied_index - first][2]
-        )
+        node.freshness.record_applied_index(core.applied_index, log.term_at(core.applied_index))
         node.completeness.update()
         node.reads.complete_applied_reads(core.applied_index)
         return False
@@ -131,6 +129,6 @@ class CoreCallbacks:
                 node.on_membership_changed()
             return
         assert data is not None
-        if data[0] == guard.MEMBERSHIP:
-            node.configurations.record_append(index, data[1:])
+        if get_kind(data) == MEMBERSHIP:
+            node.configurations.record_append(index, get_payload(data))
             node.on_membership_changed()

@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from ..errors import NodeFault
-from . import guard
+from .log.entries import CHECK
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -55,7 +55,7 @@ class DivergenceDetector:
             return
         self._due_s = now + self.every_s
         if node.core.applied_index > self._index:
-            node.core.append(bytes([guard.CHECK]))
+            node.core.append(bytes([CHECK]))
 
     def record_own_fingerprints(self, index: int) -> None:
         """Record the state's fingerprints at the check entry with this index."""

@@ -176,9 +176,8 @@ def run_elections(node: RaftNode) -> None:
     if node.configuration.is_quorum({node.member_id}):
         node.core.campaign()
         return
-    last = node.log.entries[-1]
     for member_id in sorted(node.configuration.voters & node.connected):
-        node.send(member_id, ["pv", proposed, last[2], last[1], nonce])
+        node.send(member_id, ["pv", proposed, node.log.last_term, node.log.last_index, nonce])
 
 
 def run_follower_iteration(node: RaftNode, *, due: bool) -> None:

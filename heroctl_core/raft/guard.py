@@ -12,17 +12,11 @@ to be committed locally, `F` and `L` are the first and last log index, and a mes
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from .. import limits
+from .log.entries import CHECK, MEMBERSHIP, NO_OP, REGULAR, Entry, get_kind, get_payload
 from .members import membership
-
-Entry = tuple[bytes, int, int]  # (data, index, term), in pysyncobj's order.
-
-REGULAR: Final = 0
-NO_OP: Final = 1
-MEMBERSHIP: Final = 2
-CHECK: Final = 4  # A divergence check (raft/divergence.py). pysyncobj uses 3 for its code version.
 
 
 # These are named tuples because they are built on every iteration, and a frozen dataclass costs
@@ -108,12 +102,12 @@ def find_format_error(message: AppendEntries) -> str | None:
             return f"received entry {index} where entry {position} was expected"
         if not previous <= term <= message.term:
             return f"entry {index} has term {term} outside {previous}..{message.term}"
-        if not data or data[0] not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
+        if not data or get_kind(data) not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
             return f"entry {index} is of an unknown kind"
         # Release 0.5.0 filled ENTRY_BYTES with one command and added the overhead on top.
         if len(data) > limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES:
             return f"entry {index} has {len(data)} bytes, the limit is {limits.ENTRY_BYTES}"
-        if data[0] == MEMBERSHIP and not membership.is_configuration(data[1:]):
+        if get_kind(data) == MEMBERSHIP and not membership.is_configuration(get_payload(data)):
             return f"entry {index} is not a valid configuration"
         previous = term
     return None

@@ -27,7 +27,8 @@ from .elections import is_log_up_to_date
 from .interface import AdminOperation, Renewal, Waiter
 from .latency import LATENCY_REPORT
 from .leader_calls import CALL_FAILURE
-from .pysyncobj_adapter import CANDIDATE
+from .log.replay import LogState
+from .pysyncobj_adapter import CANDIDATE, RaftCore
 from .replication import COMMIT_NOTICE_SEQ
 
 if TYPE_CHECKING:
@@ -77,7 +78,8 @@ def _handle_append_entries(
 ) -> str | None:  # fmt: skip
     batch = tuple(map(tuple, entries))
     message = guard.AppendEntries(term, prev_index, prev_term, batch, commit_index)
-    verdict = guard.evaluate_append_entries(sender, message, _get_local_raft_state(node))
+    local = _get_local_raft_state(node.core, node.log)
+    verdict = guard.evaluate_append_entries(sender, message, local)
     if verdict.disconnect_reason:
         return verdict.disconnect_reason
     if verdict.fatal_reason:
@@ -116,23 +118,21 @@ def _resume_voting_if_lost_entries_recovered(
     assert verdict.forward is not None
     if verdict.forward.prev_index is None and not (verdict.response and verdict.response.success):
         return
-    commit, first, last = message.commit_index, node.log.entries[0][1], node.log.entries[-1][1]
-    verified = first <= commit <= min(message.last_index, last)
-    if verified and node.log.entries[commit - first][2] == message.term:
+    verified_index = min(message.last_index, node.log.last_index)
+    is_verified = node.log.first_index <= message.commit_index <= verified_index
+    if is_verified and node.log.term_at(message.commit_index) == message.term:
         node.lost_below = 0
 
 
-def _get_local_raft_state(node: RaftNode) -> guard.LocalRaftState:
-    entries, core = node.log.entries, node.core
-    first = entries[0][1]
+def _get_local_raft_state(core: RaftCore, log: LogState) -> guard.LocalRaftState:
     return guard.LocalRaftState(
         term=core.term,
-        leading=node.leading,
+        leading=core.leads,
         leader=core.leader_id,
-        first_index=first,
-        last_index=entries[-1][1],
+        first_index=log.first_index,
+        last_index=log.last_index,
         committed=max(core.commit_index, core.applied_index),
-        term_at=lambda index: entries[index - first][2],
+        term_at=log.term_at,
     )
 
 
@@ -176,11 +176,10 @@ def _handle_vote(node: RaftNode, sender: str, term: int) -> str | None:
 def _handle_pre_vote(
     node: RaftNode, sender: str, proposed: int, last_term: int, last_index: int, nonce: int
 ) -> None:
-    last = node.log.entries[-1]
     granted = (
         node.participates_in_elections
         and proposed > node.core.term
-        and is_log_up_to_date((last_term, last_index), (last[2], last[1]))
+        and is_log_up_to_date((last_term, last_index), (node.log.last_term, node.log.last_index))
         and not node.elections.has_recent_leader_contact()
         and not (node.leading and node.has_quorum())
     )
@@ -363,7 +362,7 @@ def _stop_voting_if_acknowledged_entries_lost(
 
     The sender is a current or former leader that saw the acknowledgement.
     """
-    if sender in node.configuration.members and index > node.log.entries[-1][1]:
+    if sender in node.configuration.members and index > node.log.last_index:
         _step_down_if_higher_term(node, sender, term)
         node.lost_below = max(node.lost_below, index)
 

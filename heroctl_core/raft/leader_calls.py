@@ -145,7 +145,7 @@ class LeaderCalls:
         return error is not None
 
     def _has_applied_log(self) -> bool:
-        return self._node.core.applied_index == self._node.log.entries[-1][1]
+        return self._node.core.applied_index == self._node.log.last_index
 
     def _release_without_running(self) -> None:
         command = self._held.popleft()

@@ -128,7 +128,7 @@ class LeaseManager:
         if expired:
             # An index is applied only once per generation, so this request id is unique. Expiries
             # that wait behind an extension call share an index, but differ in their time.
-            index = node.log.entries[-1][1] + 1
+            index = node.log.last_index + 1
             time_ms = node.time_ms()
             request_id = new_request_id(time_ms, index.to_bytes(10))
             drop = Envelope(request_id, time_ms, "leader", "raft", DropLocks(expired))

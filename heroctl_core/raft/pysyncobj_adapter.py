@@ -26,7 +26,8 @@ from pysyncobj.journal import Journal
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from .guard import AppendEntries, Entry
+from .guard import AppendEntries
+from .log.entries import Entry
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 _NEVER = 10**9
@@ -42,6 +43,13 @@ class DurableLog(Protocol):
     term: int
     vote: str | None
     commit_index: int
+
+    @property
+    def first_index(self) -> int: ...
+    @property
+    def last_index(self) -> int: ...
+    @property
+    def last_term(self) -> int: ...
 
     def append(self, data: bytes, index: int, term: int) -> None: ...
     def load(self, entries: list[Entry]) -> list[Entry]: ...
@@ -102,7 +110,7 @@ class _LogJournal(Journal):  # type: ignore[misc]
         self._owner.on_log_changed(idx, truncated=False, data=command)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        index = self._log.entries[0][1] + entryFrom
+        index = self._log.first_index + entryFrom
         self._log.truncate_from(index)
         self._owner.on_log_changed(index, truncated=True, data=None)
 
@@ -177,7 +185,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._poller = _NoPoller()
         # Replace the journal after construction, because pysyncobj would otherwise open a file.
         self._SyncObj__raftLog = _LogJournal(log, owner)
-        self._SyncObj__raftCurrentTerm = max(log.term, log.entries[-1][2])
+        self._SyncObj__raftCurrentTerm = max(log.term, log.last_term)
         self._SyncObj__votedForNodeId = log.vote
         self._SyncObj__raftLastApplied = applied_index
         self._SyncObj__raftCommitIndex = max(applied_index, log.commit_index)
@@ -257,7 +265,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         """Append an entry in the current term and return its index. Leader only."""
         if not self.leads:
             raise AssertionError("cannot append on a follower: only the leader may append entries")
-        index: int = self._log.entries[-1][1] + 1
+        index: int = self._log.last_index + 1
         self._SyncObj__raftLog.add(data, index, self.term)
         return index
 
@@ -269,7 +277,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._SyncObj__otherNodes = other
         self._SyncObj__readonlyNodes = readonly
         for table, start in (
-            (self._SyncObj__raftNextIndex, self._log.entries[-1][1] + 1),
+            (self._SyncObj__raftNextIndex, self._log.last_index + 1),
             (self._SyncObj__raftMatchIndex, 0),
             (self._SyncObj__lastResponseTime, math.inf),
         ):

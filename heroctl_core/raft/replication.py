@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from .. import limits
 from ..errors import Damaged
-from .guard import Entry
+from .log.entries import DATA, Entry
 from .log.entry_log import RaftLog
 from .log.unloading import ReadPostponed, get_data_size
 from .members.compatibility import Extensions, find_unsupported_call
@@ -46,18 +46,20 @@ class FollowerProgress:
     Times are monotonic seconds.
     """
 
-    answered_s: float
+    answered_s: float  # When it last responded in this term, or when this record was created.
     excused_s: float = 0.0  # The silence since `answered_s` that was only a stall or a slow link.
     ping_count: int = 0  # Since `answered_s`.
-    answered_seq: int = 0
-    sent_commit_index: int = 0
-    probing: bool = True
-    in_flight: deque[tuple[int, int]] = field(default_factory=deque)  # (seq, bytes)
-    in_flight_bytes: int = 0
+    answered_seq: int = 0  # The highest sequence number that it responded to. It never decreases.
+    sent_commit_index: int = 0  # The commit index in the last message to it.
+    probing: bool = True  # Its position is unknown, so only one batch may be in flight.
+    # The sequence number and the size in bytes of each unanswered batch, oldest first.
+    in_flight: deque[tuple[int, int]] = field(default_factory=deque)
+    in_flight_bytes: int = 0  # The sum of those sizes.
     is_read_postponed: bool = False  # The entries that it needs could not be read from disk.
     shortcut: SnapshotShortcut | None = None
-    # An entry that it cannot apply, and the extensions that it had when that was found.
-    withheld: tuple[int, Extensions] = (0, {})
+    withheld_index: int = 0  # An entry with an extension call that it cannot run, or 0.
+    # Its extensions when that was found. If they change, it may be able to run the call.
+    extensions_when_withheld: Extensions = field(default_factory=dict)
 
     def has_window_space(self) -> bool:
         if self.probing:
@@ -72,8 +74,12 @@ class FollowerProgress:
         """Record a response to message `seq` and free the window up to that message."""
         self.record_contact(now_s)
         self.answered_seq = max(self.answered_seq, seq)
-        while self.in_flight and self.in_flight[0][0] <= seq:
-            self.in_flight_bytes -= self.in_flight.popleft()[1]
+        while self.in_flight:
+            oldest_seq, size_bytes = self.in_flight[0]
+            if oldest_seq > seq:
+                break
+            self.in_flight.popleft()
+            self.in_flight_bytes -= size_bytes
 
     def reset_to_probing(self) -> None:
         self.in_flight.clear()
@@ -106,9 +112,8 @@ class Replication:
         self._ranking: list[str] = []  # In the order of the first responses after `_ranking_seq`.
         self.withheld_index = 0  # The next Raft snapshot must cover this entry.
         self.needs_snapshot: set[str] = set()
-        self.acknowledged_indexes: dict[
-            str, int
-        ] = {}  # Highest committed index that each member acknowledged.
+        # The highest committed index that each member has acknowledged.
+        self.acknowledged_indexes: dict[str, int] = {}
 
     def on_become_leader(self, members: Iterable[str], now_s: float) -> None:
         """Reset the progress of all followers at the start of a leadership."""
@@ -138,15 +143,18 @@ class Replication:
     def _send_entries(self, member_id: str) -> bool:
         follower = self.followers[member_id]
         core, log = self._core, self._log
-        first, last = log.entries[0][1], log.entries[-1][1]
+        first, last = log.first_index, log.last_index
         sent = False
         own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
         while (next_index := core.next_index(member_id)) <= last and follower.has_window_space():
             if next_index <= first or follower.shortcut:
                 self.needs_snapshot.add(member_id)
                 return sent
-            if next_index <= follower.withheld[0] and theirs == follower.withheld[1]:
-                if log.dump is not None and log.dump.index >= follower.withheld[0]:
+            if (
+                next_index <= follower.withheld_index
+                and theirs == follower.extensions_when_withheld
+            ):
+                if log.dump is not None and log.dump.index >= follower.withheld_index:
                     self.needs_snapshot.add(member_id)
                 return sent
             batch, size = _build_entry_batch(log.entries, next_index - first)
@@ -173,7 +181,9 @@ class Replication:
         return sent
 
     def _withhold_call(self, member_id: str, index: int, theirs: Extensions) -> None:
-        self.followers[member_id].withheld = index, theirs
+        follower = self.followers[member_id]
+        follower.withheld_index = index
+        follower.extensions_when_withheld = theirs
         self.withheld_index = max(index, self.withheld_index)
         if index > self._core.commit_index:
             _logger.warning(
@@ -183,7 +193,7 @@ class Replication:
             )
 
     def _send_heartbeat(self, member_id: str, seq: int) -> None:
-        first = self._log.entries[0][1]
+        first = self._log.first_index
         previous = self._core.next_index(member_id) - 1
         if previous < first or self.followers[member_id].shortcut:
             self.needs_snapshot.add(member_id)
@@ -196,7 +206,10 @@ class Replication:
     ) -> None:
         core = self._core
         self.followers[member_id].sent_commit_index = core.commit_index
-        prev_index, prev_term = (previous[1], previous[2]) if previous else (None, 0)
+        prev_index = None
+        prev_term = 0
+        if previous is not None:
+            _, prev_index, prev_term = previous
         frame = ["ae", core.term, seq, prev_index, prev_term, batch, core.commit_index]
         self._send(member_id, frame)
 
@@ -210,7 +223,7 @@ class Replication:
         follower = self.followers.get(member_id)
         if follower is None:
             return None
-        if next_index > self._log.entries[-1][1] + 1:
+        if next_index > self._log.last_index + 1:
             return f"the peer acknowledged index {next_index - 1}, which is beyond the leader's log"
         if seq > self.seq:
             return f"the peer responded to message {seq}, but the last message sent was {self.seq}"
@@ -309,13 +322,15 @@ class Replication:
         return frozenset(filter(self._is_caught_up, self.followers))
 
     def _is_caught_up(self, member_id: str) -> bool:
-        entries, matched = self._log.entries, self._core.match_index(member_id)
-        first, last = entries[0][1], entries[-1][1]
-        if matched < max(first, last - CAUGHT_UP_ENTRIES, self.followers[member_id].withheld[0]):
+        log = self._log
+        matched = self._core.match_index(member_id)
+        withheld_index = self.followers[member_id].withheld_index
+        if matched < max(log.first_index, log.last_index - CAUGHT_UP_ENTRIES, withheld_index):
             return False
         # It gets past such a call only after the commit, which must therefore not need its vote.
         own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
-        return not find_unsupported_call(entries[matched + 1 - first :], own, theirs)
+        missing_entries = log.entries[matched + 1 - log.first_index :]
+        return not find_unsupported_call(missing_entries, own, theirs)
 
 
 def _build_entry_batch(entries: list[Entry], start: int) -> tuple[list[Entry], int]:
@@ -326,7 +341,7 @@ def _build_entry_batch(entries: list[Entry], start: int) -> tuple[list[Entry], i
     size = 0
     stop = start
     for stop in range(start, len(entries)):
-        size += get_data_size(entries[stop][0])
+        size += get_data_size(entries[stop][DATA])
         if size > limits.APPEND_BATCH_BYTES:
             break
     else:

@@ -10,7 +10,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from heroctl_core.raft.guard import CHECK, MEMBERSHIP
+from heroctl_core.raft.log.entries import CHECK, MEMBERSHIP
 from heroctl_core.raft.members.membership import Configuration, decode
 from heroctl_core.state.rows import KINDS
 

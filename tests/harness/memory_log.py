@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Self
 
 from heroctl_core.raft.log import records
+from heroctl_core.raft.log.entries import Entry
 from heroctl_core.raft.log.records import DumpRef, LogCheckpoint
-from heroctl_core.raft.log.replay import ANCHOR_DATA, Entry, LogState
+from heroctl_core.raft.log.replay import ANCHOR_DATA, LogState
 
 
 class MemoryLog(LogState):

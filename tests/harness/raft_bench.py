@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.elections import Timing
-from heroctl_core.raft.guard import Entry
+from heroctl_core.raft.log.entries import Entry
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.members.membership import Configuration, MemberSpec

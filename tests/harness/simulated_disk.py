@@ -15,7 +15,7 @@ from typing import Final, Protocol
 from heroctl_core.errors import LogFault, LogFull
 from heroctl_core.limits import DUMP_CHUNK_BYTES
 from heroctl_core.raft.dumps.install import InstallableDump, LoadFailed
-from heroctl_core.raft.guard import Entry
+from heroctl_core.raft.log.entries import Entry
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.log.replay import LogState

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.base.codec import unpack
 from heroctl_core.errors import HeroctlError, NotApplied, OutcomeUnknown
-from heroctl_core.raft.guard import REGULAR
 from heroctl_core.raft.interface import Waiter
+from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.waiter_ids import (
     compute_lease_prefix,
     make_turn_request,

@@ -19,6 +19,7 @@ from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
+from heroctl_core.raft.log.entries import MEMBERSHIP
 from heroctl_core.raft.members.membership import Configuration
 from heroctl_core.raft.node import ENTRIES_KEPT_AFTER_COMPACTION, RaftNode
 from heroctl_core.state.machine import DumpState, StateMachine
@@ -257,7 +258,6 @@ class Member:
 
     def newest_configuration(self, header: Header) -> Configuration:
         """Return the configuration whose voters a restore over this generation must fence."""
-        from heroctl_core.raft import guard
         from heroctl_core.raft.members import membership
 
         disk = self.get_disk(header)
@@ -265,6 +265,6 @@ class Member:
         if disk.log.dump is not None:
             newest = disk.dumps.stored[disk.log.dump.name].configuration
         for data, index, _ in disk.log.entries:
-            if index > disk.log.entries[0][1] and data[0] == guard.MEMBERSHIP:
+            if index > disk.log.entries[0][1] and data[0] == MEMBERSHIP:
                 newest = membership.decode(data[1:])
         return newest

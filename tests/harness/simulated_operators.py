@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from heroctl_core.errors import HeroctlError
-from heroctl_core.raft.guard import MEMBERSHIP
 from heroctl_core.raft.interface import AdminOperation
+from heroctl_core.raft.log.entries import MEMBERSHIP
 from heroctl_core.raft.members.membership import decode
 from heroctl_core.raft.node import RaftNode
 

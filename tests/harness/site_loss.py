@@ -31,9 +31,9 @@ import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.base.codec import unpack
-from heroctl_core.raft import guard
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
+from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.log.scan import scan_log
 from heroctl_core.raft.log.unloading import load_entries
 from heroctl_core.state.machine import StateMachine
@@ -202,7 +202,7 @@ def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMach
         machine = StateMachine()
         log_directory = directory.generation_directory / "log"
         for data, index, _ in load_entries(log_directory, scan_log(log_directory).replay.known):
-            if data[:1] != bytes([guard.REGULAR]):
+            if data[:1] != bytes([REGULAR]):
                 continue
             time_ms, commands = unpack(memoryview(data)[1:])
             for command in commands:

@@ -20,7 +20,7 @@ from heroctl_core import limits
 from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import CommandRejected, Conflict, NotApplied
-from heroctl_core.raft import guard
+from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.members.compatibility import find_compatibility_error
 from heroctl_core.recovery.applying.online_target import build_staging_commands
 from heroctl_core.recovery.planning.content import read_content
@@ -168,7 +168,7 @@ class RecordingNode(MemoryNode):
 def check_replication(node: RecordingNode, command: c.Command, outcome: Outcome) -> None:
     [envelope] = node.proposed
     assert decode(envelope).command == command
-    entry = bytes([guard.REGULAR]) + pack([NOW_MS, [envelope]])
+    entry = bytes([REGULAR]) + pack([NOW_MS, [envelope]])
     assert len(entry) <= limits.ENTRY_BYTES
     replica = create_machine_for(command)
     assert replica.apply(envelope, Stamp(2, NOW_MS)) == outcome

@@ -11,16 +11,23 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from ...base import codec
 from ...base.formatting import format_count
 from ...errors import LogFault, StateDefect
 from ...state.machine import StateMachine
 from ...state.outcome import Stamp
-from .. import guard
 from ..apply_failure import explain_apply_failure
 from ..dumps.writer import load_dump
+from ..log.entries import (
+    INDEX,
+    MEMBERSHIP,
+    REGULAR,
+    TERM,
+    Entry,
+    decode_commands,
+    get_kind,
+    get_payload,
+)
 from ..log.records import DumpRef
-from ..log.replay import Entry
 from ..log.scan import scan_log
 from ..log.unloading import ReadPostponed, iter_loaded_entries, load_entries
 from ..members import membership
@@ -93,7 +100,8 @@ def read_state_until_failure(
     """
     replay = scan_log(directory / "log").replay
     entries = replay.list_entries()
-    first_index, (last_index, last_term) = entries[0][1], entries[-1][1:]
+    first_index = entries[0][INDEX]
+    _, last_index, last_term = entries[-1]
     applied = first_index if replay.dump is None else replay.dump.index
     pending = entries[applied + 1 - first_index :]
     machine, configuration = _load_initial_state(directory, header, replay.dump)
@@ -117,7 +125,7 @@ def read_state_until_failure(
         machine, _ = _load_initial_state(directory, header, replay.dump)
         for data, index, _ in _read_entries(directory, pending[: until - applied]):
             _apply_entry(machine, data, index)
-    term = entries[until - first_index][2]
+    term = entries[until - first_index][TERM]
     return StoredState(
         machine, configuration, until, term, last_index, last_term, uncommitted, doubtful, unapplied
     )
@@ -145,19 +153,19 @@ def _load_initial_state(
 def _find_latest_configuration(configuration: Configuration, entries: list[Entry]) -> Configuration:
     """Return the newest valid membership in `entries`, committed or not."""
     for data, _, _ in entries:
-        if data[:1] == bytes([guard.MEMBERSHIP]) and membership.is_configuration(data[1:]):
-            configuration = membership.decode(data[1:])
+        if data[:1] == bytes([MEMBERSHIP]) and membership.is_configuration(get_payload(data)):
+            configuration = membership.decode(get_payload(data))
     return configuration
 
 
 def _apply_entry(machine: StateMachine, data: bytes, index: int) -> int:
     """Apply the commands of one entry and return their number."""
-    if data[0] == guard.MEMBERSHIP:
+    if get_kind(data) == MEMBERSHIP:
         # `_find_latest_configuration` skips an invalid one, so it is reported from here.
-        membership.decode(data[1:])
-    if data[0] != guard.REGULAR:
+        membership.decode(get_payload(data))
+    if get_kind(data) != REGULAR:
         return 0
-    time_ms, commands = codec.unpack(memoryview(data)[1:])
+    time_ms, commands = decode_commands(data)
     for command in commands:
         machine.apply(command, Stamp(index, time_ms))
     return len(commands)

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from ... import limits
 from ...base.clock import Clock
-from ..guard import Entry
+from ..log.entries import Entry
 from ..log.records import DumpRef
 from ..members.membership import Configuration
 

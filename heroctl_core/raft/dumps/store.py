@@ -21,8 +21,8 @@ from ...base.threads import create_library_thread
 from ...errors import FileFault, HeroctlError, NodeFault
 from ...interpreter import yield_gil
 from ...state.machine import StateMachine, View
-from ..guard import Entry
 from ..interface import Lineage
+from ..log.entries import Entry
 from ..log.records import DumpRef
 from ..members import membership
 from ..members.membership import Configuration

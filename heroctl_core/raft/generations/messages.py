@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ...base import codec
 from ...base.formatting import shell_quote
 from ...state.envelope import decode
-from .. import guard
 from ..datadir.header import Header
-from ..guard import Entry
+from ..log.entries import REGULAR, Entry, decode_commands, get_kind
 from ..network.handshake import Hello, extends_lineage
 from .rules import DepartureRecord
 
@@ -147,9 +145,10 @@ def summarize_abandoned_commands(entries: Iterable[Entry], known_index: int) -> 
 
 
 def _describe_entry_commands(data: bytes) -> list[str]:
-    if data[0] != guard.REGULAR:
+    if get_kind(data) != REGULAR:
         return []
-    return [_describe_command(envelope) for envelope in codec.unpack(memoryview(data)[1:])[1]]
+    _, commands = decode_commands(data)
+    return [_describe_command(envelope) for envelope in commands]
 
 
 def _describe_command(envelope: bytes) -> str:

@@ -17,8 +17,9 @@ from ... import limits
 from ...errors import Damaged, HeroctlError, LogFault, LogFull, NodeFault, UsageError
 from . import records, segments
 from .disk import Disk
+from .entries import Entry
 from .records import DumpRef, LogCheckpoint
-from .replay import Entry, LogState
+from .replay import LogState
 from .scan import LogScan, scan_log
 from .segments import Segment, describe_lost_file
 from .unloading import EntryUnloader, has_unloaded_entry, load_entries, select_read_batch
@@ -257,7 +258,7 @@ class RaftLog(LogState):
         self._truncate_entries(index)
         self._unloader.forget_from(index)
         self._limit_last_index_of_segments(index - 1)
-        self._pending.append(records.encode_truncate(index, self.entries[-1][2]))
+        self._pending.append(records.encode_truncate(index, self.last_term))
 
     def set_term(self, term: int, vote: str | None) -> None:
         """Durably store the term and vote, along with all pending changes."""

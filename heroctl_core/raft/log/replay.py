@@ -10,9 +10,8 @@ from __future__ import annotations
 import math
 
 from . import records
+from .entries import INDEX, TERM, Entry
 from .records import DumpRef, LogCheckpoint
-
-Entry = tuple[bytes, int, int]  # (data, index, term)
 
 ANCHOR_DATA = b"\x01"
 
@@ -98,8 +97,10 @@ class LogReplay:
                 f"covers {self.anchor[0]} to {self.last[0]}"
             )
         position = keep_from - self.first_known
-        if position >= 0 and self.known[position][2] != term:
-            raise ValueError(f"entry {keep_from} has term {self.known[position][2]}, not {term}")
+        if position >= 0:
+            _, _, known_term = self.known[position]
+            if known_term != term:
+                raise ValueError(f"entry {keep_from} has term {known_term}, not {term}")
         self.anchor, self.dump = (keep_from, term), dump
         self.commit_index = max(self.commit_index, dump.index)
 
@@ -123,26 +124,30 @@ class LogState:
         self.vote: str | None = base.vote
         self.dump: DumpRef | None = base.dump
         lowest = base.anchor_index if base.dump is None else base.dump.index
-        self.commit_index: int = max(lowest, min(base.commit_index, entries[-1][1]))
-        self.synced_index: int = entries[-1][1]
+        self.commit_index: int = max(lowest, min(base.commit_index, self.last_index))
+        self.synced_index: int = self.last_index
         self.damage: str | None = None
         self.free_bytes: float = math.inf  # On the disk, when the newest segment was opened.
 
     @property
     def first_index(self) -> int:
         """The index of the anchor, the placeholder entry at the start of the log."""
-        return self.entries[0][1]
+        return self.entries[0][INDEX]
 
     @property
     def last_index(self) -> int:
-        return self.entries[-1][1]
+        return self.entries[-1][INDEX]
+
+    @property
+    def last_term(self) -> int:
+        return self.entries[-1][TERM]
 
     def term_at(self, index: int) -> int:
         """Return the term of the log entry at `index`, from `first_index` to `last_index`."""
-        position = index - self.entries[0][1]
+        position = index - self.entries[0][INDEX]
         if not 0 <= position < len(self.entries):
             raise ValueError(f"entry {index} is not in {self.first_index}..{self.last_index}")
-        return self.entries[position][2]
+        return self.entries[position][TERM]
 
     def _build_checkpoint(self, commit_index: int) -> LogCheckpoint:
         """Return the log's current state without its entries."""
@@ -160,9 +165,9 @@ class LogState:
 
     def _truncate_entries(self, index: int) -> None:
         """Delete the entries from `index` onward."""
-        if index <= self.entries[0][1]:
+        if index <= self.first_index:
             raise ValueError(f"cannot truncate at {index}, the anchor is {self.first_index}")
-        del self.entries[index - self.entries[0][1] :]
+        del self.entries[index - self.first_index :]
         self.synced_index = min(self.synced_index, index - 1)
 
     def _check_compaction_in_range(self, dump: DumpRef, keep_from: int) -> None:
@@ -174,7 +179,7 @@ class LogState:
 
     def _drop_entries_before(self, keep_from: int, dump: DumpRef) -> None:
         term = self.term_at(keep_from)
-        del self.entries[: keep_from - self.entries[0][1]]
+        del self.entries[: keep_from - self.first_index]
         self.entries[0] = (ANCHOR_DATA, keep_from, term)
         self.dump = dump
         self.commit_index = max(self.commit_index, dump.index)

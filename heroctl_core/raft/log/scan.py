@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final, cast
 
 from ...errors import LogFault, NotAnArchive
-from ..guard import REGULAR
 from . import records, segments
+from .entries import REGULAR, get_kind
 from .records import LogCheckpoint, LogFrame
 from .replay import LogReplay
 from .segments import Segment
@@ -199,7 +199,7 @@ class _SegmentScanner:
 
     def _replay_entry(self, data: bytes, start: int, stop: int) -> None:
         content, index, term = records.decode_entry(data, start, stop)
-        if len(content) >= MIN_UNLOADED_BYTES and content[0] == REGULAR:
+        if len(content) >= MIN_UNLOADED_BYTES and get_kind(content) == REGULAR:
             content = make_reference(content, self._segments[-1].number, stop - len(content))
         self._replay.append_entry(content, index, term)
 

@@ -24,7 +24,7 @@ from typing import Final
 from ... import limits
 from ...base.file_limit import EXHAUSTED
 from . import segments
-from .replay import Entry
+from .entries import INDEX, Entry
 
 MIN_UNLOADED_BYTES: Final = 256  # Unloading a smaller entry would save almost nothing.
 READ_AHEAD_BYTES: Final = 256 * limits.KIB
@@ -61,7 +61,7 @@ class EntryUnloader:
 
     def load_from(self, directory: Path, first_index: int) -> None:
         """Load the entries from `first_index` onward of a log that was just opened."""
-        start = first_index - self._entries[0][1]
+        start = first_index - self._entries[0][INDEX]
         stored = self._entries[start:]
         self._entries[start:] = load_entries(directory, stored)
         for data, index, _ in stored:
@@ -79,7 +79,7 @@ class EntryUnloader:
         """Replace the data of the durable entries up to `last_index` with references."""
         while self._synced and self._synced[0][0] <= last_index:
             index, number, offset = self._synced.popleft()
-            position = index - self._entries[0][1]
+            position = index - self._entries[0][INDEX]
             if position > 0:  # Otherwise the entry was compacted away.
                 data, _, term = self._entries[position]
                 self._entries[position] = (make_reference(data, number, offset), index, term)

@@ -15,14 +15,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from ...base.codec import unpack
 from ...errors import FileFault, NotApplied
 from ...state import envelope
 from ...state.commands import CommitEffects, StageChanges
 from ...state.compatibility import PREVIOUS_RELEASE_SCHEMA
 from ...state.extensions import PREFIX
-from .. import guard
 from ..datadir.directory import DataDirectory
+from ..log.entries import REGULAR, Entry, decode_commands, get_kind
 from .membership import Configuration, MemberSpec
 
 Extensions = Mapping[str, int]  # name → version
@@ -139,9 +138,7 @@ def _find_extension_error(
     return None
 
 
-def find_unsupported_call(
-    entries: Sequence[guard.Entry], own: Extensions, theirs: Extensions
-) -> int:
+def find_unsupported_call(entries: Sequence[Entry], own: Extensions, theirs: Extensions) -> int:
     """Return the index of the last entry with a call that a follower cannot run, or 0.
 
     `own` holds the leader's extensions, which include those of every call in its log.
@@ -149,7 +146,9 @@ def find_unsupported_call(
     if all(theirs.get(name, 0) >= version for name, version in own.items()):
         return 0
     for data, index, _ in reversed(entries):
-        commands = unpack(memoryview(data)[1:])[1] if data[0] == guard.REGULAR else ()
+        if get_kind(data) != REGULAR:
+            continue
+        _, commands = decode_commands(data)
         calls = filter(None, map(envelope.read_called_extension, commands))
         if any(theirs.get(name, 0) < version for name, version in calls):
             return index

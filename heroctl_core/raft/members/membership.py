@@ -257,7 +257,8 @@ class ConfigurationLog:
 
     @property
     def newest_index(self) -> int:
-        return self._entries[-1][0]
+        index, _ = self._entries[-1]
+        return index
 
     def get_at_index(self, index: int) -> Configuration:
         """Return the configuration in effect at log index `index`."""
@@ -271,12 +272,13 @@ class ConfigurationLog:
     def truncate_from(self, index: int) -> bool:
         """Drop the configurations from `index` onward and return whether there were any."""
         before = len(self._entries)
-        while len(self._entries) > 1 and self._entries[-1][0] >= index:
+        while len(self._entries) > 1 and self.newest_index >= index:
             self._entries.pop()
-        self.newest = self._entries[-1][1]
+        _, self.newest = self._entries[-1]
         return len(self._entries) != before
 
     def compact_to(self, index: int) -> None:
         """Drop the configurations that were superseded by the snapshot at `index`."""
-        older = [entry for entry in self._entries if entry[0] <= index]
-        self._entries = [older[-1], *(e for e in self._entries if e[0] > index)]
+        older = [(at, configuration) for at, configuration in self._entries if at <= index]
+        newer = [(at, configuration) for at, configuration in self._entries if at > index]
+        self._entries = [older[-1], *newer]

@@ -90,7 +90,7 @@ def _get_match_index(node: RaftNode, member_id: str) -> int | None:
     if not node.leading:
         return None
     if member_id == node.member_id:
-        return node.log.entries[-1][1]
+        return node.log.last_index
     return node.core.match_index(member_id)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from heroctl_core.base.codec import pack
 from heroctl_core.raft.generations.messages import summarize_abandoned_commands
-from heroctl_core.raft.guard import Entry
+from heroctl_core.raft.log.entries import Entry
 from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode
 

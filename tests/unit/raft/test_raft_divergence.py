@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft import divergence, guard
+from heroctl_core.raft import divergence
+from heroctl_core.raft.log.entries import CHECK
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.commands import DeleteJob
 from heroctl_core.state.envelope import Envelope, encode
@@ -57,7 +58,7 @@ def corrupt_state(node: RaftNode) -> None:
 
 
 def count_check_entries(node: RaftNode) -> int:
-    return sum(data[0] == guard.CHECK for data, _, _ in node.log.entries)
+    return sum(data[0] == CHECK for data, _, _ in node.log.entries)
 
 
 @pytest.mark.parametrize("wrong", ["a", "c"], ids=["the leader", "a follower"])

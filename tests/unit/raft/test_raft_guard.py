@@ -13,11 +13,11 @@ from heroctl_core.raft.guard import (
     AppendEntries,
     AppendResponse,
     AppendVerdict,
-    Entry,
     LocalRaftState,
     evaluate_append_entries,
     find_format_error,
 )
+from heroctl_core.raft.log.entries import Entry
 from tests.harness.example_counts import scale_examples
 
 # The follower's log has indexes 10 to 20 and is committed up to 15. Entries 10..12 have term 1,

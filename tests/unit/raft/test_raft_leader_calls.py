@@ -11,8 +11,9 @@ import pytest
 
 from heroctl_core import CallStamp, Extension, NotApplied, Reply, TableView, limits
 from heroctl_core.base import codec
-from heroctl_core.raft import guard, leader_calls
+from heroctl_core.raft import leader_calls
 from heroctl_core.raft.interface import AdminOperation
+from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.members.membership import EMPTY, Candidate
 from heroctl_core.state.commands import CallExtension, Command, CommitEffects, StageChanges
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode, replace_command
@@ -85,7 +86,7 @@ class Cluster(RaftBench):
         return [future.result(0) for future in futures]
 
     def list_logged_kinds(self) -> list[int]:
-        entries = [data for data, _, _ in self.nodes["b"].log.entries if data[0] == guard.REGULAR]
+        entries = [data for data, _, _ in self.nodes["b"].log.entries if data[0] == REGULAR]
         assert all(len(data) <= limits.ENTRY_BYTES for data in entries)
         return [command[1] for data in entries for command in codec.unpack(data[1:])[1]]
 

@@ -13,10 +13,11 @@ import pytest
 
 from heroctl_core.base.codec import pack
 from heroctl_core.errors import Damaged, FileLost
-from heroctl_core.raft import compaction, core_callbacks, guard
+from heroctl_core.raft import compaction, core_callbacks
 from heroctl_core.raft.datadir import stored_state
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.log import unloading
+from heroctl_core.raft.log.entries import MEMBERSHIP, REGULAR
 from heroctl_core.raft.log.entry_log import Entry, RaftLog
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.commands import PutJob
@@ -41,7 +42,7 @@ def make_entry(index: int) -> Entry:
     """Return an entry that repeats the same request, so that no history grows in memory."""
     put = PutJob("web", bytes(VALUE_BYTES), {}, None)
     command = encode(Envelope(bytes(16), NOW_MS, "ci", f"write-{index}.", put))
-    return bytes([guard.REGULAR]) + pack([NOW_MS, [command]]), index, 1
+    return bytes([REGULAR]) + pack([NOW_MS, [command]]), index, 1
 
 
 def fill_log(log: RaftLog, commit_index: int = LAST_INDEX) -> None:
@@ -108,7 +109,7 @@ def test_uncommitted_entries_are_in_memory_until_they_are_applied(tmp_path: Path
 
 def test_restart_sees_a_large_membership_entry_before_applying_it(tmp_path: Path) -> None:
     configuration = members("abcdef123")
-    data = bytes([guard.MEMBERSHIP]) + configuration.encode()
+    data = bytes([MEMBERSHIP]) + configuration.encode()
     with closing(RaftLog.create(tmp_path)) as log:
         log.append(data, 2, 1)
         log.set_commit(2)

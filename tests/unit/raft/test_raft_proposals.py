@@ -10,9 +10,9 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.errors import NodeFault, NoLeader, OutcomeUnknown, Overloaded, ReadOnly
-from heroctl_core.raft.guard import REGULAR
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S
 from heroctl_core.raft.leadership import COMMIT_WAIT_S, UNAPPLIED_ENTRIES_MAX
+from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.proposals import ENTRY_COMMANDS_MAX, Proposals
 from heroctl_core.state.outcome import Applied, Outcome
 from tests.harness.clock import ManualClock
