@@ -30,6 +30,7 @@ from ..state.envelope import LOCKS_SCHEMA
 from ..state.locks import LEASE_BYTES
 from ..state.validation import validate_renewal
 from .interface import READ_TIMEOUT_S, AdminOperation, Member, NodeHeartbeats, Renewal, Waiter
+from .network import frame_types
 from .reply import fail_if_pending
 from .waiter_ids import PARK_S, parse_turn_request
 
@@ -214,7 +215,9 @@ class AdminRequests:
             hint = "upgrade it, or run heroctl cluster transfer-leader"
             fail_if_pending(request.future, CommandRejected("conflict", message, hint=hint))
         elif request.operation is not None:
-            node.send(leader, ["ask", number, request.operation.value, request.member])
+            node.send(
+                leader, [frame_types.ADMIN_REQUEST, number, request.operation.value, request.member]
+            )
 
     def _send_renewal(self, request: PendingRenewal, leader: str) -> None:
         node = self._node
@@ -228,7 +231,7 @@ class AdminRequests:
             fail_if_pending(request.future, NotApplied(message, hint=f"upgrade node {name}"))
         else:
             waiters = [_encode_waiter(waiter) for waiter in request.waiters]
-            node.send(leader, ["renew", request.number, request.leases, waiters])
+            node.send(leader, [frame_types.RENEW_LEASES, request.number, request.leases, waiters])
 
     def _complete_if_leader_changed(self, request: PendingAdminRequest, leader: str) -> bool:
         """Complete a request that a change of leader has fulfilled or made obsolete."""
@@ -361,11 +364,6 @@ def decode_response(response: bytes) -> Members | NodeHeartbeats | Renewal | byt
         return tuple(_decode_member(row) for row in value)
     except (TypeError, ValueError, KeyError) as error:
         raise ValueError(f"malformed response to an admin request: {error!r}") from error
-
-
-# Used as the request number when a response rejects a forwarded write. Older releases have no
-# request with this number and ignore the response.
-FORWARDED_WRITE: Final = 0
 
 
 def encode_rejection(request_id: bytes, error: HeroctlError) -> bytes:

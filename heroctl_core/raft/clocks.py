@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from .. import limits
+from .network import frame_types
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -179,7 +180,7 @@ class Clocks:
     def send_local_time(self, member_id: str) -> None:
         """Send this node's wall-clock time to a member."""
         if self._protocols.get(member_id, _CLOCK_FRAME_PROTOCOL) >= _CLOCK_FRAME_PROTOCOL:
-            self._node.send(member_id, ["clock", self._node.clock.time_ms()])
+            self._node.send(member_id, [frame_types.CLOCK, self._node.clock.time_ms()])
 
     def run_periodic_work(self, now: float) -> None:
         """Refresh the state time sample and send the periodic clock reports."""

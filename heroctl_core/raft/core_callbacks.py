@@ -15,6 +15,7 @@ from ..state.outcome import Stamp
 from .apply_failure import explain_apply_failure
 from .log.entries import CHECK, MEMBERSHIP, REGULAR, decode_commands, get_kind, get_payload
 from .log.unloading import REFERENCE_KIND, ReadPostponed
+from .network import frame_types
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -35,11 +36,16 @@ class CoreCallbacks:
         """Translate a pysyncobj message into a frame for `member_id`."""
         node, kind = self._node, message["type"]
         if kind == "request_vote":
-            frame = ["rv", message["term"], message["last_log_term"], message["last_log_index"]]
+            frame = [
+                frame_types.REQUEST_VOTE,
+                message["term"],
+                message["last_log_term"],
+                message["last_log_index"],
+            ]
             node.send(member_id, frame)
         elif kind == "response_vote":
             node.elections.reset_timeout()
-            node.deferred_responses.append((member_id, ["vote", message["term"]]))
+            node.deferred_responses.append((member_id, [frame_types.VOTE, message["term"]]))
         elif kind == "next_node_idx":
             node.queue_append_response(
                 member_id, message["next_node_idx"], success=message["success"]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from ..errors import NodeFault
 from .log.entries import CHECK
+from .network import frame_types
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -73,7 +74,7 @@ class DivergenceDetector:
         node = self._node
         for member_id in sorted(self._not_yet_sent & node.connected):
             fingerprints = [list(pair) for pair in self._own_fingerprints]
-            node.send(member_id, ["print", self._index, fingerprints])
+            node.send(member_id, [frame_types.FINGERPRINTS, self._index, fingerprints])
         self._not_yet_sent -= node.connected
         self._compare_fingerprints()
 

@@ -1,10 +1,7 @@
-"""Election timing, pre-vote (Raft thesis 9.6) and the follower's periodic work.
+"""The election timer, the tallies of an election, and the follower's periodic work.
 
-This is the counterpart of raft/leadership.py: a follower forwards proposals and read requests.
-
-A pre-vote changes no state on either side. It stops a partitioned node from deposing a leader that
-the other nodes still hear. Rejections must carry the term; otherwise a node whose term rose in a
-lost election would be stuck forever.
+raft/votes.py decides who campaigns and who gets a vote. This is the counterpart of
+raft/leadership.py: a follower forwards proposals and read requests.
 """
 
 from __future__ import annotations
@@ -19,6 +16,7 @@ from ..base.clock import Clock
 from ..errors import ReadOnly
 from .members.membership import Configuration
 from .members.roster import get_live_members
+from .network import frame_types
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -59,7 +57,7 @@ class Timing(NamedTuple):
 
 @dataclass(slots=True)
 class Elections:
-    """The election timer and current pre-vote of one node. Times are monotonic."""
+    """The election timer of one node, and the votes that it has collected. Times are monotonic."""
 
     clock: Clock
     rng: random.Random
@@ -72,7 +70,9 @@ class Elections:
     timeout_now_term: int | None = None  # Term in which the leader sent this node TimeoutNow.
     _nonce: int = 0
     _pre_vote_term: int = 0
-    _granted: set[str] = field(default_factory=set)
+    _granted: set[str] = field(default_factory=set)  # Who granted the pre-vote with `_nonce`.
+    _vote_term: int = 0
+    _voted: set[str] = field(default_factory=set)  # Who voted for this node in `_vote_term`.
 
     def start(self, *, alone: bool) -> None:
         """Start the election timer. A sole voter campaigns immediately."""
@@ -146,38 +146,19 @@ class Elections:
         self._granted = set()
         return True
 
+    def record_vote(self, member_id: str, term: int) -> bool:
+        """Record a vote for this node, and return whether it is that member's first in `term`."""
+        if term != self._vote_term:
+            self._vote_term = term
+            self._voted = set()
+        is_first = member_id not in self._voted
+        self._voted.add(member_id)
+        return is_first
+
     def reset_timeout(self) -> None:
         """Restart the randomized election timeout."""
         factor = self.rng.uniform(1.0, 2.0)
         self.deadline_s = self.clock.monotonic_s() + factor * self.timeout_s
-
-
-def is_log_up_to_date(candidate_last: tuple[int, int], local_last: tuple[int, int]) -> bool:
-    """Check whether a candidate's log is at least as up to date as the local log.
-
-    Both arguments are the (term, index) of the last entry. See section 5.4.1 of the Raft paper.
-    """
-    return candidate_last >= local_last
-
-
-def run_elections(node: RaftNode) -> None:
-    """Start a pre-vote if the election timeout has elapsed.
-
-    A sole voter and the target of a leadership transfer campaign without a pre-vote.
-    """
-    if not node.participates_in_elections or node.member_id not in node.configuration.voters:
-        return
-    if node.elections.timeout_now_term == node.core.term:
-        node.core.campaign()
-        return
-    if not node.elections.has_timed_out():
-        return
-    proposed, nonce = node.elections.start_pre_vote(node.member_id, node.core.term)
-    if node.configuration.is_quorum({node.member_id}):
-        node.core.campaign()
-        return
-    for member_id in sorted(node.configuration.voters & node.connected):
-        node.send(member_id, ["pv", proposed, node.log.last_term, node.log.last_index, nonce])
 
 
 def run_follower_iteration(node: RaftNode, *, due: bool) -> None:
@@ -189,9 +170,9 @@ def run_follower_iteration(node: RaftNode, *, due: bool) -> None:
     if leader is not None and leader in node.connected:
         max_bytes = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
         while commands := node.proposals.take_batch_to_forward(max_bytes):
-            node.send(leader, ["prop", commands])
+            node.send(leader, [frame_types.PROPOSALS, commands])
         if (number := node.reads.start_read_index_request()) is not None:
-            node.send(leader, ["read", number])
+            node.send(leader, [frame_types.READ_INDEX, number])
     if due:
         node.stalls.excuse_stalled_leader()
         _ping_silent_members(node)
@@ -206,7 +187,7 @@ def _ping_silent_members(node: RaftNode) -> None:
     before_s = node.clock.monotonic_s() - 3 * node.timing.heartbeat_s
     for member_id in sorted(node.configuration.members.keys() & node.connected):
         if node.last_contact_s.get(member_id, -math.inf) < before_s:
-            node.send(member_id, ["ping"])
+            node.send(member_id, [frame_types.PING])
 
 
 def is_election_stalled(node: RaftNode) -> bool:

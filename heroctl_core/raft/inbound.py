@@ -3,6 +3,8 @@
 No value is trusted. A peer that sends a malformed frame is disconnected and counted, without
 affecting other peers. Votes and acknowledgements are not sent from here; they are deferred until
 the log is synced (raft/node.py).
+
+raft/network/frame_types.py describes the frames, and raft/votes.py handles those of an election.
 """
 
 from __future__ import annotations
@@ -15,21 +17,17 @@ from .. import limits
 from ..errors import CommandRejected, HeroctlError, NodeFault
 from ..state.envelope import decode_parts, read_request_id
 from ..state.validation import check_command_size, validate_command
-from . import guard
+from . import guard, votes
 from .admin_requests import (
-    FORWARDED_WRITE,
     decode_rejection,
     encode_rejection,
     encode_response,
     split_renewal,
 )
-from .elections import is_log_up_to_date
 from .interface import AdminOperation, Renewal, Waiter
-from .latency import LATENCY_REPORT
-from .leader_calls import CALL_FAILURE
 from .log.replay import LogState
-from .pysyncobj_adapter import CANDIDATE, RaftCore
-from .replication import COMMIT_NOTICE_SEQ
+from .network import frame_types
+from .pysyncobj_adapter import RaftCore
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -37,21 +35,23 @@ if TYPE_CHECKING:
 
 def handle_frame(node: RaftNode, sender: str, frame: list[Any]) -> str | None:
     """Validate and handle one frame. Return a reason to disconnect the peer, or None."""
-    frame_type = _FRAMES.get(frame[0]) if frame and isinstance(frame[0], str) else None
-    if frame_type is None:
+    frame_type = frame[0] if frame else None
+    if not isinstance(frame_type, str) or frame_type not in _FRAMES:
         return f"unknown frame {frame[:1]!r}"
-    handler, schema = frame_type
+    handler, schema = _FRAMES[frame_type]
     values = frame[1:]
     if len(values) != len(schema):
-        return f"malformed {frame[0]} frame"
+        return f"malformed {frame_type} frame"
     for value, expected in zip(values, schema, strict=True):
         if type(value) is int is expected and 0 <= value < 2**63:
             # Fast path: most values are integers, and a call for each would dominate the cost.
             continue
         if not _matches_schema(value, expected):
-            return f"malformed {frame[0]} frame"
-    if frame[0] in _FRAMES_WITH_TERM and values[0] > node.core.term + _TERM_JUMP_MAX:
-        return f"term {values[0]} is implausibly far ahead of the local term"
+            return f"malformed {frame_type} frame"
+    if frame_type in _FRAMES_WITH_TERM:
+        term = values[0]
+        if term > node.core.term + _TERM_JUMP_MAX:
+            return f"term {term} is implausibly far ahead of the local term"
     return handler(node, sender, *values)
 
 
@@ -85,7 +85,7 @@ def _handle_append_entries(
     if verdict.fatal_reason:
         raise NodeFault(verdict.fatal_reason, hint=verdict.fatal_hint)
     if verdict.stale:
-        node.send(sender, ["stale", node.core.term])
+        node.send(sender, [frame_types.STALE_TERM, node.core.term])
         return None
     assert verdict.forward is not None
     was_leading = node.leading
@@ -97,7 +97,7 @@ def _handle_append_entries(
         node.queue_append_response(
             sender, verdict.response.next_index, success=verdict.response.success
         )
-    if seq == COMMIT_NOTICE_SEQ:
+    if seq == frame_types.COMMIT_NOTICE_SEQ:
         del node.deferred_responses[response_count:]
     node.answering_seq = 0  # Later responses to this leader must not confirm any of its messages.
     if was_leading:
@@ -139,82 +139,17 @@ def _get_local_raft_state(core: RaftCore, log: LogState) -> guard.LocalRaftState
 def _handle_append_response(
     node: RaftNode, sender: str, term: int, seq: int, next_index: int, success: bool
 ) -> str | None:
-    if _step_down_if_higher_term(node, sender, term) or term < node.core.term or not node.leading:
+    if node.step_down_if_higher_term(sender, term) or term < node.core.term or not node.leading:
         return None
     now = node.clock.monotonic_s()
     return node.replication.handle_append_response(sender, next_index, seq, now, success=success)
 
 
-def _handle_request_vote(
-    node: RaftNode, sender: str, term: int, last_term: int, last_index: int
-) -> str | None:
-    if term < node.core.term:
-        node.send(sender, ["stale", node.core.term])
-    elif node.participates_in_elections:
-        was_leading = node.leading
-        message = {"type": "request_vote", "term": term}
-        message |= {"last_log_term": last_term, "last_log_index": last_index}
-        node.core.receive(sender, message)
-        if was_leading and not node.leading:
-            node.on_step_down()
-    return None
-
-
-def _handle_vote(node: RaftNode, sender: str, term: int) -> str | None:
-    if _step_down_if_higher_term(node, sender, term) or term < node.core.term:
-        return None
-    if node.core.state != CANDIDATE or sender not in node.configuration.voters:
-        return None
-    if node.votes[0] != term:
-        node.votes = (term, set())
-    if sender not in node.votes[1]:  # Count votes per voter, not per message (row 7).
-        node.votes[1].add(sender)
-        node.core.receive(sender, {"type": "response_vote", "term": term})
-    return None
-
-
-def _handle_pre_vote(
-    node: RaftNode, sender: str, proposed: int, last_term: int, last_index: int, nonce: int
-) -> None:
-    granted = (
-        node.participates_in_elections
-        and proposed > node.core.term
-        and is_log_up_to_date((last_term, last_index), (node.log.last_term, node.log.last_index))
-        and not node.elections.has_recent_leader_contact()
-        and not (node.leading and node.has_quorum())
-    )
-    node.send(sender, ["pva", node.core.term, nonce, granted])
-
-
-def _handle_pre_vote_response(
-    node: RaftNode, sender: str, term: int, nonce: int, granted: bool
-) -> None:
-    if (
-        _step_down_if_higher_term(node, sender, term)
-        or not granted
-        or not node.participates_in_elections
-    ):
-        return
-    if sender in node.configuration.voters and node.elections.count_pre_vote(
-        node.configuration, sender, node.core.term, nonce
-    ):
-        node.core.campaign()
-
-
 def _handle_stale_term(node: RaftNode, sender: str, term: int) -> None:
-    _step_down_if_higher_term(node, sender, term)
+    """Adopt a newer term. With the leader's own term, this says that a frame is still arriving."""
+    node.step_down_if_higher_term(sender, term)
     if node.leading and term == node.core.term:
         node.partial_frames.handle_notice(sender)
-
-
-def _step_down_if_higher_term(node: RaftNode, sender: str, term: int) -> bool:
-    if term <= node.core.term:
-        return False
-    was_leading = node.leading
-    node.core.step_down(term, sender)
-    if was_leading:
-        node.on_step_down()
-    return True
 
 
 def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[bytes]) -> str | None:
@@ -234,7 +169,7 @@ def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[byte
         node.leadership.broadcasts.record_forwarder(sender)
         if node.proposals.accept_forwarded(accepted) == len(accepted):
             return None
-    node.send(sender, ["refused"])
+    node.send(sender, [frame_types.PROPOSALS_REFUSED])
     return None
 
 
@@ -257,7 +192,7 @@ def _reject_forwarded_command_if_invalid(
         refusal = node.get_rejection(command)
     if refusal is not None:
         response = encode_rejection(read_request_id(command), refusal)
-        node.send(sender, ["told", FORWARDED_WRITE, response])
+        _send_admin_response(node, sender, frame_types.FORWARDED_WRITE_NUMBER, response)
     return refusal is not None
 
 
@@ -281,20 +216,21 @@ def _handle_snapshot_chunk(
     node: RaftNode, sender: str, term: int, identity: list[Any], offset: int, data: bytes
 ) -> str | None:
     if term < node.core.term:
-        node.send(sender, ["stale", node.core.term])
+        node.send(sender, [frame_types.STALE_TERM, node.core.term])
         return None
     if sender != node.core.leader_id or term != node.core.term:
         return None  # The accompanying heartbeats establish who the leader is.
     node.elections.record_leader_contact()
     committed = max(node.core.commit_index, node.core.applied_index)
-    if identity[0] <= committed:
+    dump_index, _, sha256, _, _ = identity
+    if dump_index <= committed:
         node.queue_append_response(sender, committed + 1, success=True)
         return None
     try:
         received_bytes = node.receiver.receive(sender, identity, offset, data, node.machine)
     except ValueError as error:
         return str(error)
-    node.send(sender, ["insta", identity[2], received_bytes])
+    node.send(sender, [frame_types.SNAPSHOT_ACK, sha256, received_bytes])
     return None
 
 
@@ -327,15 +263,15 @@ def _handle_lease_renewal(
 
 
 def _send_admin_response(node: RaftNode, sender: str, number: int, response: bytes) -> None:
-    node.send(sender, ["told", number, response])
+    node.send(sender, [frame_types.ADMIN_RESPONSE, number, response])
 
 
 def _handle_admin_response(node: RaftNode, sender: str, number: int, response: bytes) -> str | None:
-    if number == CALL_FAILURE:
+    if number == frame_types.CALL_FAILURE_NUMBER:
         return node.leader_calls.receive_failure(response)
-    if number == LATENCY_REPORT:
+    if number == frame_types.LATENCY_REPORT_NUMBER:
         return node.latency.handle_report(sender, response)
-    if number != FORWARDED_WRITE:
+    if number != frame_types.FORWARDED_WRITE_NUMBER:
         return node.admin_requests.handle_response(sender, number, response)
     try:
         request_id, error = decode_rejection(response)
@@ -346,15 +282,6 @@ def _handle_admin_response(node: RaftNode, sender: str, number: int, response: b
     return None
 
 
-def _handle_timeout_now(node: RaftNode, sender: str, term: int) -> None:
-    """Campaign in this iteration, without a pre-vote (TimeoutNow, Raft thesis 3.10).
-
-    A message from the old leader that arrives right after this one must not cancel the election.
-    """
-    if sender == node.core.leader_id:
-        node.elections.timeout_now_term = term
-
-
 def _stop_voting_if_acknowledged_entries_lost(
     node: RaftNode, sender: str, term: int, index: int
 ) -> None:
@@ -363,7 +290,7 @@ def _stop_voting_if_acknowledged_entries_lost(
     The sender is a current or former leader that saw the acknowledgement.
     """
     if sender in node.configuration.members and index > node.log.last_index:
-        _step_down_if_higher_term(node, sender, term)
+        node.step_down_if_higher_term(sender, term)
         node.lost_below = max(node.lost_below, index)
 
 
@@ -376,7 +303,7 @@ def _handle_state_fingerprints(
 
 
 def _handle_ping(node: RaftNode, sender: str) -> None:
-    node.send(sender, ["pong"])
+    node.send(sender, [frame_types.PONG])
     node.stalls.record_ping(sender)
 
 
@@ -391,45 +318,53 @@ def _handle_pong(node: RaftNode, sender: str) -> None:
 # The maximum amount by which a received term may exceed the local one. The largest encodable term
 # would stop elections permanently: no node could encode the next term, and terms never decrease.
 _TERM_JUMP_MAX: Final = 2**32
+# The first field of these frames is the sender's term.
 _FRAMES_WITH_TERM: Final = frozenset(
-    {"ae", "held", "inst", "next", "pva", "rv", "stale", "timeout", "vote"}
+    {
+        frame_types.ACKNOWLEDGED_INDEX,
+        frame_types.APPEND_ENTRIES,
+        frame_types.APPEND_RESPONSE,
+        frame_types.PRE_VOTE_RESPONSE,
+        frame_types.REQUEST_VOTE,
+        frame_types.SNAPSHOT_CHUNK,
+        frame_types.STALE_TERM,
+        frame_types.TIMEOUT_NOW,
+        frame_types.VOTE,
+    }
 )
 
 _INT_OR_NONE: Final = object()
-_ENTRY: Final = (bytes, int, int)
+_ENTRY: Final = (bytes, int, int)  # data, index, term
 _DUMP: Final = (int, int, str, str, int)  # index, term, sha256, name, size
+_WAITER: Final = (bytes, str, str, int)  # waiter, lock, holder, waited_ms
 
+# The handler of each frame type, and the schema of the fields that it receives as arguments.
 _FRAMES: Final[dict[str, tuple[Callable[..., str | None], tuple[object, ...]]]] = {
-    # term, sequence number, prev_index, prev_term, entries, commit_index
-    "ae": (_handle_append_entries, (int, int, _INT_OR_NONE, int, [_ENTRY], int)),
-    "next": (
-        _handle_append_response,
-        (int, int, int, bool),
-    ),  # term, answered number, next_index, success
-    "rv": (_handle_request_vote, (int, int, int)),  # term, last term, last index
-    "vote": (_handle_vote, (int,)),
-    "pv": (_handle_pre_vote, (int, int, int, int)),  # proposed term, last term, last index, nonce
-    "pva": (_handle_pre_vote_response, (int, int, bool)),  # term, nonce, granted
-    "stale": (_handle_stale_term, (int,)),
-    "prop": (_handle_forwarded_proposals, ([bytes],)),
-    "refused": (_handle_proposals_rejected, ()),
-    "read": (_handle_read_index_request, (int,)),
-    "readok": (_handle_read_index_response, (int, int)),  # read number, index
-    "inst": (_handle_snapshot_chunk, (int, _DUMP, int, bytes)),  # term, dump, offset, chunk
-    "insta": (_handle_snapshot_ack, (str, int)),  # sha256, bytes held
-    "ask": (_handle_admin_request, (int, str, str)),  # number, operation, member
-    # number, leases, (waiter, lock, holder, milliseconds waited)
-    "renew": (_handle_lease_renewal, (int, [bytes], [(bytes, str, str, int)])),
-    "told": (_handle_admin_response, (int, bytes)),  # number, response encoded by admin_requests
-    "timeout": (_handle_timeout_now, (int,)),  # term
-    "held": (_stop_voting_if_acknowledged_entries_lost, (int, int)),  # term, index
-    "print": (
-        _handle_state_fingerprints,
-        (int, [(str, bytes)]),
-    ),  # index, (kind, fingerprint) pairs
-    "clock": (_handle_clock_report, (int,)),  # milliseconds since 1970
-    "ping": (_handle_ping, ()),
-    "pong": (_handle_pong, ()),
+    frame_types.PRE_VOTE: (votes.handle_pre_vote, (int, int, int, int)),
+    frame_types.PRE_VOTE_RESPONSE: (votes.handle_pre_vote_response, (int, int, bool)),
+    frame_types.REQUEST_VOTE: (votes.handle_request_vote, (int, int, int)),
+    frame_types.VOTE: (votes.handle_vote, (int,)),
+    frame_types.TIMEOUT_NOW: (votes.handle_timeout_now, (int,)),
+    frame_types.STALE_TERM: (_handle_stale_term, (int,)),
+    frame_types.APPEND_ENTRIES: (
+        _handle_append_entries,
+        (int, int, _INT_OR_NONE, int, [_ENTRY], int),
+    ),
+    frame_types.APPEND_RESPONSE: (_handle_append_response, (int, int, int, bool)),
+    frame_types.ACKNOWLEDGED_INDEX: (_stop_voting_if_acknowledged_entries_lost, (int, int)),
+    frame_types.SNAPSHOT_CHUNK: (_handle_snapshot_chunk, (int, _DUMP, int, bytes)),
+    frame_types.SNAPSHOT_ACK: (_handle_snapshot_ack, (str, int)),
+    frame_types.PROPOSALS: (_handle_forwarded_proposals, ([bytes],)),
+    frame_types.PROPOSALS_REFUSED: (_handle_proposals_rejected, ()),
+    frame_types.READ_INDEX: (_handle_read_index_request, (int,)),
+    frame_types.READ_INDEX_RESPONSE: (_handle_read_index_response, (int, int)),
+    frame_types.ADMIN_REQUEST: (_handle_admin_request, (int, str, str)),
+    frame_types.RENEW_LEASES: (_handle_lease_renewal, (int, [bytes], [_WAITER])),
+    frame_types.ADMIN_RESPONSE: (_handle_admin_response, (int, bytes)),
+    frame_types.FINGERPRINTS: (_handle_state_fingerprints, (int, [(str, bytes)])),
+    frame_types.CLOCK: (_handle_clock_report, (int,)),
+    frame_types.PING: (_handle_ping, ()),
+    frame_types.PONG: (_handle_pong, ()),
 }
 
 # The schema of each frame type's values.

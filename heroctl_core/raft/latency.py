@@ -16,12 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 from ..base.portable import TcpInfo
 from .interface import SlowParts
+from .network import frame_types
 
 if TYPE_CHECKING:
     from .node import RaftNode
 
-# A report is sent as the response to this request number, which releases up to 0.7.0 ignore.
-LATENCY_REPORT: Final = 2**63 - 1
 SLOW_FOR_S: Final = 30.0
 _REPORT: Final = struct.Struct(">q??")  # sync time in µs or -1, disk is slow, receiver is silent
 _INTERVAL_S: Final = 1.0
@@ -137,7 +136,9 @@ class LatencyMonitor:
         sync_us = -1 if self._sync_s is None else round(self._sync_s * 1e6)
         is_silent = node.last_contact_s.get(member_id, -math.inf) < silent_before_s
         report = _REPORT.pack(sync_us, self._disk.is_slow, is_silent)
-        node.send(member_id, ["told", LATENCY_REPORT, report])
+        node.send(
+            member_id, [frame_types.ADMIN_RESPONSE, frame_types.LATENCY_REPORT_NUMBER, report]
+        )
 
     def handle_report(self, sender: str, data: bytes) -> str | None:
         """Store a member's report. Return a reason to disconnect it, or None."""

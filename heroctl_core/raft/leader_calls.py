@@ -34,11 +34,11 @@ from ..state.exact_calls import (
 from ..state.outcome import CallFailure
 from .interface import WRITE_TIMEOUT_S
 from .members.compatibility import find_compatibility_error
+from .network import frame_types
 
 if TYPE_CHECKING:
     from .node import RaftNode
 
-CALL_FAILURE: Final = 1  # A "told" frame with this number describes an exception in `apply`.
 HUNG_RUNS_MAX: Final = 16  # Each keeps a thread, which Python cannot stop.
 
 log = logging.getLogger("heroctl.extensions")
@@ -205,7 +205,9 @@ class LeaderCalls:
         node.proposals.attach_failure(request_id, failure)
         notice = codec.pack([request_id, *astuple(failure)])
         for member_id in filter(self._is_upgraded, node.replication.followers):
-            node.send(member_id, ["told", CALL_FAILURE, notice])
+            node.send(
+                member_id, [frame_types.ADMIN_RESPONSE, frame_types.CALL_FAILURE_NUMBER, notice]
+            )
 
     def receive_failure(self, notice: bytes) -> str | None:
         """Handle the leader's notice of an exception. Return a reason to disconnect, or None."""

@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from .network import frame_types
+
 if TYPE_CHECKING:
     from .node import RaftNode
 
@@ -51,7 +53,7 @@ class PartialFrames:
         if now - max(elections.contact_s, self._notified_s) >= node.timing.heartbeat_s:
             self._notified_s = now
             # Releases up to 0.7.0 ignore this frame if it carries their own term.
-            node.send(leader, ["stale", node.core.term])
+            node.send(leader, [frame_types.STALE_TERM, node.core.term])
 
     def _wait_for_follower(self, member_id: str) -> None:
         """Excuse a follower whose responses queue behind a write that it is forwarding."""

@@ -245,7 +245,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftElectionDeadline = math.inf
 
     def receive(self, sender: str, message: dict[str, Any]) -> None:
-        """Pass a validated message to pysyncobj."""
+        """Pass a validated message to pysyncobj. raft/votes.py states its rules for votes."""
         self._SyncObj__onMessageReceived(self._peers[sender], message)
 
     def receive_append(self, sender: str, message: AppendEntries) -> None:

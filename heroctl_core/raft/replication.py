@@ -21,13 +21,12 @@ from .log.entry_log import RaftLog
 from .log.unloading import ReadPostponed, get_data_size
 from .members.compatibility import Extensions, find_unsupported_call
 from .members.membership import Configuration
+from .network import frame_types
 from .pysyncobj_adapter import RaftCore
 
 WINDOW_MESSAGES: Final = 64
 WINDOW_BYTES: Final = 8 * limits.MIB
 CAUGHT_UP_ENTRIES: Final = 64
-# A commit notice needs no response. Releases up to 0.7.0 send one, which confirms no other message.
-COMMIT_NOTICE_SEQ: Final = 0
 
 _logger = logging.getLogger("heroctl.raft")
 
@@ -138,7 +137,7 @@ class Replication:
         """Send the commit index to those of `recipients` that have not been sent it yet."""
         for member_id, follower in self.followers.items():
             if member_id in recipients and follower.sent_commit_index < self._core.commit_index:
-                self._send_heartbeat(member_id, COMMIT_NOTICE_SEQ)
+                self._send_heartbeat(member_id, frame_types.COMMIT_NOTICE_SEQ)
 
     def _send_entries(self, member_id: str) -> bool:
         follower = self.followers[member_id]
@@ -150,10 +149,8 @@ class Replication:
             if next_index <= first or follower.shortcut:
                 self.needs_snapshot.add(member_id)
                 return sent
-            if (
-                next_index <= follower.withheld_index
-                and theirs == follower.extensions_when_withheld
-            ):
+            is_withheld = next_index <= follower.withheld_index
+            if is_withheld and theirs == follower.extensions_when_withheld:
                 if log.dump is not None and log.dump.index >= follower.withheld_index:
                     self.needs_snapshot.add(member_id)
                 return sent
@@ -210,7 +207,15 @@ class Replication:
         prev_term = 0
         if previous is not None:
             _, prev_index, prev_term = previous
-        frame = ["ae", core.term, seq, prev_index, prev_term, batch, core.commit_index]
+        frame = [
+            frame_types.APPEND_ENTRIES,
+            core.term,
+            seq,
+            prev_index,
+            prev_term,
+            batch,
+            core.commit_index,
+        ]
         self._send(member_id, frame)
 
     def handle_append_response(

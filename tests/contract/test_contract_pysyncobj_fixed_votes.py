@@ -12,6 +12,7 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.log.records import LogCheckpoint
 from heroctl_core.raft.network.handshake import Hello, Relation, classify_peer
+from heroctl_core.raft.votes import may_participate
 from heroctl_core.state.outcome import Applied
 from tests.harness.memory_log import MemoryLog
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
@@ -129,13 +130,13 @@ def test_row_9_rolled_back_node_does_not_vote_until_it_caught_up() -> None:
     assert write.result(0) == Applied(1)
     node = bench.restart("b", older)
     bench.deliver(cut="c")
-    assert not node.participates_in_elections
+    assert not may_participate(node)
     last = leader.log.entries[-1][1]
     assert bench.receive("b", "c", ["pv", 9, 1, 2, 1]) == [["pva", node.core.term, 1, False]]
     assert bench.receive("b", "c", ["rv", 9, 1, 2]) == []
     bench.run(0.5, cut="c")
     assert node.log.entries[-1][1] >= last
-    assert node.participates_in_elections
+    assert may_participate(node)
 
 
 def test_row_10_forwarded_write_gets_its_own_outcome() -> None:

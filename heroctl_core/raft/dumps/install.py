@@ -18,6 +18,7 @@ from ...base.clock import Clock
 from ..log.entries import Entry
 from ..log.records import DumpRef
 from ..members.membership import Configuration
+from ..network import frame_types
 
 _WINDOW_CHUNKS: Final = 4
 _RESEND_S: Final = 1.0
@@ -159,7 +160,9 @@ class DumpSender:
             chunk = transfer.source.read(transfer.sent, limits.DUMP_CHUNK_BYTES)
             ref = transfer.ref
             identity = [ref.index, ref.term, ref.sha256, ref.name, transfer.source.size]
-            self._send(member_id, ["inst", term, identity, transfer.sent, chunk])
+            self._send(
+                member_id, [frame_types.SNAPSHOT_CHUNK, term, identity, transfer.sent, chunk]
+            )
             transfer.sent += len(chunk)
 
     def handle_ack(self, member_id: str, sha256: str, offset: int) -> None:

@@ -26,6 +26,7 @@ from ...base import codec
 from ...base.clock import rfc3339
 from ...base.formatting import shell_quote
 from ..members.membership import CERTIFICATE_PREFIX, KEY_PREFIX
+from . import frame_types
 from .handshake import (
     OLDEST_PROTOCOL,
     PROTOCOL,
@@ -67,7 +68,7 @@ class Greeting:
     def to_frame(self) -> list[object]:
         """Return the greeting as a wire frame."""
         value = {name: getattr(self, name) for name in self.__dataclass_fields__}
-        return ["greet", value]
+        return [frame_types.GREETING, value]
 
 
 class HandshakeResult(NamedTuple):
@@ -154,23 +155,23 @@ class PeerHandshake:
 
     def handle_frame(self, frame: list[Any]) -> HandshakeResult:
         """Process a handshake frame from the peer. Raise ValueError if it is invalid."""
-        kind = frame[0]
-        if len(frame) == 2 and kind == "greet" and self._remote_greeting is None:
-            return self._handle_greeting(parse_greeting(frame[1]))
-        if len(frame) == 2 and kind == "refused":
-            return self._handle_refusal(frame[1])
-        if len(frame) == 3 and kind == "hello" and self._remote_greeting is not None:
-            hello = self._verify_hello(self._remote_greeting, frame[1], frame[2])
-            if reason := find_revoked_certificate_reason(
-                self._get_local_hello(), hello.member_id, self._certificate
-            ):
-                return HandshakeResult((["refused", reason],), refusal=reason)
-            return HandshakeResult(() if self._dialed else (self._build_hello_frame(),), hello)
-        raise ValueError(
-            "expected a greeting frame"
-            if self._remote_greeting is None
-            else "expected a hello frame"
-        )
+        match frame:
+            case [frame_types.GREETING, greeting] if self._remote_greeting is None:
+                return self._handle_greeting(parse_greeting(greeting))
+            case [frame_types.HANDSHAKE_REFUSED, reason]:
+                return self._handle_refusal(reason)
+            case [frame_types.HELLO, body, proof] if self._remote_greeting is not None:
+                return self._handle_hello(self._verify_hello(self._remote_greeting, body, proof))
+        if self._remote_greeting is None:
+            raise ValueError("expected a greeting frame")
+        raise ValueError("expected a hello frame")
+
+    def _handle_hello(self, hello: Hello) -> HandshakeResult:
+        local = self._get_local_hello()
+        if reason := find_revoked_certificate_reason(local, hello.member_id, self._certificate):
+            return HandshakeResult(([frame_types.HANDSHAKE_REFUSED, reason],), refusal=reason)
+        replies = () if self._dialed else (self._build_hello_frame(),)
+        return HandshakeResult(replies, hello)
 
     def _handle_greeting(self, remote: Greeting) -> HandshakeResult:
         self._remote_greeting = remote
@@ -183,7 +184,7 @@ class PeerHandshake:
         if other_key is not None:
             reason = describe_key_mismatch(remote.key_id, local.key_id)
         if reason:
-            refused: list[object] = ["refused", reason[:_REASON_LENGTH]]
+            refused: list[object] = [frame_types.HANDSHAKE_REFUSED, reason[:_REASON_LENGTH]]
             return HandshakeResult(
                 (*greeting, refused),
                 refusal=reason,
@@ -214,7 +215,7 @@ class PeerHandshake:
                 for key_id in self._newer_ids
             }
         body = codec.pack_frame(value)
-        return ["hello", body, self.compute_hello_hmac(body)]
+        return [frame_types.HELLO, body, self.compute_hello_hmac(body)]
 
     def _compute_key_proof(self, key_id: str, sender: Hello, *, by_dialer: bool) -> bytes:
         purpose = "dialer holds" if by_dialer else "acceptor holds"

@@ -26,6 +26,7 @@ from ...base.clock import Clock
 from ...base.portable import FAILED, READABLE, WRITABLE, TcpInfo, create_poller, set_silence_timeout
 from ..calls import Wakeup
 from ..datadir.header import validate_hello_header
+from . import frame_types
 from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
 from .authentication import NONCE_BYTES, Greeting, PeerHandshake, find_greeting_refusal
 from .channel import InspectionStream, PeerChannel, PeerStream, TlsStream, UntrustedCertificate
@@ -43,7 +44,7 @@ _MAINTENANCE_INTERVAL_S: Final = 1.0
 # Limits for unauthenticated connections, whose handshakes take time away from members.
 _UNIDENTIFIED_MAX: Final = 128
 _UNIDENTIFIED_PER_POLL: Final = 8
-_BULK: Final = frozenset({"inst"})  # Frame types that are sent with low priority.
+_BULK: Final = frozenset({frame_types.SNAPSHOT_CHUNK})  # These are sent with low priority.
 
 
 class Transport:
@@ -422,7 +423,8 @@ class Transport:
                         self._listener.on_partial_frame(sender)
                     return
                 has_completed_frame = True
-                if reason := self._handle_frame(channel, frame[0], codec.unpack(frame[1])):
+                tag, body = frame
+                if reason := self._handle_frame(channel, tag, codec.unpack(body)):
                     self._disconnect_for_invalid_input(channel, reason)
         except ValueError as error:
             self._disconnect_for_invalid_input(channel, str(error))
@@ -431,9 +433,11 @@ class Transport:
         """Process one frame. Return a reason to disconnect the peer, or None."""
         if not isinstance(frame, list) or not frame:
             return "a frame is not a list"
-        # A `refused` frame with a reason belongs to the handshake: a dialed node checks this node's
-        # hello first.
-        if channel.member_id is None or (frame[0] == "refused" and len(frame) == 2):
+        # A refusal can arrive after this side's handshake has ended, because a dialed node checks
+        # this node's hello first. Without a reason, the frame is a leader's PROPOSALS_REFUSED, which
+        # must not disconnect that leader.
+        is_refusal = frame[0] == frame_types.HANDSHAKE_REFUSED and len(frame) == 2
+        if channel.member_id is None or is_refusal:
             self._handle_handshake_frame(channel, frame)
             return None
         if channel.address is not None:

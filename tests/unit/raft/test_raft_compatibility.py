@@ -8,9 +8,10 @@ import pytest
 
 from heroctl_core.base import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
-from heroctl_core.raft.admin_requests import FORWARDED_WRITE, encode_rejection
+from heroctl_core.raft.admin_requests import encode_rejection
 from heroctl_core.raft.interface import has_schema
 from heroctl_core.raft.members.compatibility import find_compatibility_error
+from heroctl_core.raft.network.frame_types import FORWARDED_WRITE_NUMBER
 from heroctl_core.raft.status import StatusSample, _collect_node_status
 from heroctl_core.recovery.applying.online_target import build_staging_commands
 from heroctl_core.state import command_kinds, compatibility, envelope
@@ -316,7 +317,7 @@ def test_rejection_from_a_non_leader_is_ignored(newer: None) -> None:
     sent = submit(bench, "b")
     bench.run_iteration("b")
     result = encode_rejection(REQUEST_ID, NotApplied("no"))
-    assert bench.nodes["b"].receive("c", ["told", FORWARDED_WRITE, result]) is None
+    assert bench.nodes["b"].receive("c", ["told", FORWARDED_WRITE_NUMBER, result]) is None
     bench.run(0.1)
     assert sent.exception(0) is None
 

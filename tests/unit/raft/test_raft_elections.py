@@ -7,7 +7,8 @@ import random
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown, ReadOnly
-from heroctl_core.raft.elections import Elections, is_log_up_to_date
+from heroctl_core.raft.elections import Elections
+from heroctl_core.raft.votes import is_log_up_to_date, may_participate
 from tests.harness.clock import ManualClock
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
 
@@ -213,7 +214,7 @@ def test_false_data_loss_suspicion_ends_after_catching_up() -> None:
     leader = bench.start_cluster()
     node = bench.nodes["b"]
     bench.receive("b", "c", ["held", 1, 2**40])
-    assert not node.participates_in_elections
+    assert not may_participate(node)
     [warning] = node.warnings
     assert (
         f"this node had acknowledged index {2**40}: its data directory is an older copy" in warning
@@ -221,14 +222,14 @@ def test_false_data_loss_suspicion_ends_after_catching_up() -> None:
     bench.write("a", 1)
     bench.run(0.2)
     assert leader.core.commit_index == node.core.commit_index
-    assert node.participates_in_elections and not node.warnings
+    assert may_participate(node) and not node.warnings
 
 
 def test_non_member_cannot_cause_data_loss_suspicion() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.receive("b", "f", ["held", 1, 2**40])
-    assert bench.nodes["b"].participates_in_elections
+    assert may_participate(bench.nodes["b"])
 
 
 def test_leader_of_an_earlier_term_does_not_end_suspicion() -> None:
@@ -239,7 +240,7 @@ def test_leader_of_an_earlier_term_does_not_end_suspicion() -> None:
     bench.receive("b", "c", ["held", 5, 2**40])
     assert node.core.term == 5
     bench.receive("b", "a", append_entries(1, previous=(2, 1), commit=2, seq=99))
-    assert not node.participates_in_elections
+    assert not may_participate(node)
 
 
 def test_suspicion_lasts_until_the_leader_commits_in_its_term() -> None:
@@ -248,7 +249,7 @@ def test_suspicion_lasts_until_the_leader_commits_in_its_term() -> None:
     node = bench.start("b", members("abc"))
     bench.receive("b", "c", ["held", 2, 3])
     bench.receive("b", "a", append_entries(2, entries(2, 2), previous=(1, 0), commit=2))
-    assert not node.participates_in_elections
+    assert not may_participate(node)
 
 
 def test_voters_that_cannot_elect_a_leader_report_no_quorum() -> None:

@@ -8,6 +8,7 @@ from heroctl_core.base.portable import TcpInfo
 from heroctl_core.raft import latency
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.interface import SlowParts
+from heroctl_core.raft.network.frame_types import LATENCY_REPORT_NUMBER
 from tests.harness.raft_bench import RaftBench
 
 NEAR = TcpInfo(rtt_s=0.001, ack_age_s=0.1, is_stalled=False)
@@ -128,4 +129,4 @@ def test_follower_cannot_write_while_it_is_far_behind(bench: RaftBench) -> None:
 
 
 def test_malformed_report_is_refused(bench: RaftBench) -> None:
-    assert bench.nodes["a"].receive("b", ["told", latency.LATENCY_REPORT, b"x"])
+    assert bench.nodes["a"].receive("b", ["told", LATENCY_REPORT_NUMBER, b"x"])

@@ -15,6 +15,7 @@ from heroctl_core.raft import leader_calls
 from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.members.membership import EMPTY, Candidate
+from heroctl_core.raft.network.frame_types import CALL_FAILURE_NUMBER
 from heroctl_core.state.commands import CallExtension, Command, CommitEffects, StageChanges
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode, replace_command
 from heroctl_core.state.lock_commands import TakeLock
@@ -276,7 +277,7 @@ def test_text_of_an_exception_bypasses_the_log(
 @pytest.mark.parametrize("notice", [b"\xc1", codec.pack([b"id", 1, 2, 3])])
 def test_malformed_notice_of_an_exception_closes_the_connection(notice: bytes) -> None:
     with pytest.raises(ConnectionError):
-        Cluster().receive("b", "a", ["told", leader_calls.CALL_FAILURE, notice])
+        Cluster().receive("b", "a", ["told", CALL_FAILURE_NUMBER, notice])
 
 
 def test_held_call_is_not_logged_after_a_member_without_the_extension_has_joined() -> None:
