@@ -19,7 +19,14 @@ from typing import TYPE_CHECKING
 
 from ..base.codec import unpack
 from ..errors import CommandRejected, HeroctlError, NotApplied
-from ..state.envelope import Envelope, decode_parts, encode, new_request_id, read_request_id
+from ..state.envelope import (
+    KIND_OFFSET,
+    Envelope,
+    decode_body,
+    encode,
+    new_request_id,
+    read_request_id,
+)
 from ..state.lock_commands import DropLocks, HoldLock, TakeLock
 from ..state.locks import describe_held_lock, may_update_hold
 from ..state.rows import LOCKS
@@ -136,13 +143,16 @@ class LeaseManager:
 
     def get_rejection(self, command: bytes) -> HeroctlError | None:
         """Return the error for a lock attempt that cannot succeed, or None otherwise."""
-        if command[1] not in (TakeLock.kind, HoldLock.kind):
+        if command[KIND_OFFSET] not in (TakeLock.kind, HoldLock.kind):
             return None
         remaining_s = self.grants_from_s - self._node.clock.monotonic_s()
         if remaining_s > 0:
             return _make_locks_unavailable_error(remaining_s)
         conflict = find_lock_conflict(self._node.machine, self._wait_queues, command)
-        is_invited = conflict is not None and self.handoffs.expects(*decode_parts(command)[6][:2])
+        if conflict is None:
+            return None
+        name, lease, *_ = decode_body(command)
+        is_invited = self.handoffs.expects(name, lease)
         return None if is_invited else conflict
 
     def filter_rejected_commands(self, commands: list[bytes]) -> list[bytes]:
@@ -176,12 +186,14 @@ def find_lock_conflict(
     A lock is unavailable if another lease holds it or another waiter is first in its queue. A retry
     or an update by the current holder is not a conflict. This function is thread-safe.
     """
-    name, lease, holder, *_ = decode_parts(command)[6]
+    name, lease, holder, *_ = decode_body(command)
     if type(name) is not str or type(lease) is not bytes:
         return None  # The state machine rejects it.
     if (encoded_row := machine.get(LOCKS, name)) is not None:
         row = unpack(encoded_row)
-        if row["lease"] == lease or (command[1] == HoldLock.kind and may_update_hold(row, holder)):
+        is_retry = row["lease"] == lease
+        is_hold = command[KIND_OFFSET] == HoldLock.kind
+        if is_retry or (is_hold and may_update_hold(row, holder)):
             return None
         return CommandRejected("conflict", describe_held_lock(name, row))
     if (first := queues.find_waiter_ahead(name, Claim(lease, holder))) is not None:

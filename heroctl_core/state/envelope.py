@@ -30,6 +30,13 @@ REQUEST_ID_BYTES: Final = 16
 _STAMP_BYTES: Final = 6  # In a request id, 10 random bytes follow the timestamp.
 _STAMP_RANGE_MS: Final = 7 * 24 * 3600 * 1000
 
+# Where an encoded command has its first parts, which can therefore be read without decoding it. The
+# list header, the kind and the version take one byte each, and the id's own header takes two.
+KIND_OFFSET: Final = 1
+VERSION_OFFSET: Final = 2
+_REQUEST_ID_START: Final = 5
+_REQUEST_ID_END: Final = _REQUEST_ID_START + REQUEST_ID_BYTES
+
 
 def new_request_id(time_ms: int, random: bytes) -> bytes:
     """Build a request id from a timestamp and 10 random bytes, as UUIDv7 does.
@@ -113,7 +120,8 @@ def replace_command(
 ) -> bytes:
     """Encode the request of an encoded call again, with the command that a node chose for it."""
     kind, body = to_operation(command)
-    return pack([kind, version, *decode_parts(data)[2:6], body])
+    _, _, request_id, request_ms, actor, source, _ = decode_parts(data)
+    return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
 def add_audit_names(data: bytes, names: AuditNames) -> bytes:
@@ -133,25 +141,25 @@ def is_known_to_all_releases(data: bytes) -> bool:
 
     This is true for nearly every write, which then needs no further compatibility check.
     """
-    return data[1] in _KNOWN_TO_ALL and data[2] <= 2
+    return data[KIND_OFFSET] in _KNOWN_TO_ALL and data[VERSION_OFFSET] <= 2
 
 
 def required_schema(data: bytes) -> int:
     """Return the lowest schema that a node needs to apply an encoded command."""
-    kind, version = data[1], data[2]
+    kind, version = data[KIND_OFFSET], data[VERSION_OFFSET]
     if version > VERSION:
         return SCHEMA
     schema = SCHEMA_BY_KIND.get(kind, OLDEST_SCHEMA)
     if kind in LEGACY_BODIES:
-        schema = LEGACY_BODIES[kind].get(len(decode_parts(data)[6]), schema)
+        schema = LEGACY_BODIES[kind].get(len(decode_body(data)), schema)
     return schema if version <= 2 else max(schema, SCHEMA_BY_VERSION[version])
 
 
 def read_called_extension(data: bytes) -> tuple[str, int] | None:
     """Return the name and version of the extension that an encoded command calls, or None."""
-    if KINDS.get(data[1]) is not CallExtension:
+    if KINDS.get(data[KIND_OFFSET]) is not CallExtension:
         return None
-    name, version, _ = decode_parts(data)[6]
+    name, version, _ = decode_body(data)
     return (name, version) if type(name) is str and type(version) is int else None
 
 
@@ -160,19 +168,18 @@ def read_written_extension_versions(data: bytes) -> dict[str, int]:
 
     The result is empty for any other command.
     """
-    if KINDS.get(data[1]) is CommitEffects:
-        name, version = decode_parts(data)[6][:2]
+    if KINDS.get(data[KIND_OFFSET]) is CommitEffects:
+        name, version, *_ = decode_body(data)
         return {PREFIX + name: version}
     if not is_restore_commit(data):
         return {}
-    # An older body ends with `paused` or with `seen`, whose values are bytes.
-    versions = decode_parts(data)[6][:7][-1]
+    versions = CommitRestore(*decode_body(data)).versions  # An older body does not have this field.
     return versions if is_version_map(versions) else {}
 
 
 def is_restore_commit(data: bytes) -> bool:
     """Check whether an encoded command commits an online restore."""
-    return KINDS.get(data[1]) is CommitRestore
+    return KINDS.get(data[KIND_OFFSET]) is CommitRestore
 
 
 def is_version_map(value: object) -> TypeGuard[dict[str, int]]:
@@ -183,11 +190,8 @@ def is_version_map(value: object) -> TypeGuard[dict[str, int]]:
 
 
 def read_request_id(data: bytes) -> bytes:
-    """Return the request id of an encoded envelope without decoding the rest.
-
-    The id follows one byte each for the list header, kind and version, and two for its own length.
-    """
-    return data[5:21]
+    """Return the request id of an encoded envelope without decoding the rest."""
+    return data[_REQUEST_ID_START:_REQUEST_ID_END]
 
 
 def decode_parts(data: bytes) -> list[Any]:
@@ -223,6 +227,16 @@ def decode_parts(data: bytes) -> list[Any]:
     ):
         raise ValueError(f"command kind {kind} needs a list of {count} fields")
     return parts
+
+
+def decode_body(data: bytes) -> list[Any]:
+    """Return the fields of an encoded command, in the order of its class, without checking types.
+
+    Raises:
+        ValueError: The bytes are not an envelope that this release knows.
+    """
+    body: list[Any] = decode_parts(data)[-1]
+    return body
 
 
 def decode(data: bytes) -> Envelope:

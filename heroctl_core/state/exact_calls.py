@@ -21,9 +21,11 @@ from .call_effects import (
 from .commands import CallExtension, CommitEffects, StageChanges
 from .compatibility import EFFECTS_VERSION, STAGED_EFFECTS_VERSION
 from .envelope import (
+    KIND_OFFSET,
     REQUEST_ID_BYTES,
+    VERSION_OFFSET,
     Envelope,
-    decode_parts,
+    decode_body,
     encode,
     read_request_id,
     replace_command,
@@ -71,7 +73,7 @@ class CallBatch:
 
 def needs_replacement(command: bytes) -> bool:
     """Check whether a command carries a payload, and is not meant for members that run 0.6.0."""
-    return command[1] == CallExtension.kind and command[2] >= EFFECTS_VERSION
+    return command[KIND_OFFSET] == CallExtension.kind and command[VERSION_OFFSET] >= EFFECTS_VERSION
 
 
 def capture_batch(
@@ -157,7 +159,7 @@ def encode_skipped_call(command: bytes) -> bytes:
 
 
 def _decode_call(command: bytes) -> CallExtension:
-    return CallExtension(*decode_parts(command)[6])
+    return CallExtension(*decode_body(command))
 
 
 def _encode_in_parts(command: bytes, effects: CommitEffects) -> list[bytes]:
