@@ -61,7 +61,7 @@ _CONTINUED: Final = b""
 class PendingAdminRequest:
     """A local caller's pending admin request.
 
-    `sent_to` is the leader that has the request, and that leader's term.
+    `sent_to` is the id of the leader that has the request.
     """
 
     operation: AdminOperation | None
@@ -70,7 +70,7 @@ class PendingAdminRequest:
     # Resolves to Members, or to NodeHeartbeats for a HEARTBEAT request.
     future: Future[Any] = field(default_factory=Future)
     number: int = 0
-    sent_to: tuple[str, int] | None = None
+    sent_to: str | None = None
 
     @property
     def kind(self) -> str:
@@ -78,6 +78,11 @@ class PendingAdminRequest:
         if self.operation is AdminOperation.OUTPUT:
             return "requests for logs"
         return "heartbeats" if self.operation is AdminOperation.HEARTBEAT else "admin requests"
+
+    @property
+    def may_have_taken_effect(self) -> bool:
+        """Whether this is an admin operation, not a renewal, that was sent to a leader."""
+        return self.operation is not None and self.sent_to is not None
 
 
 @dataclass(slots=True, eq=False)
@@ -141,7 +146,8 @@ class AdminRequests:
         validate_renewal(list(leases), [_encode_waiter(waiter) for waiter in waiters])
         until_s = self._node.clock.monotonic_s() + READ_TIMEOUT_S
         request = PendingRenewal(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
-        request.until_s += PARK_S * request.is_parked
+        if request.is_parked:
+            request.until_s += PARK_S
         return self._enqueue_request(request)
 
     def _enqueue_request(self, request: PendingAdminRequest) -> Future[Any]:
@@ -194,7 +200,7 @@ class AdminRequests:
         if request.sent_to is not None:  # A late response of an earlier term must not match.
             del self._pending[request.number]
             self._assign_number(request)
-        request.sent_to = leader, node.core.term
+        request.sent_to = leader
         # Resolve the name to an id now, because it may belong to another member on a retry.
         if request.operation is AdminOperation.REMOVE:
             request.member = node.configuration.find_member_id(request.member) or request.member
@@ -237,7 +243,8 @@ class AdminRequests:
         """Complete a request that a change of leader has fulfilled or made obsolete."""
         if isinstance(request, PendingRenewal):
             # The waiters of a parked poll are out of date, so their session must report again.
-            if done := request.is_parked and request.sent_to is not None:
+            done = request.is_parked and request.sent_to is not None
+            if done:
                 request.future.set_result(Renewal(frozenset(request.leases)))
             return done
         if request.operation is AdminOperation.STEP_DOWN:
@@ -245,7 +252,7 @@ class AdminRequests:
         elif request.operation is AdminOperation.TRANSFER and request.member:
             done = self._node.configuration.find_member_id(request.member) == leader
         else:
-            previous_leader = request.sent_to[0] if request.sent_to else leader
+            previous_leader = request.sent_to or leader
             done = request.operation is AdminOperation.TRANSFER and previous_leader != leader
         if done:
             members = self._node.list_members()
@@ -253,7 +260,11 @@ class AdminRequests:
         return done
 
     def end_parked_polls(self) -> None:
-        """Make parked waiters report again, because a connection may have lost their turns."""
+        """Make parked waiters report again, because a connection may have lost their turns.
+
+        If all waiters are behind this node, a free lock would otherwise stay unused until their
+        polls time out.
+        """
         for request in list(self._pending.values()):
             if isinstance(request, PendingRenewal) and request.is_parked:
                 request.future.set_result(Renewal(frozenset(request.leases)))
@@ -261,7 +272,7 @@ class AdminRequests:
     def handle_response(self, leader: str, number: int, response: bytes) -> str | None:
         """Process the leader's response. Return a reason to disconnect it, or None."""
         request = self._pending.get(number)
-        if request is None or request.sent_to is None or request.sent_to[0] != leader:
+        if request is None or request.sent_to != leader:
             return None
         try:
             outcome = decode_response(response)
@@ -280,15 +291,7 @@ class AdminRequests:
         now = self._node.clock.monotonic_s()
         for request in list(self._pending.values()):
             if request.until_s <= now:
-                within = f"within {ADMIN_TIMEOUT_S if request.operation else READ_TIMEOUT_S:g} s"
-                fail_if_pending(
-                    request.future,
-                    OutcomeUnknown(
-                        f"no response from the leader {within}", hint=_CHECK_MEMBERS_HINT
-                    )
-                    if request.sent_to and request.operation
-                    else NoLeader(f"no leader {within}"),
-                )
+                fail_if_pending(request.future, _make_timeout_error(request))
 
     def fail_pending(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending requests because no leader can execute them right now."""
@@ -296,9 +299,7 @@ class AdminRequests:
         requests += [self._inbox.popleft() for _ in range(len(self._inbox))]
         for request in requests:
             unknown = OutcomeUnknown(error().message, hint=_CHECK_MEMBERS_HINT)
-            fail_if_pending(
-                request.future, unknown if request.sent_to and request.operation else error()
-            )
+            fail_if_pending(request.future, unknown if request.may_have_taken_effect else error())
         self._unsent.clear()
 
     def close(self, error: Callable[[], HeroctlError]) -> None:
@@ -308,6 +309,14 @@ class AdminRequests:
 
 
 _CHECK_MEMBERS_HINT: Final = "run heroctl cluster members to see whether the change took effect"
+
+
+def _make_timeout_error(request: PendingAdminRequest) -> HeroctlError:
+    timeout_s = ADMIN_TIMEOUT_S if request.operation else READ_TIMEOUT_S
+    if request.may_have_taken_effect:
+        message = f"no response from the leader within {timeout_s:g} s"
+        return OutcomeUnknown(message, hint=_CHECK_MEMBERS_HINT)
+    return NoLeader(f"no leader within {timeout_s:g} s")
 
 
 def encode_response(outcome: Members | NodeHeartbeats | Renewal | bytes | HeroctlError) -> bytes:
@@ -352,7 +361,8 @@ def decode_response(response: bytes) -> Members | NodeHeartbeats | Renewal | byt
     try:
         if isinstance(value, dict):
             ages = {name: float(age_s) for name, age_s in value.items()}
-            return NodeHeartbeats(ages, ages.pop(_LISTENING_KEY, 0.0))
+            listening_s = ages.pop(_LISTENING_KEY, 0.0)
+            return NodeHeartbeats(ages, listening_s)
         if value and isinstance(value[0], str):
             reason, message, hint = value
             if reason in REJECT_REASONS:
@@ -380,9 +390,11 @@ def decode_rejection(response: bytes) -> tuple[bytes, HeroctlError]:
     value = codec.unpack(response)
     if not (isinstance(value, list) and len(value) == 2 and all(type(v) is bytes for v in value)):
         raise ValueError("malformed rejection of a forwarded write")
-    if not isinstance(error := decode_response(value[1]), HeroctlError):
+    request_id, encoded_error = value
+    error = decode_response(encoded_error)
+    if not isinstance(error, HeroctlError):
         raise ValueError("the rejection of a forwarded write has no reason")
-    return value[0], error
+    return request_id, error
 
 
 _MEMBER_FIELDS: Final[dict[str, tuple[type, ...]]] = {

@@ -71,7 +71,10 @@ class EngineCallQueue:
                 future.set_exception(error())
 
     def check_not_forked(self) -> None:
-        """Raise UsageError if this process is a fork of the one that runs the engine."""
+        """Raise UsageError if this process is a fork of the one that runs the engine.
+
+        This compares process ids on every call, because uWSGI forks without Python's fork hooks.
+        """
         if os.getpid() != self._pid:
             detect_fork()  # This closes the inherited sockets.
             raise UsageError(

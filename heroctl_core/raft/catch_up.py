@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from .. import limits
+from .log.records import DumpRef
 from .log.unloading import get_data_size
-from .replication import SnapshotShortcut
+from .replication import Replication, SnapshotShortcut
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -32,14 +33,21 @@ def plan_catch_up(node: RaftNode, member_id: str) -> bool:
     return follower.shortcut is not None or start <= 0
 
 
-def select_snapshot_recipients(node: RaftNode, now_s: float) -> set[str]:
+def select_snapshot_recipients(
+    replication: Replication,
+    connected: set[str],
+    dump: DumpRef | None,
+    now_s: float,
+    *,
+    is_writing_dump: bool,
+) -> set[str]:
     """Return the followers that get the current snapshot, and end the shortcuts that failed."""
-    recipients, dump = node.replication.needs_snapshot & node.connected, node.log.dump
+    recipients = replication.needs_snapshot & connected
     for member_id in tuple(recipients):
-        follower = node.replication.followers[member_id]
+        follower = replication.followers[member_id]
         if (shortcut := follower.shortcut) is None:
             continue
-        if node.compaction.dumps.is_writing and (dump is None or dump.index < shortcut.dump_index):
+        if is_writing_dump and (dump is None or dump.index < shortcut.dump_index):
             recipients.remove(member_id)
         elif dump is None or now_s > shortcut.until_s:
             follower.shortcut = None

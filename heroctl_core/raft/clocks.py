@@ -67,8 +67,10 @@ class EntryClock:
             self.slack_ms = min(limits.LEADER_TIME_SLACK_MS, self.slack_ms + elapsed_ms)
             monotonic_ms = self.time_ms + elapsed_ms
             slow_ms = self.time_ms + elapsed_ms // 2
-            self.time_ms = max(min(clock_ms, monotonic_ms + self.slack_ms), slow_ms, state_ms)
-            self.slack_ms -= min(self.slack_ms, max(0, self.time_ms - monotonic_ms))
+            bounded_clock_ms = min(clock_ms, monotonic_ms + self.slack_ms)
+            self.time_ms = max(bounded_clock_ms, slow_ms, state_ms)
+            jump_ms = max(0, self.time_ms - monotonic_ms)
+            self.slack_ms = max(0, self.slack_ms - jump_ms)
         return self.time_ms
 
 
@@ -95,8 +97,9 @@ class StateTime:
         If the last applied entry belongs to `term`, its timestamp is then known to be recent rather
         than replayed from an old log.
         """
-        if self._last_applied[0] == term:
-            self.last_current_sample = self._last_applied[1]
+        applied_term, sample = self._last_applied
+        if applied_term == term:
+            self.last_current_sample = sample
 
     def now_ms(self, term: int, monotonic_s: float) -> int | None:
         """Return the estimated state time, which lags as much as this node's log does.
@@ -138,11 +141,10 @@ class Clocks:
     def get_state_time_ms(self) -> int:
         """Return the replicated state's current time in Unix milliseconds."""
         node, now = self._node, self._node.clock.monotonic_s()
-        if (
-            self._is_up_to_date(now)
-            and (known_ms := self.state.now_ms(node.core.term, now)) is not None
-        ):
-            return known_ms
+        if self._is_up_to_date(now):
+            known_ms = self.state.now_ms(node.core.term, now)
+            if known_ms is not None:
+                return known_ms
         return max(self.get_real_time_ms(), node.machine.time_ms)
 
     def get_real_time_ms(self) -> int:

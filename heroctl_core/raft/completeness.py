@@ -26,7 +26,7 @@ class StateCompleteness:
 
     @property
     def is_replaying(self) -> bool:
-        """Whether the state lacks only entries of this node's own log. Thread-safe."""
+        """Whether only entries of this node's own log are missing from the state. Thread-safe."""
         return self._required_index is not None and self._node.machine.is_incomplete
 
     def update(self) -> None:

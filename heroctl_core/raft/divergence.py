@@ -36,9 +36,8 @@ class DivergenceDetector:
         self._due_s = 0.0
         self._index = 0  # Index of the last check entry applied on this node.
         self._own_fingerprints: Fingerprints = ()
-        self._reports: dict[
-            str, tuple[int, Fingerprints]
-        ] = {}  # The latest report from each member.
+        # The index and the fingerprints that each member last reported.
+        self._reports: dict[str, tuple[int, Fingerprints]] = {}
         self._not_yet_sent: set[str] = set()
         self.warning: str | None = None
 
@@ -90,7 +89,9 @@ class DivergenceDetector:
         node = self._node
         voters = node.configuration.voters
         reports = {
-            m: p for m, (at, p) in self._reports.items() if at == self._index and m in voters
+            member_id: reported
+            for member_id, (index, reported) in self._reports.items()
+            if index == self._index and member_id in voters
         }
         if node.member_id in voters:
             reports[node.member_id] = self._own_fingerprints
@@ -102,8 +103,7 @@ class DivergenceDetector:
         if votes < node.configuration.quorum:
             self.warning = (
                 f"the states of {_join_names(names.values())} differ at log index {self._index}, "
-                "and "
-                "no majority agrees on one state: save a snapshot of each node before doing "
+                "and no majority agrees on one state: save a snapshot of each node before doing "
                 "anything else"
             )
         elif fingerprints == self._own_fingerprints:
@@ -134,10 +134,8 @@ def _describe_fingerprint_differences(
     local_values, remote_values = dict(local), dict(remote)
     differences = []
     for kind in sorted(local_values.keys() | remote_values.keys()):
-        local_value, remote_value = (
-            local_values.get(kind, bytes(32)),
-            remote_values.get(kind, bytes(32)),
-        )
+        local_value = local_values.get(kind, bytes(32))
+        remote_value = remote_values.get(kind, bytes(32))
         if local_value != remote_value:
             differences.append(
                 f"{kind} is {_format_fingerprint(kind, local_value)} here, "

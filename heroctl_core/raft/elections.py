@@ -102,8 +102,8 @@ class Elections:
         fewer votes than random delays. `position` is the share of them that precedes this node.
         """
         self.leader_gone = True
-        soon = self.clock.monotonic_s() + (0.02 + 0.28 * position) * self.timeout_s
-        self.deadline_s = min(self.deadline_s, soon)
+        delay_s = (0.02 + 0.28 * position) * self.timeout_s
+        self.deadline_s = min(self.deadline_s, self.clock.monotonic_s() + delay_s)
 
     def on_step_down(self) -> None:
         """Reset the election timer after stepping down, so that others campaign first."""
@@ -191,7 +191,11 @@ def _ping_silent_members(node: RaftNode) -> None:
 
 
 def is_election_stalled(node: RaftNode) -> bool:
-    """Check whether a reachable majority has failed to elect a leader for too long."""
+    """Check whether a reachable majority has failed to elect a leader for too long.
+
+    Such a majority is not a quorum. If it counted as one, a node beside a voter that withholds its
+    vote would stay DEGRADED forever, and refuse the forced bootstrap that ends the outage.
+    """
     if node.leading or not node.may_vote or node.elections.may_find_leader():
         return False
     return node.configuration.is_quorum(get_live_members(node))
@@ -203,6 +207,7 @@ def fail_requests_without_quorum(node: RaftNode) -> None:
     if is_election_stalled(node):
         reason = "the reachable voters cannot elect a leader"
     elif node.configuration.is_quorum(node.connected | {node.member_id}):
+        # The default hint suggests a forced bootstrap, but these nodes may still have a quorum.
         reason, hint = "no majority of voters responds to this node", _NODES_RUNNING_HINT
     node.proposals.fail_sent(reason)
     node.proposals.fail_unsent(lambda: ReadOnly(f"the cluster is read-only: {reason}", hint=hint))

@@ -90,11 +90,9 @@ def find_format_error(message: AppendEntries) -> str | None:
     """Return why an AppendEntries `message` is malformed, or None if it is valid."""
     previous = message.prev_term
     if not message.entries:
-        return (
-            "AppendEntries has a prev_term greater than its term"
-            if previous > message.term
-            else None
-        )
+        if previous > message.term:
+            return "AppendEntries has a prev_term greater than its term"
+        return None
     if message.prev_index is None:
         return "AppendEntries has entries without prev_index"
     for position, (data, index, term) in enumerate(message.entries, message.prev_index + 1):
@@ -121,20 +119,18 @@ def evaluate_append_entries(
         return AppendVerdict(disconnect_reason=problem)
     if message.term < local.term:
         return AppendVerdict(stale=True)  # 1
-    if message.term == local.term and (
-        local.leading or (local.leader is not None and local.leader != sender)
-    ):
+    has_other_leader = local.leading or (local.leader is not None and local.leader != sender)
+    if message.term == local.term and has_other_leader:  # 2
         other = "this node" if local.leading else local.leader
-        return AppendVerdict(
-            fatal_reason=f"two leaders in term {message.term}: {sender} and {other}"
-        )  # 2
+        reason = f"two leaders in term {message.term}: {sender} and {other}"
+        return AppendVerdict(fatal_reason=reason)
     committed = local.committed
     if message.prev_index is None:
         return _make_direct_append_response(message, committed, committed + 1, success=False)  # 8
     if message.last_index <= committed:  # 3
-        return _find_committed_conflict(message, local) or _make_direct_append_response(
-            message, committed, committed + 1, success=True
-        )
+        if conflict := _find_committed_conflict(message, local):
+            return conflict
+        return _make_direct_append_response(message, committed, committed + 1, success=True)
     if message.prev_index < committed:  # 4
         if conflict := _find_committed_conflict(message, local):
             return conflict
@@ -162,14 +158,11 @@ def _evaluate_uncommitted_entries(message: AppendEntries, local: LocalRaftState)
     for offset, (_, index, term) in enumerate(message.entries):
         if index > last or local.term_at(index) != term:  # 7b, 7c
             prev_term = local.term_at(index - 1)
-            return AppendVerdict(
-                AppendEntries(
-                    message.term, index - 1, prev_term, message.entries[offset:], verified
-                )
-            )
-    return _make_direct_append_response(
-        message, verified, message.last_index + 1, success=True
-    )  # 7a
+            new_entries = message.entries[offset:]
+            trimmed = AppendEntries(message.term, index - 1, prev_term, new_entries, verified)
+            return AppendVerdict(trimmed)
+    # 7a
+    return _make_direct_append_response(message, verified, message.last_index + 1, success=True)
 
 
 def _make_direct_append_response(
@@ -210,7 +203,7 @@ def _find_committed_conflict(message: AppendEntries, local: LocalRaftState) -> A
 def _find_first_index_of_term(index: int, local: LocalRaftState) -> int:
     """Return the first uncommitted index with the same term as the entry at `index`.
 
-    This lets the leader skip a whole conflicting term at once (Raft paper, section 5.3).
+    This lets the leader skip a whole conflicting term in one step (Raft paper, section 5.3).
     """
     term = local.term_at(index)
     while index > max(local.committed + 1, local.first_index) and local.term_at(index - 1) == term:

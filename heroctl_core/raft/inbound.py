@@ -99,29 +99,30 @@ def _handle_append_entries(
         )
     if seq == frame_types.COMMIT_NOTICE_SEQ:
         del node.deferred_responses[response_count:]
-    node.answering_seq = 0  # Later responses to this leader must not confirm any of its messages.
+    # A later response, such as one to a snapshot, must not confirm any message. A deposed leader
+    # could take it as proof that it still leads, and serve a stale read.
+    node.answering_seq = 0
     if was_leading:
         node.on_step_down()
-    if node.lost_below:
-        _resume_voting_if_lost_entries_recovered(node, message, verdict)
+    if node.lost_below and _has_recovered_lost_entries(node.log, message, verdict):
+        node.lost_below = 0
     return None
 
 
-def _resume_voting_if_lost_entries_recovered(
-    node: RaftNode, message: guard.AppendEntries, verdict: guard.AppendVerdict
-) -> None:
-    """Let this node vote again once it has recovered log entries that its disk lost.
+def _has_recovered_lost_entries(
+    log: LogState, message: guard.AppendEntries, verdict: guard.AppendVerdict
+) -> bool:
+    """Check whether a node whose disk lost entries has them again, so that it may vote.
 
     Recovery is complete when the log has an entry that the leader committed in the leader's own
     term, because the log then also has everything that earlier leaders committed.
     """
     assert verdict.forward is not None
     if verdict.forward.prev_index is None and not (verdict.response and verdict.response.success):
-        return
-    verified_index = min(message.last_index, node.log.last_index)
-    is_verified = node.log.first_index <= message.commit_index <= verified_index
-    if is_verified and node.log.term_at(message.commit_index) == message.term:
-        node.lost_below = 0
+        return False
+    verified_index = min(message.last_index, log.last_index)
+    is_verified = log.first_index <= message.commit_index <= verified_index
+    return is_verified and log.term_at(message.commit_index) == message.term
 
 
 def _get_local_raft_state(core: RaftCore, log: LogState) -> guard.LocalRaftState:
@@ -160,12 +161,10 @@ def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[byte
     except ValueError as error:  # A command that no node can apply must never enter the log.
         return str(error)
     if node.leading:
-        pairs = zip(commands, envelopes, strict=True)
-        accepted = [
-            command
-            for command, parts in pairs
-            if not _reject_forwarded_command_if_invalid(node, sender, command, parts)
-        ]
+        accepted = []
+        for command, parts in zip(commands, envelopes, strict=True):
+            if not _reject_forwarded_command_if_invalid(node, sender, command, parts):
+                accepted.append(command)
         node.leadership.broadcasts.record_forwarder(sender)
         if node.proposals.accept_forwarded(accepted) == len(accepted):
             return None
@@ -179,7 +178,8 @@ def _reject_forwarded_command_if_invalid(
     """Return whether a forwarded command must stay out of the log, and tell the sender why.
 
     The sender may run a release that does not validate commands, or may be unaware of a voter that
-    does not support this command.
+    does not support this command. It must learn which command was refused, or that one would hold
+    up all its other writes until it times out.
     """
     kind, _, _, _, actor, source, body = envelope
     refusal: HeroctlError | None

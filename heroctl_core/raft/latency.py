@@ -50,7 +50,10 @@ class SlownessFilter:
         gap_s, self._sampled_s = now_s - self._sampled_s, now_s
         change_s = min(gap_s, _SLOW_SAMPLE_MAX_S) if is_slow else -_RECOVERY_FACTOR * gap_s
         self._level_s = min(max(0.0, self._level_s + change_s), SLOW_FOR_S)
-        self.is_slow = self._level_s > 0 if self.is_slow else self._level_s == SLOW_FOR_S
+        if self._level_s == SLOW_FOR_S:
+            self.is_slow = True
+        elif self._level_s == 0:
+            self.is_slow = False
 
     def forget_if_older(self, than_s: float) -> None:
         """Start again if there has been no sample since `than_s`."""
@@ -100,7 +103,9 @@ class LatencyMonitor:
         """Sample the disk and the links, and send a report to each member."""
         if now_s < self._sampled_s + _INTERVAL_S:
             return
-        # This node may have spent most of the time since the last sample in a sync or a stall.
+        # This node may have spent most of the time since the last sample in a sync or a stall, and
+        # not have read its followers' messages yet. If it reported them as silent, they would blame
+        # the network and say that they are not ready.
         silent_before_s = min(self._sampled_s, now_s - self._timeout_s)
         node, self._sampled_s = self._node, now_s
         self._sample_disk(now_s)

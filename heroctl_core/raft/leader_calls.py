@@ -35,6 +35,7 @@ from ..state.outcome import CallFailure
 from .interface import WRITE_TIMEOUT_S
 from .members.compatibility import find_compatibility_error
 from .network import frame_types
+from .proposals import COMMAND_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -125,7 +126,7 @@ class LeaderCalls:
             if self._is_unsupported_call(self._ready[0]):
                 self._ready[0] = encode_skipped_call(self._ready[0])
                 self._deadline_s = now  # The held calls are skipped too, or they would overtake it.
-            room_bytes -= len(self._ready[0]) + 8
+            room_bytes -= len(self._ready[0]) + COMMAND_OVERHEAD_BYTES
             if commands and room_bytes < 0:
                 break
             commands.append(self._ready.popleft())

@@ -64,7 +64,8 @@ class LeaseManager:
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_lock_holder)
+        self._leases = LeaseTracker()
+        self._wait_queues = LockWaitQueues(self._find_lock_holder)
         self.handoffs = Handoffs(self._wait_queues)
         self._lock_changes = 0  # The state's counter when the queues last advanced.
         # No locks are granted before this time; see generations/lock_pause.py.
@@ -72,7 +73,8 @@ class LeaseManager:
 
     def on_become_leader(self) -> None:
         """Forget all renewals and waiters after this node becomes leader."""
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_lock_holder)
+        self._leases = LeaseTracker()
+        self._wait_queues = LockWaitQueues(self._find_lock_holder)
         self.handoffs = Handoffs(self._wait_queues)
 
     def renew_leases(
@@ -89,7 +91,9 @@ class LeaseManager:
         node, tracker = self._node, self._leases
         if (session := parse_turn_request(leases)) is not None:
             queues, now = self._wait_queues, node.clock.monotonic_s()
-            markers = frozenset([*leases, PARK_OFFER] if queues.offers_parking else leases)
+            markers = frozenset(leases)
+            if queues.offers_parking:
+                markers = frozenset([*leases, PARK_OFFER])
             queues.listen(session, lambda turns: respond(Renewal(markers, turns)), now, waiters)
             queues.offer_free_locks(node.machine.leases, now)
             return

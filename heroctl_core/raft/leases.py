@@ -87,4 +87,8 @@ class LeaseTracker:
                     due_s = end_s
         self._dropped.update(expired)
         self.next_check_s = due_s
-        return [[held_leases[lease][0], lease] for lease in expired]
+        locks: list[list[str | bytes]] = []
+        for lease in expired:
+            name, _, _ = held_leases[lease]
+            locks.append([name, lease])
+        return locks

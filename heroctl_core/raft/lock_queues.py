@@ -93,7 +93,10 @@ class LockWaitQueues:
         """Return the id of the waiter behind the one that is next and has made this attempt."""
         # The previous holder is still listed if its acquisition has not been applied yet.
         entries = self._queues[name].entries[:3] if name in self._queues else ()
-        return next((b.waiter.waiter for a, b in pairwise(entries) if a.has_made(claim)), None)
+        for entry, successor in pairwise(entries):
+            if entry.has_made(claim):
+                return successor.waiter.waiter
+        return None
 
     def invite(self, waiter: bytes, now_s: float) -> None:
         """Ask a waiter to send its attempt now, without starting its turn."""
@@ -261,9 +264,8 @@ class LockWaitQueues:
         if now_s < self._next_cleanup_s:
             return
         self._next_cleanup_s = now_s + WAITER_TIMEOUT_S / 4
-        for entry in [
-            entry for entry in self._entries.values() if _has_waiter_timed_out(entry, now_s)
-        ]:
+        stale = [entry for entry in self._entries.values() if _has_waiter_timed_out(entry, now_s)]
+        for entry in stale:
             self._remove_waiter(entry)
         self._left_s = {w: at_s for w, at_s in self._left_s.items() if now_s - at_s < TURN_S}
 

@@ -24,6 +24,7 @@ from .reply import AnyReply, BlockingReply, CallerQueue, OutcomeReceiver, fail_i
 
 # An entry is applied without interruption, so its duration must be bounded as well as its size.
 ENTRY_COMMANDS_MAX: Final = 512
+COMMAND_OVERHEAD_BYTES: Final = 8  # Room for the header that encodes a command in a batch.
 
 
 class PendingWrite:
@@ -93,6 +94,8 @@ class Proposals:
         Raises:
             Overloaded: The queue is full.
         """
+        # The engine empties the inbox in every iteration, so the queue must count too. Otherwise a
+        # caller that outruns the disk would never be refused, and everyone's writes would time out.
         if len(self._inbox) + len(self._queue) >= limits.PROPOSAL_QUEUE:
             raise Overloaded(f"too many pending writes (the limit is {limits.PROPOSAL_QUEUE})")
         write = PendingWrite(
@@ -153,7 +156,7 @@ class Proposals:
             while queue and len(taken) < ENTRY_COMMANDS_MAX:
                 head = queue[0]
                 command = head.command if isinstance(head, PendingWrite) else head
-                max_bytes -= len(command) + 8
+                max_bytes -= len(command) + COMMAND_OVERHEAD_BYTES
                 if max_bytes < 0 and taken:
                     return taken
                 self._queued_bytes -= len(command)
@@ -169,9 +172,9 @@ class Proposals:
 
     def take_batch_to_forward(self, max_bytes: int) -> list[bytes]:
         """Dequeue commands to forward, or none while backing off after a rejection."""
-        return (
-            self.take_batch(max_bytes) if self._clock.monotonic_s() >= self._forward_after_s else []
-        )
+        if self._clock.monotonic_s() < self._forward_after_s:
+            return []
+        return self.take_batch(max_bytes)
 
     def resolve(self, request_id: bytes, outcome: Outcome) -> None:
         """Record the outcome of an applied command for `notify_callers` to deliver."""
@@ -273,7 +276,9 @@ class Proposals:
         expired = [w for group in self._by_id.values() for w in group if w.deadline_s <= now]
         for write in expired:
             self._remove_and_fail_write(write, _make_timeout_error(write, leading=leading))
-        while self._queue and self._queue[0].ended:  # `take_batch` may not run for a long time.
+        # Without a leader, `take_batch` does not run. Ended writes would then fill the queue, and
+        # every new write would be refused as Overloaded.
+        while self._queue and self._queue[0].ended:
             self._queued_bytes -= len(self._queue.popleft().command)
 
     def _remove_and_fail_write(self, write: PendingWrite, error: HeroctlError) -> None:
@@ -301,7 +306,10 @@ def _add_failure(outcome: Outcome, failure: CallFailure) -> Outcome:
 
 
 def _make_timeout_error(write: PendingWrite, *, leading: bool) -> HeroctlError:
-    """Return the error that describes a timed-out write."""
+    """Return the error that describes a timed-out write.
+
+    A busy leader does not say NoLeader, which would send its caller looking for an election.
+    """
     if write.sent:
         return OutcomeUnknown(f"no response from the cluster within {WRITE_TIMEOUT_S:g} s")
     if leading:

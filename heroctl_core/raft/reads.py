@@ -88,9 +88,9 @@ class Reads:
 
     def drain_inbox(self) -> None:
         while self._inbox:
-            read = self._inbox.popleft()
-            self._waiting.append(read[1])
-            self._deadlines.append(read)
+            deadline_s, future = self._inbox.popleft()
+            self._waiting.append(future)
+            self._deadlines.append((deadline_s, future))
 
     # -- Leader
 
@@ -172,7 +172,7 @@ class Reads:
     def close(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending and future reads because no more entries will be applied.
 
-        This includes reads whose index is already confirmed.
+        This includes reads whose index is already confirmed, which would otherwise wait forever.
         """
         self._closed_error = error
         self.fail_pending(error)
@@ -192,8 +192,11 @@ class Reads:
     def fail_expired(self) -> None:
         """Fail the reads whose deadline has passed."""
         now = self.clock.monotonic_s()
-        while self._deadlines and (self._deadlines[0][0] <= now or self._deadlines[0][1].done()):
-            _, future = self._deadlines.popleft()
+        while self._deadlines:
+            deadline_s, future = self._deadlines[0]
+            if deadline_s > now and not future.done():
+                break
+            self._deadlines.popleft()
             fail_if_pending(
                 future, NoLeader(f"no leader confirmed the read within {READ_TIMEOUT_S:g} s")
             )

@@ -1,6 +1,6 @@
 """Replicate the log from the leader and track each follower's progress.
 
-pysyncobj keeps nextIndex and matchIndex. This module adds what it lacks (rows 24 to 28 of
+pysyncobj keeps nextIndex and matchIndex. This module adds the rest (rows 24 to 28 of
 docs/explanation/pysyncobj.md): a bounded in-flight window per follower, one probe at a time after a
 rejection, filtering of responses by term, and sequence numbers that match responses to requests.
 """
@@ -128,8 +128,10 @@ class Replication:
     def broadcast_append(self, connected: set[str], *, heartbeat_to: set[str]) -> None:
         """Send entries to each follower with window space, or else a heartbeat if requested."""
         for member_id in self.followers:
-            is_idle = member_id in connected and not self._send_entries(member_id)
-            if is_idle and member_id in heartbeat_to:
+            if member_id not in connected:
+                continue
+            has_sent_entries = self._send_entries(member_id)
+            if not has_sent_entries and member_id in heartbeat_to:
                 self.seq += 1
                 self._send_heartbeat(member_id, self.seq)
 
@@ -203,7 +205,7 @@ class Replication:
     ) -> None:
         core = self._core
         self.followers[member_id].sent_commit_index = core.commit_index
-        prev_index = None
+        prev_index: int | None = None
         prev_term = 0
         if previous is not None:
             _, prev_index, prev_term = previous
@@ -296,7 +298,9 @@ class Replication:
         """Return the fastest followers that complete a majority, or None if it is not known yet."""
         voters = configuration.voters
         fastest = [member_id for member_id in self._ranking if member_id in voters]
-        needed = configuration.quorum - (self._member_id in voters)
+        needed = configuration.quorum
+        if self._member_id in voters:
+            needed -= 1
         return set(fastest[:needed]) if len(fastest) >= needed else None
 
     def get_last_quorum_contact_s(self, configuration: Configuration, self_id: str) -> float:
@@ -307,11 +311,9 @@ class Replication:
             if voter == self_id or voter in self.followers
         ]
         contact_times.sort(reverse=True)
-        return (
-            contact_times[configuration.quorum - 1]
-            if len(contact_times) >= configuration.quorum
-            else -math.inf
-        )
+        if len(contact_times) < configuration.quorum:
+            return -math.inf
+        return contact_times[configuration.quorum - 1]
 
     def _get_last_response_seq(self, member_id: str) -> int:
         follower = self.followers.get(member_id)
@@ -332,7 +334,8 @@ class Replication:
         withheld_index = self.followers[member_id].withheld_index
         if matched < max(log.first_index, log.last_index - CAUGHT_UP_ENTRIES, withheld_index):
             return False
-        # It gets past such a call only after the commit, which must therefore not need its vote.
+        # A follower gets past a call that it cannot run only after the commit. If it were promoted
+        # and the commit needed it, the cluster would accept no more writes.
         own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
         missing_entries = log.entries[matched + 1 - log.first_index :]
         return not find_unsupported_call(missing_entries, own, theirs)

@@ -20,8 +20,8 @@ from ..base.callbacks import GuardedFuture
 from ..base.signal_safe import SignalSafeCondition
 from ..state.outcome import Outcome
 
-# Held briefly, because two threads may complete the same write at once. It is reentrant because a
-# signal handler may interrupt and wait for another write on the same thread.
+# Held briefly, because two threads may complete the same write concurrently. It is reentrant
+# because a signal handler may interrupt and wait for another write on the same thread.
 _COMPLETION_LOCK: Final = threading.RLock()
 
 
@@ -52,7 +52,7 @@ T = TypeVar("T")
 class CallerQueue:
     """A thread-safe queue of callers with completed writes, each of which wakes the next.
 
-    Waking them all at once would make them contend for the GIL and delay every other thread.
+    Waking them all together would make them contend for the GIL and delay every other thread.
     """
 
     def __init__(self) -> None:
@@ -140,7 +140,11 @@ class BlockingReply:
 
 
 class EngineFuture(GuardedFuture[T]):
-    """A future that the engine can complete even if the waiting thread is interrupted."""
+    """A future that the engine can complete even if the waiting thread is interrupted.
+
+    A signal handler that raises, such as a SIGALRM timeout, can leave a standard future's lock
+    held. The engine would then wait for that lock forever.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -150,9 +154,10 @@ class EngineFuture(GuardedFuture[T]):
         """Wait for the result like `Future.result`, but without waiting on the condition."""
         completed: queue.SimpleQueue[Future[T]] = queue.SimpleQueue()
         self.add_done_callback(completed.put)
+        if timeout is not None:
+            timeout = max(timeout, 0)  # A future accepts a negative timeout, but a queue does not.
         with suppress(queue.Empty):
-            # A negative timeout would raise an error.
-            completed.get(timeout=timeout and max(timeout, 0))
+            completed.get(timeout=timeout)
         return super().result(0)
 
 
@@ -176,9 +181,8 @@ class OutcomeFuture(EngineFuture[T]):
 
     @property
     def _condition(self) -> threading.Condition:  # type: ignore[override]
-        condition = (
-            self._lazy_condition or SignalSafeCondition()
-        )  # Create it first to hold the lock for less time.
+        # Create it first to hold the lock for less time.
+        condition = self._lazy_condition or SignalSafeCondition()
         with _COMPLETION_LOCK:
             if self._lazy_condition is None:
                 self._waiters, self._done_callbacks = [], []

@@ -79,7 +79,8 @@ class StallDetector:
         if leader is None or not self._is_embedded(leader):
             return
         silent_s = node.clock.monotonic_s() - node.last_contact_s.get(leader, -math.inf)
-        if silent_s > 3 * node.timing.heartbeat_s > self._get_ack_age_s(leader):
+        recent_s = 3 * node.timing.heartbeat_s
+        if silent_s > recent_s and self._get_ack_age_s(leader) < recent_s:
             node.elections.excuse_silence(node.timing.heartbeat_s, self._max_s)
 
     def record_sync(self, sync_s: float) -> None:

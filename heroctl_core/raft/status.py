@@ -57,8 +57,15 @@ def sample_status(
     empty = StatusSample.without_node(clock)
     now_s, time_ms = empty.at_s, empty.value.mode_since_ms
     mode = Mode.READ_ONLY if has_ended or problems else _determine_mode(node, now_s)
+    if node is None:
+        node_status = replace(empty.value, commits=old.commits)
+    else:
+        node_status = _collect_node_status(node, empty)
+    read_only_s = old.read_only_s
+    if old.mode is Mode.READ_ONLY:
+        read_only_s += now_s - previous_sample.at_s
     value = replace(
-        _collect_node_status(node, empty) if node else replace(empty.value, commits=old.commits),
+        node_status,
         member_id=generations.directory.member_id,
         role="stopped" if has_ended else _determine_role(node),
         mode=mode,
@@ -69,25 +76,22 @@ def sample_status(
         warnings=(*map(str, problems), *(node.warnings if node else ()), *generations.warnings),
         _unconfirmed_warning=generations.unconfirmed_warning,
         peers_cut_off=peers_cut_off,
-        read_only_s=old.read_only_s
-        + (now_s - previous_sample.at_s if old.mode is Mode.READ_ONLY else 0.0),
+        read_only_s=read_only_s,
     )
     return StatusSample(now_s, value)
 
 
 def describe_status_change(previous: RaftStatus, current: RaftStatus) -> str | None:
     """Return a log message if the mode or the leader has changed, or None."""
-    if current.role == "stopped" or (previous.mode, previous.leader_id) == (
-        current.mode,
-        current.leader_id,
-    ):
+    is_unchanged = previous.mode == current.mode and previous.leader_id == current.leader_id
+    if current.role == "stopped" or is_unchanged:
         return None
     leader = next(
         (member.name for member in current.members if member.member_id == current.leader_id), None
     )
-    return f"mode {current.mode.name}, " + (
-        f"leader {leader}, term {current.term}" if leader else "no leader"
-    )
+    if not leader:
+        return f"mode {current.mode.name}, no leader"
+    return f"mode {current.mode.name}, leader {leader}, term {current.term}"
 
 
 def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStatus:

@@ -128,7 +128,7 @@ def handle_request_vote(
     A granted vote is stored before it is sent, and restarts the election timer
     (`CoreCallbacks.send_message`).
 
-    Nobody checks whether this node or the candidate is a voter in this node's configuration. That
+    Neither this node nor the candidate has to be a voter in this node's configuration. That one
     may be out of date, and such a check could leave the cluster unable to elect anyone (row 23).
     Nor does a live leader prevent the vote, as it does a pre-vote, so the target of a leadership
     transfer can win beside one.
@@ -154,7 +154,7 @@ def handle_vote(node: RaftNode, sender: str, term: int) -> None:
     """Count a vote if it is for the current campaign and comes from a voter.
 
     pysyncobj makes this node the leader once it has the votes of more than half of the voters,
-    including its own. It counts messages, so a duplicate or a stranger's vote could elect a leader
+    including its own. It counts messages, so a duplicate or a non-voter's vote could elect a leader
     without a majority (row 7). It is therefore given only each voter's first vote.
     """
     if node.step_down_if_higher_term(sender, term) or term < node.core.term:

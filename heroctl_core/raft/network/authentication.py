@@ -170,8 +170,9 @@ class PeerHandshake:
         local = self._get_local_hello()
         if reason := find_revoked_certificate_reason(local, hello.member_id, self._certificate):
             return HandshakeResult(([frame_types.HANDSHAKE_REFUSED, reason],), refusal=reason)
-        replies = () if self._dialed else (self._build_hello_frame(),)
-        return HandshakeResult(replies, hello)
+        if self._dialed:
+            return HandshakeResult((), hello)
+        return HandshakeResult((self._build_hello_frame(),), hello)
 
     def _handle_greeting(self, remote: Greeting) -> HandshakeResult:
         self._remote_greeting = remote
@@ -191,7 +192,8 @@ class PeerHandshake:
                 other_key=other_key,
                 is_other_cluster=remote.cluster_name != local.cluster_name,
             )
-        # After this node's hello, an empty node would join with that key and make all follow it.
+        # After this node's hello, an empty node would join with that key. The members would then
+        # adopt the key, and cut off those that have not installed it.
         if self._is_redial and not remote.has_cluster:
             return HandshakeResult(refusal=f"it is empty, and key {remote.key_id} may be unused")
         return HandshakeResult((self._build_hello_frame(),) if self._dialed else greeting)
@@ -203,7 +205,7 @@ class PeerHandshake:
         """
         if not isinstance(reason, str) or not (self._dialed or self._certificate):
             raise ValueError("expected a greeting frame")
-        sanitized = "".join(c if c.isprintable() else "?" for c in reason[:_REASON_LENGTH])
+        sanitized = _replace_unprintable(reason[:_REASON_LENGTH])
         return HandshakeResult(refusal=f"it refused this node: {sanitized}")
 
     def _build_hello_frame(self) -> list[object]:
@@ -224,15 +226,17 @@ class PeerHandshake:
 
     def _verify_key_proofs(self, proofs: object, sender: Hello) -> tuple[str, ...]:
         """Return the ids of the keys that `proofs` prove, among those that this node accepts."""
-        return tuple(
-            key_id
-            for key_id in (self._get_local_hello().key_id, *self._also_accepted)
-            if isinstance(proofs, dict)
-            and isinstance(proof := proofs.get(key_id), bytes)
-            and hmac.compare_digest(
-                proof, self._compute_key_proof(key_id, sender, by_dialer=not self._dialed)
-            )
-        )
+        if not isinstance(proofs, dict):
+            return ()
+        proven = []
+        for key_id in (self._get_local_hello().key_id, *self._also_accepted):
+            proof = proofs.get(key_id)
+            if not isinstance(proof, bytes):
+                continue
+            expected = self._compute_key_proof(key_id, sender, by_dialer=not self._dialed)
+            if hmac.compare_digest(proof, expected):
+                proven.append(key_id)
+        return tuple(proven)
 
     def compute_hello_hmac(self, body: bytes) -> bytes:
         """Return the HMAC that authenticates this node's encoded hello message `body`.
@@ -249,7 +253,9 @@ class PeerHandshake:
         if self._certificate is not None or not (remote.seals and self._get_local_hello().seals):
             return None
         keys = (self._key, self._remote_key) if self._dialed else (self._remote_key, self._key)
-        return self._compute_session_hmac(b"".join(dict.fromkeys(keys)), "frames", b"")
+        dialer_key, acceptor_key = keys
+        key = dialer_key if dialer_key == acceptor_key else dialer_key + acceptor_key
+        return self._compute_session_hmac(key, "frames", b"")
 
     def _verify_hello(self, remote: Greeting, body: object, proof: object) -> Hello:
         if not isinstance(body, bytes) or not isinstance(proof, bytes):
@@ -292,8 +298,12 @@ def parse_greeting(value: object) -> Greeting:
     nonce, has_cluster = value.get("nonce"), value.get("has_cluster")
     if not isinstance(nonce, bytes) or len(nonce) != NONCE_BYTES or type(has_cluster) is not bool:
         raise ValueError("malformed greeting: invalid nonce or has_cluster")
-    sanitized = ["".join(c if c.isprintable() else "?" for c in str(text)) for text in texts]
-    return Greeting(sanitized[0], sanitized[1], sanitized[2], nonce, has_cluster)
+    cluster_name, name, key_id = (_replace_unprintable(str(text)) for text in texts)
+    return Greeting(cluster_name, name, key_id, nonce, has_cluster)
+
+
+def _replace_unprintable(text: str) -> str:
+    return "".join(character if character.isprintable() else "?" for character in text)
 
 
 def find_greeting_refusal(local: Hello, remote: Greeting, certificate: Certificate | None) -> str:

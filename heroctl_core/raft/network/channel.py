@@ -27,6 +27,7 @@ from .inspection import create_inspection_context, read_inspection_result
 FRAME_HEAD: Final = struct.Struct(">I8s")
 HTTP_ON_RAFT_PORT: Final = "it sent an HTTP request to the Raft port: the API is at api.listen"
 _HTTP: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE")  # Prefixes of HTTP requests.
+_TLS_HANDSHAKE: Final = b"\x16\x03"  # The prefix of a TLS handshake record.
 NO_TAG: Final = bytes(8)
 _HELLO_BYTES: Final = 64 * limits.KIB  # Limits the memory that an unauthenticated peer can use.
 RECEIVE_BYTES: Final = 256 * limits.KIB
@@ -142,9 +143,7 @@ class PeerChannel:
     boot_nonce: str = ""  # Identifies the remote process.
     tag: bytes = NO_TAG  # The lineage tag that its frames must carry.
     redial_key_id: str | None = None  # Set if this node presents another key than its usual one.
-    proven_key_ids: frozenset[str] = (
-        frozenset()
-    )  # The keys of both sides, once they have proved them.
+    proven_key_ids: frozenset[str] = frozenset()  # The keys that the two sides have proved.
     closing: bool = False  # Close once the outbox is empty.
     remote_ip: str = ""  # Only for an accepted connection.
     is_suspect: bool = False  # It is used only until a new connection replaces it.
@@ -210,7 +209,7 @@ class PeerChannel:
         length, tag = FRAME_HEAD.unpack_from(inbox)
         limit = limits.FRAME_BYTES if self.member_id is not None else _HELLO_BYTES
         if length > limit:
-            if self.handshake is not None and inbox[:2] == b"\x16\x03":
+            if self.handshake is not None and inbox.startswith(_TLS_HANDSHAKE):
                 raise ValueError("it uses TLS, but this node does not: see tls in server.yaml")
             if self.member_id is None and bytes(inbox[:4]) in _HTTP:
                 raise ValueError(HTTP_ON_RAFT_PORT)
@@ -220,7 +219,9 @@ class PeerChannel:
             return None
         body = bytes(inbox[FRAME_HEAD.size : end])
         del inbox[:end]  # This moves the start offset without copying.
-        return tag, body if self._cipher is None else self._cipher.open(body, tag)
+        if self._cipher is not None:
+            body = self._cipher.open(body, tag)
+        return tag, body
 
     def queue_frame(self, body: bytes, *, bulk: bool = False) -> bool:
         """Queue a frame for sending. Return False if the peer is reading too slowly.
@@ -240,7 +241,8 @@ class PeerChannel:
             if not self._outbox:
                 self._bulk_bytes -= len(self._bulk[0])
                 self._append_to_outbox(self._bulk.popleft())
-            # A view would forbid resizing the outbox while a memory profiler holds on to it.
+            # Send a copy. If a memory profiler held on to a view, resizing the outbox would raise
+            # BufferError and stop the engine.
             sent = self.stream.send(self._outbox[:RECEIVE_BYTES])
             if sent is None:
                 return False

@@ -413,18 +413,16 @@ def _verify_with_self_handshake(
         ConfigError: Peers would reject the certificate.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = [
-        client.wrap_bio(to_client, to_server),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    ]
+    client_end = client.wrap_bio(to_client, to_server)
+    server_end = server.wrap_bio(to_server, to_client, server_side=True)
     try:
         for _ in range(4):  # A handshake needs fewer rounds than this.
-            for end in ends:
+            for end in (client_end, server_end):
                 try:
                     end.do_handshake()
                 except ssl.SSLWantReadError:
                     pass
-        return dict(ends[1].getpeercert() or {})
+        return dict(server_end.getpeercert() or {})
     except (ssl.SSLError, ValueError) as error:
         reason = getattr(error, "verify_message", "") or str(error)
         raise ConfigError(

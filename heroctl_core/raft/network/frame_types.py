@@ -19,8 +19,10 @@ travel disguised as older ones, which the releases before them ignore or treat a
   (raft/interface.py).
 - A lock waiter's long poll and its withdrawal are markers among the lease ids of RENEW_LEASES. The
   offer to park waiters is a marker among those of the response (raft/waiter_ids.py).
-- That a response to RENEW_LEASES has another part is an empty lease id, and how long a leader has
-  listened for heartbeats is the age of a node with an empty name (raft/admin_requests.py).
+- The notice that a response to RENEW_LEASES continues in another frame is an empty lease id
+  (raft/admin_requests.py).
+- The time for which a leader has listened for heartbeats is the age of a node with an empty name
+  (raft/admin_requests.py).
 
 They must stay, because released nodes send and expect them. Do not add to this list. The next new
 message gets its own frame type, which a node announces in its hello (raft/network/handshake.py),
@@ -33,7 +35,7 @@ from typing import Final
 
 GREETING: Final = "greet"  # greeting
 HELLO: Final = "hello"  # encoded hello, proof
-HANDSHAKE_REFUSED: Final = "refused"  # reason. Only this field tells it from PROPOSALS_REFUSED.
+HANDSHAKE_REFUSED: Final = "refused"  # reason. PROPOSALS_REFUSED has this type, and no field.
 
 # -- Elections (raft/votes.py)
 
@@ -41,7 +43,7 @@ PRE_VOTE: Final = "pv"  # proposed term, last log term, last log index, nonce
 PRE_VOTE_RESPONSE: Final = "pva"  # term, nonce, granted
 REQUEST_VOTE: Final = "rv"  # term, last log term, last log index
 VOTE: Final = "vote"  # term
-TIMEOUT_NOW: Final = "timeout"  # term. The leader tells its successor to campaign.
+TIMEOUT_NOW: Final = "timeout"  # term. The leader asks its successor to campaign.
 STALE_TERM: Final = "stale"  # term. It answers a request from an earlier term.
 
 # -- Replication

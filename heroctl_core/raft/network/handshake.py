@@ -209,13 +209,12 @@ def classify_peer(local: Hello, remote: Hello) -> PeerClassification:
     """Determine the relation of the `remote` node to the `local` one from their hellos."""
     if reason := _find_refusal_reason(local, remote):
         return PeerClassification(Relation.REFUSED, reason)
-    if not local.cluster_id or not remote.cluster_id:
-        relations = {
-            (False, False): Relation.BOTH_EMPTY,
-            (True, False): Relation.JOINER,
-            (False, True): Relation.HOST,
-        }
-        return PeerClassification(relations[bool(local.cluster_id), bool(remote.cluster_id)])
+    if not local.cluster_id and not remote.cluster_id:
+        return PeerClassification(Relation.BOTH_EMPTY)
+    if not remote.cluster_id:
+        return PeerClassification(Relation.JOINER)
+    if not local.cluster_id:
+        return PeerClassification(Relation.HOST)
     if local.lineage == remote.lineage:
         if (index := dict(local.removed).get(remote.member_id)) is not None:
             return PeerClassification(
@@ -229,11 +228,13 @@ def classify_peer(local: Hello, remote: Hello) -> PeerClassification:
         return PeerClassification(Relation.NEWER)
     if extends_lineage(local.lineage, remote.lineage):
         return PeerClassification(Relation.OLDER)
+    remote_generation, remote_restore_id = remote.lineage[-1]
+    local_generation, local_restore_id = local.lineage[-1]
     return PeerClassification(
         Relation.FORK,
-        f"fork: {remote.name} has restore {remote.lineage[-1][1][:8]} of generation "
-        f"{remote.lineage[-1][0]}, this node has {local.lineage[-1][1][:8]} of generation "
-        f"{local.lineage[-1][0]}, and neither descends from the other",
+        f"fork: {remote.name} has restore {remote_restore_id[:8]} of generation "
+        f"{remote_generation}, this node has {local_restore_id[:8]} of generation "
+        f"{local_generation}, and neither descends from the other",
     )
 
 

@@ -53,7 +53,8 @@ def read_inspection_result(sock: ssl.SSLSocket) -> Greeting | None:
     if claims is None:
         return None
     greeting = Greeting(*claims, bytes(NONCE_BYTES), sock.selected_alpn_protocol() == _MEMBER)
-    return parse_greeting(greeting.to_frame()[1])  # This sanitizes the text for the log.
+    _, fields = greeting.to_frame()
+    return parse_greeting(fields)  # This sanitizes the text for the log.
 
 
 def inspect_address(address: str, timeout_s: float) -> Greeting | None:

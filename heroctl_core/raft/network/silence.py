@@ -38,7 +38,8 @@ class SilenceDetector:
 
         It should if the member has been silent for the timeout since the connection was opened,
         or has replaced its own connection, which it does when it hears nothing from this node.
-        A replacement can die as silently as the original, so it is judged in the same way.
+        A replacement is judged in the same way, even if the member has sent nothing since.
+        Otherwise a link that flaps behind a proxy could leave two members without a connection.
         """
         received_s, incoming_opened_s = self._last_input.get(member_id, (-math.inf, -math.inf))
         is_silent = max(outgoing.opened_s, received_s) < now_s - self.timeout_s
@@ -49,4 +50,5 @@ class SilenceDetector:
         if member_id not in self._last_input:
             return False
         received_s, opened_s = self._last_input[member_id]
-        return incoming.opened_s < opened_s < received_s - self.timeout_s
+        is_replaced = incoming.opened_s < opened_s
+        return is_replaced and opened_s < received_s - self.timeout_s

@@ -139,9 +139,11 @@ class Transport:
         unidentified = 0
         for fd, event in self._poller.poll(min(timeout_s, self._next_maintenance_s - now)):
             if (channel := self._channels.get(fd)) is not None:
-                unidentified += (is_unidentified := channel.is_unidentified)
-                if not is_unidentified or unidentified <= _UNIDENTIFIED_PER_POLL:
-                    self._handle_socket_event(channel, event)
+                if channel.is_unidentified:
+                    unidentified += 1
+                    if unidentified > _UNIDENTIFIED_PER_POLL:
+                        continue
+                self._handle_socket_event(channel, event)
             elif fd == self._wakeup.fileno:
                 self._wait_for_wakeup(0.0)
             elif self._listening is not None and fd == self._listening.fileno():
@@ -179,7 +181,8 @@ class Transport:
 
     def switch_keys(self, trust: PeerCredentials) -> None:
         """Use other keys, and keep only the connections on which both sides proved the new one."""
-        self._trust, key_id = trust, self._listener.build_local_hello().key_id
+        key_id = self._listener.build_local_hello().key_id
+        self._trust = trust
         for channel in [c for c in self._channels.values() if c.proven_key_ids != {key_id}]:
             self._close_channel(channel)
         self._dials.reset_all_backoff()
@@ -247,7 +250,9 @@ class Transport:
         try:
             targets = self._resolver.look_up(address)
             dial.resolving = targets is None
-            if targets is None:  # Every dial of a name gets here first, so it has not failed yet.
+            if targets is None:
+                # Every dial of a name gets here first. Reporting that as a failure would blame the
+                # name server for a member that is only stopped.
                 if now - dial.lookup_started_s >= _SLOW_LOOKUP_S:
                     self._listener.on_dial_failed(
                         address, TimeoutError("the name server has not responded yet")
@@ -342,7 +347,9 @@ class Transport:
                 channel.stream = InspectionStream(channel.stream, failure)
             else:
                 channel.stream = TlsStream(channel.stream, context, server_side=server_side)
-        except OSError:  # The peer has already disconnected, and the socket is closed.
+        except OSError:
+            # The peer has already disconnected, and the socket is closed. If the channel stayed
+            # open, the next send on it would stop the engine.
             with suppress(OSError):  # epoll has already forgotten the descriptor.
                 self._poller.unregister(fd)
             channel.close()
@@ -434,8 +441,8 @@ class Transport:
         if not isinstance(frame, list) or not frame:
             return "a frame is not a list"
         # A refusal can arrive after this side's handshake has ended, because a dialed node checks
-        # this node's hello first. Without a reason, the frame is a leader's PROPOSALS_REFUSED, which
-        # must not disconnect that leader.
+        # this node's hello first. Without a reason, the frame is a leader's PROPOSALS_REFUSED,
+        # which must not disconnect that leader.
         is_refusal = frame[0] == frame_types.HANDSHAKE_REFUSED and len(frame) == 2
         if channel.member_id is None or is_refusal:
             self._handle_handshake_frame(channel, frame)
@@ -567,9 +574,10 @@ class Transport:
         if info is None or not info.is_stalled:
             return
         # A handshake that loses its large packets stalls before the caller has given its name.
-        addresses = (
-            [channel.address] if channel.address else self._dials.find_by_ip(channel.remote_ip)
-        )
+        if channel.address:
+            addresses = [channel.address]
+        else:
+            addresses = self._dials.find_by_ip(channel.remote_ip)
         for address in addresses:
             self._listener.on_connection_stalled(address)
 
