@@ -1,4 +1,28 @@
-"""The agent of one machine: its data directory, its drivers and its controllers."""
+"""The agent of one machine: its data directory, its drivers and its controllers.
+
+An order says which version of a job this machine should run. The life of an agent:
+
+1. It locks its directory and loads the stored orders (`orchestration/orders.py`).
+2. The supervisor adopts the instances that still run. It then follows the stored orders, also
+   without the cluster (`orchestration/steps.py`, `plan_steps`).
+3. The reporter claims the machine (`orchestration/session.py`, `claim`), because a clone has the
+   same name and token. Only the agent with the claim reports and sends heartbeats.
+4. Once the machine's status is its own report, it stores and obeys the cluster's orders
+   (`orchestration/agent_loops.py`, `_take_order`).
+5. Closing it stops no job. The next agent has the same session id, so it keeps the claim.
+
+After a reboot, nothing runs, and only the agent starts jobs again:
+
+- A job that may overlap (it has ports, and no volumes or host ports) starts immediately.
+- The session id includes the boot id, so the machine's last report looks like a clone's. The agent
+  claims the machine after watching that session stay silent for 25 s, or as soon as the cluster has
+  marked the machine as lost.
+- Any other job may have been moved meanwhile, and must not run twice. It waits until the claim is
+  10 s old and its order has been read again (`orchestration/agent_loops.py`, `_may_resume`).
+  That is normally 35 s in all, or 10 s on a lost machine.
+- If the cluster is unreachable for 60 s, such a job starts anyway, unless the cluster had rejected
+  the agent or a clone was seen (`orchestration/session.py`, `is_on_its_own`).
+"""
 
 from __future__ import annotations
 
