@@ -1,4 +1,12 @@
-"""Confirm a restored timeline, on an operator's request or as the restore has recorded."""
+"""Confirm a restored timeline, on an operator's request or as the restore has recorded.
+
+Background backups wait for this (`catalogue/leadership.py`, `is_active_leader`). The
+declaration that the old machines are destroyed is not enough: it may be wrong, or have been made
+for two recoveries that do not know each other. The node therefore stores a claim at the
+destinations, waits, and confirms only if they show no rival.
+
+`raft/generations/__init__.py` lists all rules about rival histories.
+"""
 
 from __future__ import annotations
 
