@@ -65,7 +65,10 @@ def is_claimed(path: Path) -> bool:
 
 
 def check_no_foreign_files(path: Path) -> None:
-    """Raise UsageError if `path` is not a directory or contains unrelated files."""
+    """Raise UsageError if `path` is not a directory or contains unrelated files.
+
+    This keeps a mistaken `node.data_dir` from becoming a data directory.
+    """
     with files.wrap_os_errors(path):
         if not os.path.lexists(path) or (path / IDENTITY_FILE).exists():
             return

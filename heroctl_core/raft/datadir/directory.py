@@ -40,10 +40,10 @@ from .checks import (
 from .header import Header, parse_header
 from .identity import IDENTITY_FILE, Identity, read_identity, read_json, write_identity, write_json
 
-GENERATION_RECEIPT_FILE: Final = (
-    "restore.json"  # The copy of the restore receipt inside its generation.
-)
-# Markers that apply only to the generation in which they were written.
+# The copy of the restore receipt inside its generation.
+GENERATION_RECEIPT_FILE: Final = "restore.json"
+# Markers that apply only to the generation in which they were written. A crash between switching
+# the generation and clearing one of them therefore needs no repair.
 _PER_GENERATION_MARKERS: Final = (
     "frozen",
     "contested",
@@ -75,9 +75,8 @@ class DataDirectory:
             Busy: Another process has locked it.
         """
         path = Path(path).absolute()
-        check_no_foreign_files(
-            path
-        )  # Check first, so that no lock file is left in an unrelated directory.
+        # Check first, so that no lock file is left in an unrelated directory.
+        check_no_foreign_files(path)
         create_data_directory(path)
         lock = files.lock_dir(path)
         try:
@@ -312,13 +311,9 @@ class DataDirectory:
             file = self.path / f"{name}.json"
             self._markers[name] = read_json(file) if file.exists() else None
         value = self._markers[name]
-        if (
-            value is not None
-            and name in _PER_GENERATION_MARKERS
-            and not self._is_for_current_generation(value)
-        ):
-            return None
-        return value
+        if value is None or name not in _PER_GENERATION_MARKERS:
+            return value
+        return value if self._is_for_current_generation(value) else None
 
     def clear_marker(self, name: str) -> None:
         with files.wrap_os_errors(self.path):
@@ -343,19 +338,24 @@ class DataDirectory:
         Peers receive the pairs in the handshake.
         """
         marker = self.read_marker("left")
-        return ((str(marker["member_id"]), str(marker["restore_id"])),) if marker else ()
+        if not marker:
+            return ()
+        departure = (str(marker["member_id"]), str(marker["restore_id"]))
+        return (departure,)
 
     def record_departures(self, departures: tuple[tuple[str, str], ...]) -> None:
         """Record which members left the pre-restore cluster to join this restored one.
 
         Each pair in `departures` holds an old member id and the id of the restore that the member
-        left for.
+        left for. Only departures for this restore count, or two forks could both be confirmed by
+        the same voters.
         """
         if self.header is None or not self.header.parent_voters:
             return
         departed = {m for m, restore_id in departures if restore_id == self.header.restore_id}
         known = self._read_departed_members()
-        if departed & self.header.parent_voters - known:
+        remaining_voters = self.header.parent_voters - known
+        if departed & remaining_voters:
             value = {"restore_id": self.header.restore_id, "members": sorted(known | departed)}
             self.write_marker("parent_left", value)
 
@@ -404,6 +404,7 @@ class DataDirectory:
             shutil.rmtree(self.spool, ignore_errors=True)
             self.spool.mkdir(mode=0o700, exist_ok=True)
         with files.wrap_os_errors(self.backups):
+            # An interrupted run starts again under another name, so nothing would replace these.
             for partial in self.backups.glob(f"*.tar.gz{files.PARTIAL_SUFFIX}"):
                 partial.unlink()
         for parent in (self.generations, self.path / "quarantine"):
@@ -416,10 +417,10 @@ class DataDirectory:
         Without the file, a later restore of the same archive would not count as a new restore,
         although the node has run since.
         """
-        generation_receipt = (
-            self.generation_directory / GENERATION_RECEIPT_FILE if self.header is not None else None
-        )
-        if generation_receipt is None or not generation_receipt.exists():
+        if self.header is None:
+            return
+        generation_receipt = self.generation_directory / GENERATION_RECEIPT_FILE
+        if not generation_receipt.exists():
             return
         receipt = read_json(generation_receipt)
         if read_receipt(self.path).get("restore_id") != receipt.get("restore_id"):
@@ -451,13 +452,15 @@ class DataDirectory:
 
     def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.directory_name if self.header else ""
-        for path in files.select_expired_safety_copies(
-            p for p in directory.iterdir() if p.name != current
-        ):
+        retired = (path for path in directory.iterdir() if path.name != current)
+        for path in files.select_expired_safety_copies(retired):
             shutil.rmtree(path)
 
 
 def _start_retention_period(directory: Path) -> None:
-    """Set a retired generation's modification time, which starts its retention period."""
+    """Set a retired generation's modification time, which starts its retention period.
+
+    No file inside it is changed, because it may be needed as evidence.
+    """
     with files.wrap_os_errors(directory):
         os.utime(directory)

@@ -63,8 +63,7 @@ class FileMonitor:
         if _get_file_id(self._directory.path) != self._directory_id:
             raise NodeFault(
                 f"the data directory {self._directory.path} was deleted, moved or replaced while "
-                "the "
-                "node was running",
+                "the node was running",
                 hint="move it back and start the node; if it is lost, start a cluster member with "
                 "an empty directory, or restore a backup: heroctl snapshot restore FILE",
             )

@@ -117,7 +117,8 @@ def read_state_until_failure(
         except Exception as error:  # noqa: BLE001 - the caller reports it, whatever the cause
             unapplied = UnappliedEntries(index, last_index, explain_apply_failure(index, error))
             break
-        doubtful += writes if index > committed else 0
+        if index > committed:
+            doubtful += writes
     if unapplied is not None:
         # The failed entry may have changed some rows already, so the state is built again.
         until = unapplied.first_index - 1

@@ -100,6 +100,10 @@ class _OutgoingTransfer:
     last_s: float = 0.0
     is_away: bool = False
 
+    @property
+    def is_complete(self) -> bool:
+        return self.acknowledged == self.source.size
+
 
 class DumpSender:
     """Sends the current Raft snapshot to the followers that need it."""
@@ -117,7 +121,8 @@ class DumpSender:
 
         Only a few unacknowledged chunks are in flight per follower. A transfer to a follower that
         is no longer in `members` is kept for a minute, so that the transfer can resume after a
-        reconnect.
+        reconnect. A transfer that makes progress continues even if there is a newer snapshot, or a
+        follower on a slow link would never get a complete one.
         """
         if not members and not self._transfers:
             return
@@ -125,10 +130,7 @@ class DumpSender:
         for absent_id in sorted(set(self._transfers) - members):
             interrupted = self._transfers[absent_id]
             interrupted.sent, interrupted.is_away = interrupted.acknowledged, True
-            if (
-                interrupted.acknowledged == interrupted.source.size
-                or now - interrupted.last_s > _BROKEN_TRANSFER_KEPT_S
-            ):
+            if interrupted.is_complete or now - interrupted.last_s > _BROKEN_TRANSFER_KEPT_S:
                 self._transfers.pop(absent_id).source.close()
         if ref is None:
             return
@@ -144,7 +146,7 @@ class DumpSender:
             elif now - transfer.last_s > _RESEND_S:
                 # Start over if the snapshot arrived but was unusable, or if it is outdated: a
                 # follower that already has its entries ignores it, and the log now starts after it.
-                if transfer.acknowledged == transfer.source.size or transfer.ref != ref:
+                if transfer.is_complete or transfer.ref != ref:
                     transfer.source.close()
                     transfer = self._transfers[member_id] = _OutgoingTransfer(
                         ref, self._dumps.open_dump_for_sending(ref)
@@ -208,6 +210,7 @@ class DumpReceiver:
         ref = DumpRef(index, term, sha256, name)
         if self.loading_for is not None:
             return self._offset
+        # The checksum is compared too: another leader's snapshot of this index has other bytes.
         if ref != self._ref:
             if offset != 0:
                 return 0

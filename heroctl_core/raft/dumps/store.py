@@ -10,10 +10,11 @@ import logging
 import os
 from collections.abc import Callable
 from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from threading import Thread
-from typing import Final, TypeVar
+from typing import Final, Generic, TypeVar
 
 from ...base import portable
 from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
@@ -37,7 +38,7 @@ from .writer import (
 )
 
 T = TypeVar("T")
-_ENTRIES_RELEASED_AT_ONCE: Final = 500
+_ENTRIES_FREED_PER_BATCH: Final = 500
 
 INCOMING: Final = ".incoming"
 
@@ -113,6 +114,14 @@ class FileSink:
         fsync_dir(target.parent)
 
 
+@dataclass(frozen=True, slots=True)
+class _DumpInProgress(Generic[T]):
+    """The file name of a snapshot that a background thread writes or loads, and the result."""
+
+    name: str
+    future: Future[T]
+
+
 class DiskDumpStore:
     """The Raft snapshots of one generation on disk.
 
@@ -125,8 +134,8 @@ class DiskDumpStore:
         self._lineage = lineage
         self._wake = wake
         self._threads: list[Thread] = []
-        self._writing: tuple[str, Future[DumpRef]] | None = None
-        self._loading: tuple[str, Future[InstallableDump]] | None = None
+        self._writing: _DumpInProgress[DumpRef] | None = None
+        self._loading: _DumpInProgress[InstallableDump] | None = None
         self._closing = False
         self.write_error: str | None = None
         remove_files([path for path in directory.iterdir() if _is_partial_dump(path)])
@@ -197,7 +206,7 @@ class DiskDumpStore:
             )
         )
         future.add_done_callback(lambda _: self._wake())
-        self._writing = (make_dump_name(self._lineage, index, term), future)
+        self._writing = _DumpInProgress(make_dump_name(self._lineage, index, term), future)
 
     def poll_written_dump(self) -> DumpRef | None:
         """Return the snapshot from `start_write` once it is durable and verified.
@@ -207,9 +216,10 @@ class DiskDumpStore:
         Raises:
             Damaged: The snapshot read back differently from how it was written.
         """
-        if self._writing is None or not self._writing[1].done():
+        if self._writing is None or not self._writing.future.done():
             return None
-        future, self._writing = self._writing[1], None
+        future = self._writing.future
+        self._writing = None
         try:
             ref = future.result()
         except FileFault as error:
@@ -221,20 +231,19 @@ class DiskDumpStore:
     def delete_all_except(self, ref: DumpRef) -> None:
         """Delete all snapshots except `ref` and those being written or loaded."""
         keep = {ref.name}
-        keep |= {work[0] for work in (self._writing, self._loading) if work is not None}
+        keep |= {work.name for work in (self._writing, self._loading) if work is not None}
         dumps = [path for path in self._directory.iterdir() if is_dump_name(path.name)]
         old = [path for path in dumps if path.name not in keep]
         if old and not self._closing:
-            self._run_in_background(
-                partial(_delete_old_dumps, old)
-            )  # Deleting large files is slow.
+            # Deleting large files is slow.
+            self._run_in_background(partial(_delete_old_dumps, old))
 
     def free_entries(self, entries: list[Entry]) -> None:
-        """Free compacted entries gradually; all at once would stall the engine for 20 ms."""
+        """Free compacted entries gradually, because one step would stall the engine for 20 ms."""
 
         def free_in_batches() -> None:
             while entries:
-                del entries[-_ENTRIES_RELEASED_AT_ONCE:]
+                del entries[-_ENTRIES_FREED_PER_BATCH:]
                 self._yield_or_abort()
 
         if not self._closing:
@@ -259,7 +268,7 @@ class DiskDumpStore:
         held = None if machine is None else machine.view()
         future = self._run_in_background(partial(self._finish_and_load_dump, ref, sink, held))
         future.add_done_callback(lambda _: self._wake())
-        self._loading = (ref.name, future)
+        self._loading = _DumpInProgress(ref.name, future)
 
     def _finish_and_load_dump(
         self, ref: DumpRef, sink: FileSink, held: View | None
@@ -277,9 +286,10 @@ class DiskDumpStore:
 
     def poll_loaded_dump(self) -> InstallableDump | LoadFailed | None:
         """Return the result of `start_load` once, or None if there is none yet."""
-        if self._loading is None or not self._loading[1].done():
+        if self._loading is None or not self._loading.future.done():
             return None
-        future, self._loading = self._loading[1], None
+        future = self._loading.future
+        self._loading = None
         try:
             return future.result()
         except HeroctlError as error:

@@ -199,6 +199,7 @@ def _verify_written_dump(
     with _read_and_hash(fd, path, ref, lineage, pause) as reader:
         reader.skip_to_rows()
         expected = reader.header.fingerprints
+        # The row count and fingerprint by kind. Without `rehash`, only the counts are checked.
         actual = {kind: (0, 0 if rehash else expected[kind]) for kind in reader.header.counts}
         for kind, rows in reader.iter_row_batches():
             count, total = actual.get(kind, (0, 0))

@@ -131,7 +131,7 @@ class GenerationActions:
             self._execute_generation_step(step, now_s)
 
     def _check_no_separate_peer(self) -> None:
-        """Raise NodeFault if this node was standalone, and a peer has a cluster of its own."""
+        """Raise NodeFault if this node was standalone, and a peer has a separate cluster."""
         peer = self._separate_peer
         self._separate_peer = None
         header = self.directory.header
@@ -168,26 +168,30 @@ class GenerationActions:
             node, self.settings.voter_key_id
         )
         if self._address:
+            # A mistyped address in the configuration would cut this healthy node off from others.
             address = self._address if self.reachability.reaches_itself else ""
             own = Candidate(self.settings.node_name, address, __version__, is_process_shared())
             node.candidates[node.member_id] = own
         if self.directory.read_marker("join") and node.member_id in node.configuration.members:
             self.directory.clear_marker("join")
-        for member_id in node.removed.keys() & node.connected:
-            self.host.disconnect_member(member_id)  # The handshake informs it when it reconnects.
-        if node.removed is not self._removed:
-            revoked = dict(node.removed.items() - self._removed.items())
-            self._removed = node.removed
-            for peer in self.neighbours.get_hellos_by_relation(Relation.PEER):
-                if CERTIFICATE_PREFIX + peer.name in revoked:
-                    self.host.disconnect_member(
-                        peer.member_id
-                    )  # It connected before the revocation.
+        self._disconnect_removed_peers(node)
         others = node.configuration.members.keys() - {node.member_id}
         compatibility.save_member_capabilities(
             self.directory, others, node.schemas, node.extensions
         )
         self.neighbours.drop_stale_records(now_s, node.connected, node.last_contact_s)
+
+    def _disconnect_removed_peers(self, node: RaftNode) -> None:
+        """Disconnect removed members, and peers that connected before their revocation."""
+        for member_id in node.removed.keys() & node.connected:
+            self.host.disconnect_member(member_id)  # The handshake informs it when it reconnects.
+        if node.removed is self._removed:
+            return
+        revoked = dict(node.removed.items() - self._removed.items())
+        self._removed = node.removed
+        for peer in self.neighbours.get_hellos_by_relation(Relation.PEER):
+            if CERTIFICATE_PREFIX + peer.name in revoked:
+                self.host.disconnect_member(peer.member_id)
 
     def _update_lock_pause(self, node: RaftNode, now_s: float) -> None:
         pause = self._lock_pause
@@ -222,6 +226,7 @@ class GenerationActions:
             # From its first frame on, a member must get no command or call that it cannot apply.
             node.schemas[remote.member_id] = remote.schema
             node.extensions[remote.member_id] = dict(remote.extensions)
+        # An operator confirms on one node only, and the others learn it here.
         if same_generation and remote.confirmed and not self.confirmed:
             markers.confirm_generation(self.directory, f"reported by node {remote.name}")
         if same_generation and remote.lock_pause_ms is not None:
@@ -282,11 +287,9 @@ class GenerationActions:
         own = node.configuration.members.get(node.member_id) if node is not None else None
         has_moved = own is not None and own.address != self._address
         is_unreached = addresses and not self.reachability.is_reachable_by_peers(now_s)
-        return (
-            addresses | {self._address}
-            if self._address and (has_moved or is_unreached)
-            else addresses
-        )
+        if self._address and (has_moved or is_unreached):
+            return addresses | {self._address}
+        return addresses
 
     @property
     def bootstraps_alone(self) -> bool:
@@ -310,11 +313,16 @@ class GenerationActions:
 
     @property
     def _bootstrap_expect(self) -> int:
-        is_to_join = self.directory.read_marker("join") or markers.read_departure_record(
-            self.directory
-        )
-        is_held = self.hold is not None or self.is_restoring
-        return 0 if is_to_join or is_held else self.settings.expect
+        """The number of founders that this node announces, or 0 if it must not bootstrap.
+
+        A service may always pass `--bootstrap`, so the setting alone does not show that there is no
+        cluster to join or restore.
+        """
+        if self.directory.read_marker("join") or markers.read_departure_record(self.directory):
+            return 0
+        if self.hold is not None or self.is_restoring:
+            return 0
+        return self.settings.expect
 
     def set_hold(self, hold: Hold | None) -> None:
         """Replace the hold and log its new reason. A node that has a cluster has no hold."""
@@ -371,8 +379,9 @@ class GenerationActions:
         if left := markers.read_departure_record(self.directory):
             own.append(messages.describe_pending_join(left))
         # Epoch 1 means that there has been no restore since.
-        if self._is_new and node is not None and node.machine.epoch == 1:
-            own += filter(None, [self.settings.old_backups])
+        is_still_new = self._is_new and node is not None and node.machine.epoch == 1
+        if is_still_new and self.settings.old_backups:
+            own.append(self.settings.old_backups)
         return (*own, *self.reachability.warnings, *self.neighbours.warnings)
 
     @property
@@ -470,9 +479,8 @@ class GenerationActions:
             case GenerationStep(StepKind.CONTEST, Hello() as peer), RaftNode() as node:
                 self._suspend_for_generation_conflict(node, peer)
             case GenerationStep(StepKind.REMOVED, Hello() as peer), _:
-                self.directory.write_marker(
-                    "removed", {"index": dict(peer.removed)[self.directory.member_id]}
-                )
+                removed_index = dict(peer.removed)[self.directory.member_id]
+                self.directory.write_marker("removed", {"index": removed_index})
                 self.directory.check_not_removed()
             case _, None if self.directory.header is not None:
                 pass  # The disk is full, so the node stays closed until space is freed.
@@ -486,11 +494,11 @@ class GenerationActions:
         node.start_voting()
 
     def _suspend_node(self, node: RaftNode, peer: Hello, now_s: float) -> None:
-        reason = (
-            f"node {peer.name} of this generation is contested"
-            if peer.contested
-            else f"node {peer.name} serves the newer generation {peer.lineage[-1][0]}"
-        )
+        if peer.contested:
+            reason = f"node {peer.name} of this generation is contested"
+        else:
+            number, _ = peer.lineage[-1]
+            reason = f"node {peer.name} serves the newer generation {number}"
         log.warning("%s: this node is suspended", reason)
         node.suspend(reason)
         self._queried_s = now_s
@@ -503,6 +511,7 @@ class GenerationActions:
         reason = messages.describe_conflict(
             header, self.settings.node_name, peer, is_from_arguments=self.settings.is_from_arguments
         )
+        # Without the marker, a restart during a partition would let both histories serve.
         self.directory.write_marker("contested", {"reason": reason})
         self.contest(node, reason)
 
@@ -522,10 +531,11 @@ class GenerationActions:
         """
         header = self.directory.header
         assert header is not None
-        known = 0 if yielded else parse_header(peer.header).known_index
+        # A node that yields joins a different history, so all of its commands are abandoned.
+        known_index = 0 if yielded else parse_header(peer.header).known_index
         try:
             entries = iter_loaded_entries(node.log.entries, node.log.load)
-            summary = summarize_abandoned_commands(entries, known)
+            summary = summarize_abandoned_commands(entries, known_index)
         except (Damaged, ReadPostponed) as error:
             summary = f"its commands cannot be listed: {error}"
         number, restore_id = peer.lineage[-1]
@@ -554,7 +564,7 @@ def _is_in_quorum(node: RaftNode) -> bool:
     """Check whether this node is a voter in a reachable majority.
 
     A node that is only joining has an old configuration, and may reach a majority of it although
-    the cluster has no quorum.
+    the cluster has no quorum. If it reported one, every restore would be refused.
     """
     is_voter = node.member_id in node.configuration.voters
     return is_voter and node.may_vote and node.has_quorum()

@@ -3,7 +3,8 @@
 Clients of the previous cluster may rely on their locks for the longest TTL after it was fenced.
 Each member keeps an upper bound on what remains of that time. Only its monotonic clock and the
 bound of another member lower it, so a wrong wall clock cannot end the pause early. The bound is
-saved in a marker, and time during which no member runs does not count.
+saved in a marker, and time during which no member runs does not count. Members exchange it in the
+handshake, or the pause would begin again when a new member becomes the leader.
 """
 
 from __future__ import annotations

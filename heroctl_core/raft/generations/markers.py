@@ -24,7 +24,8 @@ def is_confirmed(directory: DataDirectory) -> bool:
 
     This holds once a majority of the previous cluster's voters has left it, or an operator has
     declared them destroyed. After a restore into an empty directory those voters are unknown, so
-    only the operator can confirm.
+    only the operator can confirm. Silence never counts, because it does not prove that their disks
+    are gone.
     """
     header = directory.header
     if header is None or len(header.lineage) == 1 or directory.read_marker("confirmed") is not None:

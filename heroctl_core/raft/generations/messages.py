@@ -42,7 +42,7 @@ def describe_rejoining(*, is_from_arguments: bool) -> str:
 
 def describe_conflict(header: Header, name: str, rival: Hello, *, is_from_arguments: bool) -> str:
     """Explain the conflict between node `name` and `rival`, and how to resolve it."""
-    rival_restore_id = rival.lineage[-1][1]
+    _, rival_restore_id = rival.lineage[-1]
     yield_to_rival = format_yield_commands(rival_restore_id)
     own_lineage = tuple((g.number, g.restore_id) for g in header.lineage)
     if extends_lineage(own_lineage, rival.lineage):
@@ -90,11 +90,10 @@ def describe_unconfirmed_generation(
         return f"UNCONFIRMED: backups are on hold. If the old machines are {_DESTROYED}"
     before = header.lineage[:-1]
     # A restore over an unconfirmed generation must still fence that generation's parent.
-    generation = (
-        f"generation {before[0].number}"
-        if len(before) == 1
-        else f"the last confirmed generation before {header.generation}"
-    )
+    if len(before) == 1:
+        generation = f"generation {before[0].number}"
+    else:
+        generation = f"the last confirmed generation before {header.generation}"
     missing = sorted(s.name for m, s in header.parent.members.items() if m not in departed_voters)
     return (
         f"UNCONFIRMED: backups are on hold. Waiting for {len(missing)} of "
@@ -105,8 +104,9 @@ def describe_unconfirmed_generation(
 
 def describe_split_brain(other: Hello, *, is_from_arguments: bool) -> str:
     """Describe a split brain in which two generations serve and neither yields."""
+    number, _ = other.lineage[-1]
     return (
-        f"SPLIT: node {other.name} also serves generation {other.lineage[-1][0]} with a quorum, "
+        f"SPLIT: node {other.name} also serves generation {number} with a quorum, "
         "and the writes of the two clusters will never be merged. On the one that you give up, run "
         f"{_SAVE_COMMAND}, stop its nodes, move their data directories away, then on each of them: "
         f"{describe_rejoining(is_from_arguments=is_from_arguments)}"
@@ -136,12 +136,10 @@ def summarize_abandoned_commands(entries: Iterable[Entry], known_index: int) -> 
     ]
     if not descriptions:
         return ""
-    older = (
-        f"{len(descriptions) - _LISTED_COMMANDS_MAX} older ones, "
-        if len(descriptions) > _LISTED_COMMANDS_MAX
-        else ""
-    )
-    return f"{len(descriptions)} commands: {older}{', '.join(descriptions[-_LISTED_COMMANDS_MAX:])}"
+    listed = descriptions[-_LISTED_COMMANDS_MAX:]
+    unlisted_count = len(descriptions) - len(listed)
+    older = f"{unlisted_count} older ones, " if unlisted_count else ""
+    return f"{len(descriptions)} commands: {older}{', '.join(listed)}"
 
 
 def _describe_entry_commands(data: bytes) -> list[str]:

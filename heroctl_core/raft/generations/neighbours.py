@@ -42,9 +42,8 @@ log = logging.getLogger("heroctl.raft")
 
 @dataclass(slots=True)
 class _ProcessHistory:
-    nonces: deque[str] = field(
-        default_factory=lambda: deque(maxlen=_NONCES_PER_MEMBER)
-    )  # Newest last.
+    # The newest nonce is last.
+    nonces: deque[str] = field(default_factory=lambda: deque(maxlen=_NONCES_PER_MEMBER))
     refused_until_s: float = 0.0
 
 
@@ -136,17 +135,21 @@ class PeerTracker:
 
         Call this after suspending, because members of this generation may respond differently now.
         """
-        self._hellos = {w: m for w, m in self._hellos.items() if m.relation is Relation.NEWER}
+        self._hellos = {
+            peer_key: record
+            for peer_key, record in self._hellos.items()
+            if record.relation is Relation.NEWER
+        }
         self._unanswered = set(addresses)
 
     def requery_conflicting_nodes(self, addresses: set[str]) -> None:
         """Forget conflicting nodes and query them again, in case they have been stopped."""
-        rivals = [
-            w for w, m in self._hellos.items() if m.relation in (Relation.OLDER, Relation.FORK)
-        ]
-        self._unanswered = addresses | {
-            self._hellos.pop(peer_key).hello.address for peer_key in rivals
-        }
+        unanswered = set(addresses)
+        for peer_key, record in list(self._hellos.items()):
+            if record.relation in (Relation.OLDER, Relation.FORK):
+                del self._hellos[peer_key]
+                unanswered.add(record.hello.address)
+        self._unanswered = unanswered
 
     @property
     def has_unanswered_queries(self) -> bool:
@@ -182,12 +185,12 @@ class PeerTracker:
         else:
             self._refusals.pop(remote.name, None)
         if judgement.relation is not Relation.REFUSED:
-            known = (
+            was_reached = (
                 previous_record is not None
                 and previous_record.reached
                 and previous_record.hello.address == remote.address
             )
-            reached = known or address == remote.address
+            reached = was_reached or address == remote.address
             self._hellos[peer_key] = _HelloRecord(remote, judgement.relation, now_s, reached)
             if len(self._hellos) > _REMEMBERED_MAX:
                 self._hellos.pop(next(iter(self._hellos)))
@@ -232,8 +235,9 @@ class PeerTracker:
         `last_contact_s` holds the time of each member's last frame.
         """
         for peer_key, record in list(self._hellos.items()):
-            latest_s = max(record.at_s, last_contact_s.get(peer_key[0], record.at_s))
-            if now_s - latest_s > _REMEMBERED_S and peer_key[0] not in connected:
+            member_id, _ = peer_key
+            latest_s = max(record.at_s, last_contact_s.get(member_id, record.at_s))
+            if now_s - latest_s > _REMEMBERED_S and member_id not in connected:
                 del self._hellos[peer_key]
         for source, refusal in list(self._refusals.items()):
             if now_s - refusal.at_s > _REFUSAL_SHOWN_S:
@@ -248,17 +252,9 @@ class PeerTracker:
     ) -> dict[str, Candidate]:
         """Return the connected peers, members or not, as they describe themselves."""
         return {
-            m.hello.member_id: Candidate(
-                m.hello.name,
-                m.hello.address if m.reached else "",
-                m.hello.release,
-                m.hello.embedded,
-                not voter_key_id or m.hello.has_key(voter_key_id),
-                m.hello.newest_key_id,
-                m.hello.key_count,
-            )
-            for m in self._hellos.values()
-            if m.relation is Relation.PEER and m.hello.member_id in node.connected
+            record.hello.member_id: _build_candidate(record, voter_key_id)
+            for record in self._hellos.values()
+            if record.relation is Relation.PEER and record.hello.member_id in node.connected
         }
 
     def get_peer_addresses(
@@ -282,5 +278,21 @@ class PeerTracker:
         return {a for a in addresses if a and a != own_address}
 
 
+def _build_candidate(record: _HelloRecord, voter_key_id: str) -> Candidate:
+    hello = record.hello
+    return Candidate(
+        name=hello.name,
+        address=hello.address if record.reached else "",
+        version=hello.release,
+        is_embedded=hello.embedded,
+        may_vote=not voter_key_id or hello.has_key(voter_key_id),
+        newest_key_id=hello.newest_key_id,
+        key_count=hello.key_count,
+    )
+
+
 def _get_peer_key(hello: Hello) -> _PeerKey:
-    return hello.member_id, hello.lineage[-1][1] if hello.lineage else ""
+    if not hello.lineage:
+        return hello.member_id, ""
+    _, restore_id = hello.lineage[-1]
+    return hello.member_id, restore_id

@@ -17,7 +17,10 @@ _OTHER_GENERATIONS: Final = (Relation.OLDER, Relation.NEWER, Relation.FORK, Rela
 
 
 def requery_conflicting_nodes(generations: GenerationActions, now_s: float) -> bool:
-    """Query all nodes again if a conflicting node is known, and return whether one was."""
+    """Query all nodes again if a conflicting node is known, and return whether one was.
+
+    The operator may have stopped that node just now, and its last hello must not refuse the resume.
+    """
     if rules.find_conflicting_node(generations.collect_rule_inputs(now_s)) is None:
         return False
     generations.neighbours.requery_conflicting_nodes(generations.get_peer_addresses())
@@ -62,11 +65,13 @@ def resume_generation(
         markers.confirm_generation(generations.directory, "the other nodes were declared destroyed")
         generations.directory.clear_marker("contested")
     elif not contested:
+        if generations.confirmed:
+            hint = "its generation is confirmed, so this step is done; check it with heroctl status"
+        else:
+            hint = "run heroctl status to see its state"
         raise RecoveryError(
             "this node is not contested (no split-brain conflict): there is nothing to resume",
-            hint="its generation is confirmed, so this step is done; check it with heroctl status"
-            if generations.confirmed
-            else "run heroctl status to see its state",
+            hint=hint,
         )
     if contested:
         generations.host.reopen()
@@ -91,10 +96,11 @@ def yield_to_generation(generations: GenerationActions, now_s: float, name: str)
         return f"this node is empty: it will join generation {number} of node {peer.name}"
     own_lineage = generations.build_hello().lineage
     if generations.confirmed and not peer.confirmed and node.may_vote and node.has_quorum():
+        _, own_restore_id = own_lineage[-1]
         raise RecoveryError(
             "this node serves a confirmed generation with a quorum, so it cannot yield",
             hint=f"to give up the other generation instead, run on {peer.name}: "
-            f"{format_yield_commands(own_lineage[-1][1])}",
+            f"{format_yield_commands(own_restore_id)}",
         )
     return generations.leave_generation(
         node, peer, yielded=not extends_lineage(peer.lineage, own_lineage)
@@ -110,13 +116,19 @@ def _find_generation_by_name(generations: GenerationActions, now_s: float, name:
     others = [
         m.hello for m in seen if m.relation in _OTHER_GENERATIONS and m.age_s <= rules.HELLO_VALID_S
     ]
-    matches = [h for h in others if name in (h.name, h.address, h.lineage[-1][1])]
+    matches = [h for h in others if name in (h.name, h.address, _get_restore_id(h))]
     if len({h.lineage for h in matches}) == 1:
         return matches[0]
-    known = sorted({f"{h.lineage[-1][1]} (node {h.name})" for h in others})
+    known = sorted({f"{_get_restore_id(h)} (node {h.name})" for h in others})
+    if known:
+        hint = f"the restore ids are {', '.join(known)}: run {format_yield_commands('ID')}"
+    else:
+        hint = "start that node first"
     raise RecoveryError(
-        f"{len(matches) or 'no'} reachable nodes of another generation match {name!r}",
-        hint=f"the restore ids are {', '.join(known)}: run {format_yield_commands('ID')}"
-        if known
-        else "start that node first",
+        f"{len(matches) or 'no'} reachable nodes of another generation match {name!r}", hint=hint
     )
+
+
+def _get_restore_id(hello: Hello) -> str:
+    _, restore_id = hello.lineage[-1]
+    return restore_id

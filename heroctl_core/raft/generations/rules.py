@@ -20,7 +20,7 @@ PEERS_WAIT_S: Final = 5.0
 PARENT_VOTERS_WAIT_S: Final = 2.0
 LEAVE_AFTER_NO_QUORUM_S: Final = 30.0
 NEWER_GONE_AFTER_S: Final = 30.0
-HELLO_VALID_S: Final = 3.0
+HELLO_VALID_S: Final = 3.0  # An older hello may come from a node that is gone.
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +69,11 @@ class DepartureRecord(NamedTuple):
     yielded: bool = False
 
     def allows_joining(self, hello: Hello) -> bool:
-        """Check whether this node may join the generation described by `hello`."""
+        """Check whether this node may join the generation described by `hello` (rule 8)."""
         restore_ids = {restore_id for _, restore_id in hello.lineage}
-        return self.followed in restore_ids and not (
-            self.yielded and self.restore_id in restore_ids
-        )
+        if self.yielded and self.restore_id in restore_ids:
+            return False
+        return self.followed in restore_ids
 
 
 class Hold(NamedTuple):
@@ -114,7 +114,11 @@ WAIT: Final = GenerationStep(StepKind.WAIT)
 
 
 def decide_next_step(situation: RuleInputs) -> GenerationStep:
-    """Return the step that a node with these inputs should take next."""
+    """Return the step that a node with these inputs should take next.
+
+    The first rule that applies wins. A node in a serving quorum never gives way to a newer
+    generation, so that a trial restore cannot end a healthy cluster (rule 5).
+    """
     if not situation.local.cluster_id:
         return _decide_join_or_bootstrap(situation)
     if removed := _get_recent_hellos(situation, Relation.REMOVED):
@@ -124,24 +128,20 @@ def decide_next_step(situation: RuleInputs) -> GenerationStep:
         return _decide_whether_to_leave_generation(situation, newer)
     if situation.local.contested:
         return WAIT  # Only an operator can end a conflict.
-    if (
-        newer
-        and not situation.suspended
-        and situation.since_quorum_s >= situation.leader_change_grace_s
-    ):
-        # Wait for the remaining peers, because a quorum of this generation takes precedence (rule
-        # 5).
-        is_allowed = situation.voting or _is_peer_check_complete(situation)
-        return GenerationStep(StepKind.SUSPEND, newer) if is_allowed else WAIT
+    # Without the grace period, a restore that is seen during an election would suspend every node.
+    has_lost_quorum = situation.since_quorum_s >= situation.leader_change_grace_s
+    if newer and not situation.suspended and has_lost_quorum:
+        if not situation.voting and not _is_peer_check_complete(situation):
+            return WAIT  # The remaining peers may have a quorum of this generation.
+        return GenerationStep(StepKind.SUSPEND, newer)
     if rival := find_conflicting_node(situation):
         return GenerationStep(StepKind.CONTEST, rival)
     contested = _find_contested_peer(situation)
     if situation.suspended:
-        stays_suspended = contested or (
-            _saw_newer_generation_recently(situation)
-            and not _has_quorum_without_this_node(situation)
-        )
-        return WAIT if stays_suspended else GenerationStep(StepKind.RESUME)
+        if contested or _may_be_superseded(situation):
+            return WAIT
+        # Otherwise one encounter with an abandoned restore would cost the cluster this member.
+        return GenerationStep(StepKind.RESUME)
     if contested:
         return GenerationStep(StepKind.SUSPEND, contested)
     if not situation.voting and _is_peer_check_complete(situation):
@@ -153,7 +153,9 @@ def find_conflicting_node(situation: RuleInputs) -> Hello | None:
     """Return a node whose cluster competes with this newly restored one, or None.
 
     Such a node either still has a quorum in the cluster from before the restore, or comes from an
-    independent restore. See rules 3, 6 and 7 in docs/explanation/generations.md.
+    independent restore. This is checked for as long as the generation is unconfirmed, because the
+    old nodes may start after the restored one. See rules 3, 6 and 7 in
+    docs/explanation/generations.md.
     """
     if situation.confirmed:
         return None
@@ -186,19 +188,19 @@ def _must_be_fenced(situation: RuleInputs, older_node: Hello) -> bool:
     cluster.
     """
     parents = situation.parent_voters
-    direct = older_node.lineage == situation.local.lineage[:-1]
-    return direct or not parents or older_node.member_id in parents
+    is_direct_parent = older_node.lineage == situation.local.lineage[:-1]
+    return is_direct_parent or not parents or older_node.member_id in parents
 
 
 def _get_recent_hellos(
     situation: RuleInputs, *relations: Relation, within_s: float = HELLO_VALID_S
 ) -> list[Hello]:
-    observations = [
-        m for m in situation.observations if m.relation in relations and m.age_s <= within_s
+    hellos = [
+        observation.hello
+        for observation in situation.observations
+        if observation.relation in relations and observation.age_s <= within_s
     ]
-    return [
-        m.hello for m in sorted(observations, key=lambda m: (m.hello.member_id, m.hello.lineage))
-    ]
+    return sorted(hellos, key=lambda hello: (hello.member_id, hello.lineage))
 
 
 def _decide_join_or_bootstrap(situation: RuleInputs) -> GenerationStep:
@@ -218,25 +220,29 @@ def _decide_join_or_bootstrap(situation: RuleInputs) -> GenerationStep:
 def _decide_bootstrap(situation: RuleInputs) -> GenerationStep:
     """Bootstrap only if all expected nodes are present and none has ever held data.
 
-    A node that left a generation proves that data exists. Open queries must finish first, because a
-    node that has not responded yet may already have the cluster.
+    Open queries must finish first, because a node that has not responded yet may already have the
+    cluster. Otherwise a node with a lost disk would form an empty cluster beside its live peers.
     """
-    local, empty = situation.local, _get_recent_hellos(situation, Relation.BOTH_EMPTY)
-    alone = local.expect == 1
-    # If several nodes would each bootstrap alone, one does and the others join it.
-    rivals = [h for h in empty if h.expect == 1] if alone else empty
-    is_allowed = (
-        local.expect > 0
-        and _is_peer_check_complete(situation)
-        and (alone or len(empty) == local.expect - 1)
-        and not any(h.left for h in [local, *empty])
-        and all(h.expect == local.expect and local.member_id < h.member_id for h in rivals)
-    )
-    return (
-        GenerationStep(StepKind.BOOTSTRAP, others=() if alone else tuple(empty))
-        if is_allowed
-        else WAIT
-    )
+    local = situation.local
+    if local.expect <= 0 or not _is_peer_check_complete(situation):
+        return WAIT
+    empty = _get_recent_hellos(situation, Relation.BOTH_EMPTY)
+    if any(hello.left for hello in [local, *empty]):
+        # These nodes left for a restored one. If that has died, its data still exists (rule 8).
+        return WAIT
+    if local.expect == 1:
+        # If several nodes would each bootstrap alone, one does and the others join it.
+        rivals = [hello for hello in empty if hello.expect == 1]
+        return GenerationStep(StepKind.BOOTSTRAP) if _has_lowest_id(local, rivals) else WAIT
+    are_all_present = len(empty) == local.expect - 1
+    all_agree = all(hello.expect == local.expect for hello in empty)
+    if are_all_present and all_agree and _has_lowest_id(local, empty):
+        return GenerationStep(StepKind.BOOTSTRAP, others=tuple(empty))
+    return WAIT
+
+
+def _has_lowest_id(local: Hello, others: Iterable[Hello]) -> bool:
+    return all(local.member_id < other.member_id for other in others)
 
 
 def _find_newer_generation(situation: RuleInputs) -> Hello | None:
@@ -245,10 +251,11 @@ def _find_newer_generation(situation: RuleInputs) -> Hello | None:
     return max(active, key=lambda h: len(h.lineage), default=None)
 
 
-def _saw_newer_generation_recently(situation: RuleInputs) -> bool:
-    """Check whether a newer generation was seen recently enough that it may return."""
+def _may_be_superseded(situation: RuleInputs) -> bool:
+    """Check whether a newer generation may still return, while this node's own has no quorum."""
     recent = _get_recent_hellos(situation, Relation.NEWER, within_s=NEWER_GONE_AFTER_S)
-    return any(not h.suspended for h in recent)
+    is_newer_active = any(not hello.suspended for hello in recent)
+    return is_newer_active and not _has_quorum_without_this_node(situation)
 
 
 def _has_quorum_without_this_node(situation: RuleInputs) -> bool:
@@ -269,7 +276,10 @@ _SAME_GENERATION: Final = (Relation.PEER, Relation.SUSPENDED_PEER)
 
 
 def _decide_whether_to_leave_generation(situation: RuleInputs, newer_node: Hello) -> GenerationStep:
-    """Decide whether a suspended node should leave its cluster for the restored one."""
+    """Decide whether a suspended node should leave its cluster for the restored one.
+
+    Unlike a suspension, leaving is permanent, and counts toward the restore's confirmation.
+    """
     if situation.since_quorum_s < LEAVE_AFTER_NO_QUORUM_S:
         return WAIT
     if situation.has_unanswered_queries and situation.since_queried_s < PEERS_WAIT_S:
@@ -279,9 +289,11 @@ def _decide_whether_to_leave_generation(situation: RuleInputs, newer_node: Hello
     voters = situation.configuration.voters
     same_generation = _get_recent_hellos(situation, *_SAME_GENERATION)
     if any(h.member_id in voters and not h.suspended for h in same_generation):
-        return WAIT
-    removed = situation.local.member_id in dict(newer_node.removed)
-    return GenerationStep(StepKind.REMOVED if removed else StepKind.LEAVE, newer_node)
+        return WAIT  # All reachable voters must be suspended before any of them leaves (rule 4).
+    if situation.local.member_id in dict(newer_node.removed):
+        # Leaving gives a node a new member id, under which a removed one would vote again.
+        return GenerationStep(StepKind.REMOVED, newer_node)
+    return GenerationStep(StepKind.LEAVE, newer_node)
 
 
 def _extends_all_lineages(newest: Hello, others: Iterable[Hello]) -> bool:
@@ -291,9 +303,9 @@ def _extends_all_lineages(newest: Hello, others: Iterable[Hello]) -> bool:
 def _is_peer_check_complete(situation: RuleInputs) -> bool:
     if not situation.has_unanswered_queries:
         return True
-    # Silence proves nothing if a live majority was seen before.
+    # A majority that was alive before may only be partitioned now, so its silence proves nothing.
     if situation.was_contested and not situation.confirmed:
         return False
-    restored = situation.parent_voters or not situation.confirmed
-    limit = PARENT_VOTERS_WAIT_S if restored else PEERS_WAIT_S
-    return situation.since_queried_s >= limit
+    is_restored = bool(situation.parent_voters) or not situation.confirmed
+    wait_s = PARENT_VOTERS_WAIT_S if is_restored else PEERS_WAIT_S
+    return situation.since_queried_s >= wait_s

@@ -58,9 +58,8 @@ class RaftLog(LogState):
         self._opened = os.fstat(fd)
         self._file_bytes = self._opened.st_size
         self.free_bytes = disk.get_free_bytes(fd)
-        self._partial_write_end = (
-            scan.end
-        )  # How far a write that ran out of space may have reached.
+        # How far a write that ran out of space may have reached.
+        self._partial_write_end = scan.end
         self._pending: list[bytes] = []
         self._unloader = EntryUnloader(self.entries)
         # Uncommitted entries stay in memory, because no Raft snapshot can replace a damaged one.
@@ -211,6 +210,8 @@ class RaftLog(LogState):
 
     def repair(self) -> None:
         """Durably replace all segments with one that starts at the Raft snapshot.
+
+        Without this, one damaged byte in an applied entry would keep the node from starting again.
 
         The new segment skips a number. From the moment it has its name, opening the log therefore
         ignores the old segments, as it does those whose deletion a power failure has undone.
@@ -403,6 +404,7 @@ class RaftLog(LogState):
         try:
             self._disk.sync_data(self._fd)
         except OSError as error:
+            # Even ENOSPC is fatal here: after a failed sync, what the disk holds is unknown.
             self._fail_permanently(error)
 
     def _encode_next_frame(self, parts: list[bytes]) -> tuple[bytes, int]:
@@ -428,11 +430,16 @@ class RaftLog(LogState):
         )
         fd = self._disk.open(path)
         self._disk.close(self._fd)
-        self._fd, self._file_bytes, self._opened = fd, size, os.fstat(fd)
+        opened = os.fstat(fd)
+        self._fd = fd
+        self._file_bytes = size
+        self._opened = opened
         self.free_bytes = self._disk.get_free_bytes(fd)
         self._end = self._zeroed = self._partial_write_end = end
         self._segments.append(Segment(number, path, base.last_index))
-        self._frame_number += 1 if content is None else 2
+        self._frame_number += 1  # The checkpoint.
+        if content is not None:
+            self._frame_number += 1
         self._frame_crc = crc
 
     def _raise_write_error(self, error: OSError) -> NoReturn:

@@ -77,8 +77,10 @@ def _find_latest_contiguous_segments(
                 f"{directory / name} does not belong in a log directory",
                 hint="move the file out of the log directory; the log itself was not changed",
             )
-        number = int(match[1])
-        if match[2] or (run and run[0].number != number + 1):
+        digits, new_suffix = match.groups()
+        number = int(digits)
+        is_before_gap = bool(run) and run[0].number != number + 1
+        if new_suffix or is_before_gap:
             leftovers.append(directory / name)
         else:
             run.insert(0, Segment(number, directory / name))
@@ -145,7 +147,8 @@ class _SegmentScanner:
             raise NotAnArchive(
                 f"{segment.path} belongs to another log", hint=segments.CORRUPTION_HINT
             )
-        self._log_id, self._salt = log_id, segments.derive_crc_salt(log_id)
+        self._log_id = log_id
+        self._salt = segments.derive_crc_salt(log_id)
         self._end = segments.PREAMBLE_BYTES
         if not self._read_frame(segment, data, self._read_checkpoint):
             raise segments.make_damaged_error(

@@ -106,10 +106,12 @@ def create_segment(
     path = directory / make_segment_name(number)
     new = directory / (path.name + ".new")
     salt = derive_crc_salt(log_id)
-    first, crc = records.encode_frame(*frame, [records.encode_checkpoint(base)], salt)
+    frame_number, previous_crc = frame
+    checkpoint = records.encode_checkpoint(base)
+    first, crc = records.encode_frame(frame_number, previous_crc, [checkpoint], salt)
     data = encode_preamble(log_id, number, size_bytes) + first
     if content is not None:
-        second, crc = records.encode_frame(frame[0] + 1, crc, content, salt)
+        second, crc = records.encode_frame(frame_number + 1, crc, content, salt)
         data += second
     try:
         fd = disk.create(new, size_bytes)

@@ -35,7 +35,10 @@ _REFERENCE: Final = struct.Struct(">BQQIq")  # kind, segment number, offset, siz
 
 
 class ReadPostponed(OSError):
-    """The process is out of file descriptors or memory, so the read may succeed later."""
+    """The process is out of file descriptors or memory, so the read may succeed later.
+
+    This is not damage: a brief shortage in an embedding program must not stop the node.
+    """
 
 
 class EntryUnloader:
@@ -97,7 +100,11 @@ def has_unloaded_entry(entries: list[Entry]) -> bool:
 
 def get_data_size(data: bytes) -> int:
     """Return the size in bytes of an entry's data, whether or not it is in memory."""
-    return _REFERENCE.unpack(data)[3] if data[:1] == _REFERENCE_PREFIX else len(data)
+    if data[:1] != _REFERENCE_PREFIX:
+        return len(data)
+    size_bytes: int
+    _, _, _, size_bytes, _ = _REFERENCE.unpack(data)
+    return size_bytes
 
 
 def select_read_batch(entries: list[Entry], start: int) -> list[Entry]:

@@ -108,6 +108,7 @@ def _find_schema_error(
                 status = "supports only"
                 hint = f"upgrade node {spec.name}, or remove it from the cluster; then try again"
             else:
+                # This is normal just after a join, so the hint must not begin with a removal.
                 status = "has not been contacted yet and may support only"
                 hint = (
                     f"try again; if node {spec.name} is down, start it, or remove it from the "
@@ -127,8 +128,12 @@ def _find_extension_error(
     for member_id, spec in sorted(members.items()):
         known = extensions.get(member_id, {}).get(name, 0)
         if known < version:
-            status = f"has version {known}" if known else "has not registered it"
-            status = status if member_id in extensions else "has not been contacted yet"
+            if member_id not in extensions:
+                status = "has not been contacted yet"
+            elif known:
+                status = f"has version {known}"
+            else:
+                status = "has not registered it"
             return NotApplied(
                 f"this write needs extension {name} version {version}, but node {spec.name} "
                 f"{status}",
@@ -158,7 +163,10 @@ def find_unsupported_call(entries: Sequence[Entry], own: Extensions, theirs: Ext
 def load_member_capabilities(
     directory: DataDirectory, schemas: Schemas, extensions: Registered
 ) -> None:
-    """Fill in missing member capabilities from disk after a node is opened."""
+    """Fill in missing member capabilities from disk after a node is opened.
+
+    Otherwise a restart would forget what a voter that is down supports, and refuse newer commands.
+    """
     known = directory.read_marker(_MARKER) or {"members": {}}
     for member_id, (schema, versions) in known["members"].items():
         schemas.setdefault(member_id, schema)

@@ -76,11 +76,13 @@ class Configuration:
         all_removed = {**self.removed, member_id: index}
         if revoked_s is not None:
             all_removed[CERTIFICATE_PREFIX + self.members[member_id].name] = revoked_s
-        removed = sorted(all_removed.items(), key=lambda item: item[1])
-        # Trim the two lists separately, because a revocation's timestamp would outrank every index.
-        certificates = [item for item in removed if item[0].startswith(CERTIFICATE_PREFIX)]
-        former = [item for item in removed if not item[0].startswith(CERTIFICATE_PREFIX)]
-        return Configuration(members, dict(former[-KEPT_REMOVED:] + certificates[-KEPT_REMOVED:]))
+        oldest_first = sorted(all_removed, key=lambda key: all_removed[key])
+        # Trim the two lists separately. A revocation's timestamp outranks every index, so enough
+        # revocations would evict each removed member and let it join again.
+        certificates = [key for key in oldest_first if key.startswith(CERTIFICATE_PREFIX)]
+        former = [key for key in oldest_first if not key.startswith(CERTIFICATE_PREFIX)]
+        kept = former[-KEPT_REMOVED:] + certificates[-KEPT_REMOVED:]
+        return Configuration(members, {key: all_removed[key] for key in kept})
 
     def with_exposed_key(self, key_id: str) -> Configuration:
         """Return a copy which records that the machines revoked so far may have this key."""
@@ -93,10 +95,13 @@ class Configuration:
         Removed members stay removed. Otherwise their old data directories would join the restored
         cluster as those of current members do.
         """
+        # A revocation keeps its time. A log index means nothing in the new generation.
         removed = {
-            m: at if m.startswith(CERTIFICATE_PREFIX) else 0 for m, at in self.removed.items()
+            key: at if key.startswith(CERTIFICATE_PREFIX) else 0
+            for key, at in self.removed.items()
+            if key != member_id
         }
-        return Configuration({member_id: spec}, {m: removed[m] for m in removed if m != member_id})
+        return Configuration({member_id: spec}, removed)
 
     def find_member_id(self, name_or_id: str) -> str | None:
         """Return the id of the member with this name or id, or None."""
@@ -133,7 +138,10 @@ def find_unlisted_members(others: Mapping[str, str], peers: Mapping[str, str]) -
         for name, address in others.items()
         if name not in peers and address not in peers.values()
     }
-    return unlisted if len(others) - len(unlisted) == len(peers) >= 2 else set()
+    are_all_peers_members = len(others) - len(unlisted) == len(peers)
+    if len(peers) >= 2 and are_all_peers_members:
+        return unlisted
+    return set()
 
 
 def from_value(value: Mapping[str, Mapping[str, Any]]) -> Configuration:
@@ -191,7 +199,8 @@ def plan_next_membership_change(
     """Return the configuration after the next single membership change, or None.
 
     No change is made that would leave the voters without a responsive majority. The same rule
-    applies when an operator removes a member.
+    applies when an operator removes a member. Otherwise a node that was given a member's name by
+    mistake could replace a voter that the quorum needs.
 
     Args:
         current: The configuration in effect.
@@ -222,25 +231,27 @@ def _iter_desired_membership_changes(
     A removed member never returns.
     """
     for member_id, spec in sorted(current.members.items()):
+        # The keys of a learner that has just reconnected are unknown until it is a candidate.
         may_vote = member_id in candidates and candidates[member_id].may_vote
         if not spec.voter and member_id in ready_members and may_vote:
             yield current.with_member(member_id, replace(spec, voter=True))
     by_name = {spec.name: m for m, spec in current.members.items()}
     for member_id, candidate in sorted(candidates.items()):
-        old = by_name.get(candidate.name)
-        if known := current.members.get(member_id):
+        name_holder = by_name.get(candidate.name)
+        known = current.members.get(member_id)
+        if known is not None:
             # A wrong address would isolate the member.
             address = candidate.address or known.address
             updated = replace(known, name=candidate.name, address=address)
-            if updated != known and old in (None, member_id):
+            if updated != known and name_holder in (None, member_id):
                 yield current.with_member(member_id, updated)
         elif member_id in current.removed or not candidate.address:
             continue
-        elif old is None:
+        elif name_holder is None:
             spec = MemberSpec(candidate.name, candidate.address, voter=False)
             yield current.with_member(member_id, spec)
-        elif old in missing_members:
-            yield current.without_member(old, index)
+        elif name_holder in missing_members:
+            yield current.without_member(name_holder, index)
 
 
 class ConfigurationLog:

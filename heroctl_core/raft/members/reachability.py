@@ -67,7 +67,11 @@ class Reachability:
     # -- Transport events
 
     def record_dial_failure(self, address: str, reason: str, now_s: float) -> None:
-        """Record a failed dial. If causes alternate, the first one is kept."""
+        """Record a failed dial.
+
+        If causes alternate, as for a name with two addresses, the first one is kept. Otherwise
+        every attempt would log a new warning.
+        """
         failure = self._failures.get(address) or _DialFailure(reason, now_s, now_s, now_s)
         if reason == failure.reason or now_s - failure.reason_seen_s >= _GRACE_S:
             failure = replace(failure, reason=reason, reason_seen_s=now_s)
@@ -78,7 +82,8 @@ class Reachability:
     ) -> None:
         """Record a hello from the dialed `address`, or from an incoming connection if None."""
         if address is None:
-            self._reached_s = self._reached_s if is_itself else now_s
+            if not is_itself:
+                self._reached_s = now_s
         elif address == self._address and not is_itself:
             self._failures.pop(address, None)
             self.record_dial_failure(
@@ -90,7 +95,8 @@ class Reachability:
                 self._reported.remove(address)
                 # This has the level of the warning that it ends, so that one log shows both.
                 log.warning("%s is reachable again at %s", remote.name, address)
-            self.reaches_itself |= is_itself and address == self._address
+            if is_itself and address == self._address:
+                self.reaches_itself = True
 
     def on_incoming_opened(self, member_id: str) -> None:
         """Record that a peer has connected to this node."""
@@ -131,19 +137,25 @@ class Reachability:
         self, node: RaftNode | None, peers: Mapping[str, Hello], now_s: float
     ) -> Iterator[str]:
         """Yield a warning for each node that should be reachable but is not."""
-        if self._failures:
-            names = _get_names_by_address(node, peers)
-            if not _is_member(node):  # Any configured peer could admit this node.
-                names |= {address: name for name, address in self._settings.peers.items()}
-            for address, failure in sorted(self._failures.items()):
-                name = names.get(address, "" if _is_member(node) else "a member")
-                if name and address != self._address and now_s - failure.since_s >= _GRACE_S:
-                    advice = self._advise_removal(node, name) if node else ""
-                    self._reported.add(address)
-                    yield f"{name} is unreachable at {address}: {failure.reason}{advice}"
+        if not self._failures:
+            return
+        names = _get_names_by_address(node, peers)
+        default_name = ""  # A member does not warn about an address without a known node.
+        if not _is_member(node):  # Any configured peer could admit this node.
+            names |= {address: name for name, address in self._settings.peers.items()}
+            default_name = "a member"
+        for address, failure in sorted(self._failures.items()):
+            name = names.get(address, default_name)
+            if name and address != self._address and now_s - failure.since_s >= _GRACE_S:
+                advice = self._advise_removal(node, name) if node else ""
+                self._reported.add(address)
+                yield f"{name} is unreachable at {address}: {failure.reason}{advice}"
 
     def _advise_removal(self, node: RaftNode, name: str) -> str:
-        """Return the end of a warning about a voter that is not among the peers, if it is one."""
+        """Return the end of a warning about a voter that is not among the peers, if it is one.
+
+        Such a voter is not removed automatically, because a list of peers may be incomplete.
+        """
         others = node.configuration.without_member(node.member_id, 0).members.values()
         voters = {spec.name: spec.address for spec in others if spec.voter}
         if name not in find_unlisted_members(voters, self._settings.peers):
@@ -191,16 +203,19 @@ def iter_duplicate_name_warnings(
     """Yield warnings about nodes that share a name or are waiting to replace a member."""
     members = node.configuration.members
     by_name = {spec.name: m for m, spec in members.items()}
-    alive = node.connected | {
-        m for m, at_s in node.last_contact_s.items() if now_s - at_s < _GRACE_S
-    }
-    running = {m: remote.name for m, remote in peers.items() if m in alive} | {
-        node.member_id: own_name
-    }
+    recently_heard = {m for m, at_s in node.last_contact_s.items() if now_s - at_s < _GRACE_S}
+    alive = node.connected | recently_heard
+    running = {m: remote.name for m, remote in peers.items() if m in alive}
+    running[node.member_id] = own_name
     waiting = {name for m, name in running.items() if m not in members and name in by_name}
-    if not _is_member(node):  # Its configuration may predate the replacement of other members.
+    if not _is_member(node):
+        # Its configuration may predate the replacement of another member. It would then advise
+        # removing a healthy voter.
         waiting &= {own_name}
-    for name in sorted(name for name in waiting if by_name[name] not in running.keys() | alive):
+    alive_or_self = alive | {node.member_id}
+    for name in sorted(waiting):
+        if by_name[name] in alive_or_self:
+            continue
         yield (
             f"a new node named {name} will replace the member with that name once the member has "
             f"been silent for {node.timing.missing_s:g} s; to replace it now, run on a voter: "
@@ -210,7 +225,7 @@ def iter_duplicate_name_warnings(
         other = node.member_id if remote.name == own_name else by_name.get(remote.name, member_id)
         if other in members and members[other].address == remote.address:
             continue  # The previous process at this address is gone, despite recent contact.
-        if other != member_id and member_id in alive and other in alive | {node.member_id}:
+        if other != member_id and member_id in alive and other in alive_or_self:
             yield (
                 f"{remote.name} also runs at {remote.address}: two nodes have the same node.name, "
                 "but each member needs its own name, also in open(name=...) and connect(name=...). "

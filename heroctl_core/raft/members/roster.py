@@ -17,7 +17,8 @@ def get_live_members(node: RaftNode) -> frozenset[str]:
     """Return the ids of this node and of the members that responded recently.
 
     An open connection is not enough, because the process may be paused or the host may hang. A
-    leader counts only responses in its own term.
+    leader counts only responses in its own term. It must not take a silent voter for a live one
+    just after its election, or it could remove a member that the quorum needs.
     """
     now, within_s = node.clock.monotonic_s(), node.timing.election_timeout_s
     responsive = {
@@ -45,9 +46,10 @@ def has_quorum(node: RaftNode) -> bool:
     if not node.leading:
         if node.elections.seconds_since_leader_contact() < node.timing.election_timeout_s:
             return True
-        return node.elections.may_find_leader() and node.configuration.is_quorum(
-            get_live_members(node)
-        )
+        if not node.elections.may_find_leader():
+            # A majority that elects no leader must not keep refusing a forced bootstrap.
+            return False
+        return node.configuration.is_quorum(get_live_members(node))
     # A newly elected leader gives every follower one election timeout to respond.
     responsive = node.replication.get_recently_active(
         node.clock.monotonic_s(), node.timing.election_timeout_s
