@@ -5,8 +5,8 @@ An order says which version of a job this machine should run. The life of an age
 1. It locks its directory and loads the stored orders (`orchestration/orders.py`).
 2. The supervisor adopts the instances that still run. It then follows the stored orders, also
    without the cluster (`orchestration/steps.py`, `plan_steps`).
-3. The reporter claims the machine (`orchestration/session.py`, `claim`), because a clone has the
-   same name and token. Only the agent with the claim reports and sends heartbeats.
+3. The reporter claims the machine (`orchestration/session.py`, `claim`), because a clone
+   has the same name and token. Only the agent with the claim reports and sends heartbeats.
 4. Once the machine's status is its own report, it stores and obeys the cluster's orders
    (`orchestration/agent_loops.py`, `_take_order`).
 5. Closing it stops no job. The next agent has the same session id, so it keeps the claim.

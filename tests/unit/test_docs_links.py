@@ -14,11 +14,13 @@ SOURCES = [
     for top in ("heroctl_core", "heroctl_cli", "tests", "scripts", "benchmarks")
     for path in sorted((ROOT / top).rglob("*.py"))
 ]
+LIBRARY = ROOT / "heroctl_core"
+LIBRARY_SOURCES = [path for path in SOURCES if path.is_relative_to(LIBRARY)]
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 FENCE = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 NAMED_PAGE = re.compile(r"\bdocs/[a-z/-]+\.md")
-NAMED_MODULE = re.compile(r"`((?:\w+/)+[a-z_]+\.py)`(?:, `(\w+)`)?")
+NAMED_MODULE = re.compile(r"`((?:\w+/)+[a-z_]+\.py)`(?:,\s+`(\w+)`)?")
 
 
 def find_anchors(page: Path) -> set[str]:
@@ -57,15 +59,22 @@ def test_pages_that_the_code_names_exist() -> None:
     assert [name for name in sorted(named) if not (ROOT / name).exists()] == []
 
 
-def test_modules_that_the_pages_name_exist() -> None:
+@pytest.mark.parametrize("files", [PAGES, LIBRARY_SOURCES], ids=["pages", "library"])
+def test_named_modules_exist(files: list[Path]) -> None:
     """A name in backticks that directly follows a module's path must occur in that module."""
-    named = {found for page in PAGES for found in NAMED_MODULE.findall(page.read_text("utf-8"))}
-    assert len(named) > 30
+    named = {
+        (file, module, name)
+        for file in files
+        for module, name in NAMED_MODULE.findall(file.read_text("utf-8"))
+    }
+    assert len({(module, name) for _, module, name in named}) > 30
     missing = []
-    for module, name in sorted(named):
-        paths = [path for top in (ROOT, ROOT / "heroctl_core") if (path := top / module).exists()]
+    for file, module, name in sorted(named):
+        packages = [parent for parent in file.parents if parent.is_relative_to(LIBRARY)]
+        candidates = [top / module for top in (ROOT, LIBRARY, *packages)]
+        paths = [path for path in candidates if path.exists()]
         if not paths or not re.search(rf"\b{name}\b", paths[0].read_text("utf-8")):
-            missing.append((module, name))
+            missing.append((file.relative_to(ROOT), module, name))
     assert missing == []
 
 

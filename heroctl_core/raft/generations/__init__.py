@@ -31,7 +31,7 @@ Among stored backups (`backup`):
 
 In the replicated state (`catalogue`):
 
-- `catalogue/leadership.py` holds back background backups until the generation is confirmed.
+- `catalogue/leadership.py` delays backups until the generation is confirmed.
 - `catalogue/collisions.py` and `catalogue/missed_writes.py` record
   the conflicts that `backup` has found, and say when they end.
 """
