@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from heroctl_core.backup.naming.names import build_archive_name, parse_archive_name
 from heroctl_core.backup.naming.ownership import Owner
-from heroctl_core.backup.pruning.retention import plan_retention
+from heroctl_core.backup.pruning.retention import RetentionFacts, plan_retention
 from heroctl_core.base.clock import CLOCK_SKEW_MS, DAY_MS
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.model import Keep
@@ -48,9 +48,9 @@ def situations(draw: st.DrawFn) -> tuple[set[str], dict[str, Any]]:
             draw(st.builds(Keep, period, period, period, period)),
         ),
         "now_ms": START_MS + draw(st.integers(-5, 100)) * HALF_DAY_MS,
-        "owner": Owner("c1", OURS),
-        "verified": verified,
-        "last_run": draw(st.sampled_from([None, run])),
+        "facts": RetentionFacts(
+            Owner("c1", OURS), verified=verified, last_run=draw(st.sampled_from([None, run]))
+        ),
     }
     return names, known
 
@@ -68,7 +68,7 @@ def test_protected_archives_are_never_deleted(situation: tuple[set[str], dict[st
         if (found.cluster, found.cluster_id) == ("c1", OURS[:12])
     }
     past = {name for name in ours if facts[name].created_ms <= limit_ms}
-    good = past & known["verified"]
+    good = past & known["facts"].verified
     assert gone <= past
     for name in gone:
         assert facts[name].created_ms <= known["now_ms"] - known["policy"].retention_days * DAY_MS
@@ -92,10 +92,9 @@ def test_nothing_is_deleted_automatically_after_clock_went_back(
     newest = build_archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
     names, policy = history | {newest}, RetentionPolicy(retention_days, 1)
+    facts = RetentionFacts(Owner("c1", OURS), verified=names, last_run=run)
     for now_ms in (behind_ms, START_MS):
-        plan = plan_retention(
-            names, policy, now_ms, owner=Owner("c1", OURS), verified=names, last_run=run
-        )
+        plan = plan_retention(names, policy, now_ms, facts)
         assert plan.doubt or not plan.deletes
 
 

@@ -14,7 +14,7 @@ from heroctl_core.backup.naming.names import (
     parse_segment_name,
 )
 from heroctl_core.backup.naming.ownership import Owner
-from heroctl_core.backup.pruning.retention import plan_retention
+from heroctl_core.backup.pruning.retention import RetentionFacts, plan_retention
 from heroctl_core.backup.pruning.segment_retention import plan_segment_deletion
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
@@ -65,9 +65,8 @@ def test_recovery_window_stays_restorable(
             continue
         verified.add(name)
         run = Run(now_ms, now_ms, "n1", "m1", state=RunState.DONE, archive=name)
-        plan = plan_retention(
-            snapshots, policy, now_ms, owner=Owner("shop", OURS), verified=verified, last_run=run
-        )
+        facts = RetentionFacts(Owner("shop", OURS), verified=verified, last_run=run)
+        plan = plan_retention(snapshots, policy, now_ms, facts)
         since_ms = now_ms - policy.changes_days * DAY_MS
         if not plan.doubt:  # Otherwise, an operator must confirm.
             snapshots -= {*plan.deletes}

@@ -51,7 +51,13 @@ from ..naming.names import SKIP_MARKER_PREFIX, VERSION_SEPARATOR, segment_listin
 from ..naming.ownership import Owner, TimelineCheck
 from ..storage.base import BackupStorage
 from .policy_age import advance_policy_age
-from .retention import RetentionPlan, is_keeping_pre_restore_segments, plan_retention, plan_versions
+from .retention import (
+    RetentionFacts,
+    RetentionPlan,
+    is_keeping_pre_restore_segments,
+    plan_retention,
+    plan_versions,
+)
 from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
 
 if TYPE_CHECKING:
@@ -143,9 +149,8 @@ class Retention:
         self._expired_segments = deque[str]()  # Segments that are waiting to be deleted.
         self._pruned_archive: str | None = None  # The newest archive at the last pass.
         self._aged_archive: str | None = None  # The last archive that advanced the policy's age.
-        self._records_fingerprint: int | None = (
-            None  # The fingerprint of the backup records at the last pass.
-        )
+        # The fingerprint of the backup records at the last pass.
+        self._records_fingerprint: int | None = None
 
     @property
     def name(self) -> str:
@@ -161,11 +166,11 @@ class Retention:
         """
         if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
             return
-        if self._expired_segments and (
-            warning := self._delete_segment_batch(self._expired_segments).warning
-        ):
-            self._expired_segments.clear()
-            self.record_result(Pruned(self._replicator.clock_ms(), 0, warning))
+        if self._expired_segments:
+            warning = self._delete_segment_batch(self._expired_segments).warning
+            if warning:
+                self._expired_segments.clear()
+                self.record_result(Pruned(self._replicator.clock_ms(), 0, warning))
         if self._recheck_ms is not None and self._replicator.clock_ms() >= self._recheck_ms:
             self._pruned_archive = self._records_fingerprint = self._recheck_ms = None
         records = self._replicator.machine.fingerprint(BACKUPS)
@@ -232,13 +237,13 @@ class Retention:
         timelines = replace(timelines, other_history=other or timelines.other_history)
         sizes = {listed.name: listed.size_bytes for listed in self.storage.list()}
         undamaged = {name: size for name, size in sizes.items() if name not in timelines.damaged}
+        # The recovery window may have more snapshots than the cluster keeps records. Without the
+        # older ones, no snapshot would be a verified base, and change segments would never expire.
         evicted = infer_evicted_records(
             self.name, undamaged, self._backups.archives(), self._backups.runs()
         )
-        plan = plan_retention(
-            [*sizes, *lost],
-            self._policy,
-            self._read_conservative_time_ms(),
+        now_ms = self._read_conservative_time_ms()
+        facts = RetentionFacts(
             owner=self.owner,
             verified=self._find_verified_archives(evicted),
             last_run=self._read_last_run(),
@@ -251,6 +256,7 @@ class Retention:
             policy_age_ms=self._compute_policy_age().age_ms,
             unreadable_records=self._find_unreadable_records(),  # Last: the lists above fill it.
         )
+        plan = plan_retention([*sizes, *lost], self._policy, now_ms, facts)
         # A blocked plan shows no deletions, so confirming it must not release any.
         return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
 
@@ -334,11 +340,7 @@ class Retention:
         since_ms = self._read_conservative_time_ms() - self._policy.changes_days * DAY_MS
         first = segment_listing_marker(self.owner.cluster_id)
         listed = self._changes.list_versions() if are_former else self._changes.list(first)
-        hold = None if plan.ends_hold else self._read_retention_hold()
-        if hold is not None and not is_keeping_pre_restore_segments(
-            hold, self._read_conservative_time_ms()
-        ):
-            hold = None
+        hold = None if plan.ends_hold else self._read_hold_on_segments()
         try:
             markers = () if are_former else self._changes.list(SKIP_MARKER_PREFIX)
             segment_plan = plan_segment_deletion(
@@ -354,9 +356,15 @@ class Retention:
             if is_continuous:
                 raise
             return plan  # Without continuous backup, the credentials need not allow this listing.
-        return (
-            replace(plan, segments=segment_plan) if is_continuous or segment_plan.deletes else plan
-        )
+        if is_continuous or segment_plan.deletes:
+            return replace(plan, segments=segment_plan)
+        return plan
+
+    def _read_hold_on_segments(self) -> RetentionHold | None:
+        hold = self._read_retention_hold()
+        if hold is None or is_keeping_pre_restore_segments(hold, self._read_conservative_time_ms()):
+            return hold
+        return None
 
     def delete(
         self,
@@ -377,12 +385,11 @@ class Retention:
         for name in names:
             try:
                 replacement = instead.get(name)
-                reason = (
-                    find_verification_error(self.storage, replacement, self._keys)
-                    if replacement
-                    else None
-                )
-                reason = reason or self._delete_snapshot(name, recorder, now_ms)
+                reason = None
+                if replacement:
+                    reason = find_verification_error(self.storage, replacement, self._keys)
+                if not reason:
+                    reason = self._delete_snapshot(name, recorder, now_ms)
             except StorageDenied as error:
                 problem = f"cannot be deleted with these credentials: {error}"
                 remaining = format_count(len(names) - len(deleted), "old backup")
@@ -434,6 +441,7 @@ class Retention:
                 return Pruned(now_ms, 0)  # The bucket's lifecycle rules delete instead.
             return Pruned(now_ms, 0, f"nothing is deleted: {error}")
         if plan._awaits_policy_age and self._compute_policy_age().follows_pause:
+            # This wait ends by itself and needs no decision, so an alert would only be noise.
             log.info("retention at %s waits after a pause in the backups", self.name)
             return Pruned(now_ms, 0)
         if plan.blocked or plan.doubt:
@@ -482,6 +490,7 @@ class Retention:
         if (head.locked_until_ms or 0) > now_ms:
             return f"locked until {rfc3339(head.locked_until_ms or 0)}"
         if head.version and self.storage.can_read_locks(name) is False:
+            # A locked object would look unlocked, and be hidden behind a delete marker.
             permissions = "s3:GetObjectRetention and s3:GetObjectLegalHold"  # Only S3 has versions.
             raise StorageDenied(f"{self.name}: checking for object locks requires {permissions}")
         self.storage.delete(name)

@@ -3,11 +3,14 @@
 Age alone never decides, because of these known failure modes: every backup is old after weeks of
 failed runs, a clock is off by a year, the policy is mistyped or empty, another cluster shares the
 bucket, or the newest name is not the newest state.
+
+`plan_retention` has three steps. `find_kept` applies the rules that keep a snapshot, and all others
+have expired. `find_veto` looks for a reason to distrust that result. `build_plan` combines the two.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import chain
@@ -93,117 +96,231 @@ _SINGLE_TIMELINE: Final = TimelineCheck()
 
 
 @dataclass(frozen=True, slots=True)
+class RetentionFacts:
+    """What the cluster knows about the backups at one destination, apart from their names.
+
+    Attributes:
+        owner: The cluster whose snapshots may be deleted.
+        verified: The snapshots whose copies were confirmed.
+        last_run: The cluster's newest backup run.
+        tests: The cluster's restore tests, newest first.
+        readable: The destinations that restore tests can read.
+        stored_elsewhere: The snapshots that a failed restore test does not protect here.
+        hold: The hold that protects the backups from before a restore.
+        timelines: The result of the check for other histories at the destinations.
+        unreadable_records: The backup records that this node cannot decode.
+        other_nodes: The snapshots in each other node's directory, if this is a node's directory.
+        policy_age_ms: How long the policy has applied to regular backups.
+    """
+
+    owner: Owner
+    verified: Collection[str]
+    last_run: Run | None
+    tests: Sequence[RestoreTest] = ()
+    readable: Collection[str] = ()
+    stored_elsewhere: Container[str] = ()
+    hold: RetentionHold | None = None
+    timelines: TimelineCheck = _SINGLE_TIMELINE
+    unreadable_records: Collection[str] = ()
+    other_nodes: Sequence[Sequence[str]] = ()
+    policy_age_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class _OwnSnapshot:
     """A snapshot of this cluster."""
 
     name: str
-    facts: ArchiveName
+    parsed: ArchiveName
     verified: bool
 
     @property
     def time(self) -> tuple[int, int, int, str]:
         """The chronological sort key. The name only breaks ties."""
-        return self.facts.created_ms, self.facts.generation, self.facts.revision, self.name
+        return self.parsed.created_ms, self.parsed.generation, self.parsed.revision, self.name
+
+
+@dataclass(frozen=True, slots=True)
+class _SnapshotLists:
+    """The cluster's snapshots at one destination, as the rules need them. Each is newest first.
+
+    Attributes:
+        own: All of them. Each gets a decision.
+        past: `own` without those that are dated in the future. A wrong clock made those, and they
+            would otherwise count as the newest until their date has passed.
+        history: `own` without the abandoned and the damaged ones. A rehearsal's snapshot must not
+            take the place of production's, and junk with a future name must not stop retention.
+            The future dates remain, because they show `find_veto` that a clock is wrong.
+        past_history: Those in both `past` and `history`. Only they fill the places of the policy,
+            or serve as the base for point-in-time recovery.
+        other_nodes: Those in each other node's directory. A directory has only the snapshots that
+            its node took as the leader, so a former leader's look like those after a long pause.
+    """
+
+    own: list[_OwnSnapshot]
+    past: list[_OwnSnapshot]
+    history: list[_OwnSnapshot]
+    past_history: list[_OwnSnapshot]
+    other_nodes: list[list[_OwnSnapshot]]
+
+
+@dataclass(frozen=True, slots=True)
+class _KeptSnapshots:
+    """The snapshots that some rule keeps.
+
+    Attributes:
+        reasons: The reason for keeping each one, by name.
+        held: Those that only the hold after a restore keeps.
+        base: The snapshot from which point-in-time recovery starts, or None if none is old enough.
+    """
+
+    reasons: Mapping[str, str]
+    held: tuple[str, ...]
+    base: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Veto:
+    """A reason not to delete expired snapshots or change segments.
+
+    Attributes:
+        reason: The explanation for the operator.
+        is_overridable: Whether an operator may confirm the deletions anyway.
+        ends_with_policy_age: Whether it ends once the policy has applied for one retention period.
+    """
+
+    reason: str
+    is_overridable: bool = False
+    ends_with_policy_age: bool = False
 
 
 def plan_retention(
-    names: Iterable[str],
-    policy: RetentionPolicy,
-    now_ms: int,
-    *,
-    owner: Owner,
-    verified: Collection[str],
-    last_run: Run | None,
-    tests: Iterable[RestoreTest] = (),
-    readable: Collection[str] = (),
-    stored_elsewhere: Container[str] = (),
-    hold: RetentionHold | None = None,
-    timelines: TimelineCheck = _SINGLE_TIMELINE,
-    unreadable_records: Collection[str] = (),
-    other_nodes: Iterable[Iterable[str]] = (),
-    policy_age_ms: int = 0,
+    names: Iterable[str], policy: RetentionPolicy, now_ms: int, facts: RetentionFacts
 ) -> RetentionPlan:
     """Decide for each object at one destination whether to delete it.
 
-    `verified` names the archives whose copies were confirmed. `last_run` is the cluster's newest
-    run, and `tests` are its restore tests, newest first. `now_ms` must not be ahead of real time,
-    even if one machine's clock is. `hold` protects the backups from before a restore.
-
-    `readable` are the destinations that restore tests can read. A failed test does not protect the
-    archives that are `stored_elsewhere`. Nothing is deleted while `timelines` may conflict, because
-    it is unknown which one is production. Nor is anything deleted while there are
-    `unreadable_records`: one may be a failed run or restore test.
-
-    Abandoned and damaged snapshots expire under the same policy, but never take the place of one in
-    the cluster's own history.
-
-    A node's directory has only the snapshots that it took as the leader, so the safeguards also
-    consider those in the directories of the `other_nodes`. Most snapshots may be deleted at once
-    only if `policy_age_ms` has reached one retention period.
+    `now_ms` must not be ahead of real time, even if one machine's clock is.
     """
     names = list(names)
-    own = _list_own_snapshots(names, owner, verified)
-    others = [_keep_foreign_object(name) for name in names if not owner.owns(name)]
-    present = [archive for archive in own if not is_future_dated(archive.facts.created_ms, now_ms)]
-    kept = {archive.name: "dated in the future" for archive in own[: len(own) - len(present)]}
-    uncounted = timelines.abandoned | timelines.damaged.difference(verified)
-    history = [archive for archive in own if archive.name not in uncounted]
-    present_history = [archive for archive in present if archive.name not in uncounted]
-    kept |= {
-        name: reason
-        for name, reason in _find_snapshots_kept_by_policy(present, policy, now_ms).items()
-        if name in uncounted
+    snapshots = _group_snapshots(names, now_ms, facts)
+    foreign_names = [name for name in names if not facts.owner.owns(name)]
+    kept = find_kept(snapshots, policy, now_ms, facts)
+    veto = find_veto(snapshots, kept, policy, now_ms, facts)
+    return build_plan(snapshots, foreign_names, kept, veto, policy)
+
+
+def find_kept(
+    snapshots: _SnapshotLists, policy: RetentionPolicy, now_ms: int, facts: RetentionFacts
+) -> _KeptSnapshots:
+    """Apply every rule that keeps a snapshot. The first rule that keeps one gives the reason."""
+    reasons = {
+        archive.name: "dated in the future"
+        for archive in snapshots.own
+        if is_future_dated(archive.parsed.created_ms, now_ms)
     }
-    kept |= _find_snapshots_kept_by_policy(present_history, policy, now_ms)
-    needed_here = [archive for archive in own if archive.name not in stored_elsewhere]
-    suspect = _find_snapshots_protected_by_failed_tests(needed_here, find_failures(tests, readable))
-    kept = suspect | kept
-    base = _choose_base_snapshot_for_replay(
-        present_history, suspect, now_ms - policy.changes_days * DAY_MS
-    )
-    if base and policy.changes_days:
-        kept.setdefault(
-            base, f"base snapshot for {format_count(policy.changes_days, 'day')} of changes"
-        )
-    protected = (
-        *_find_snapshots_protected_after_restore(present, hold, now_ms),
-        *_find_snapshots_protected_after_restore(present_history, hold, now_ms),
-    )
-    held = {name: reason for name, reason in protected if name not in kept}
-    kept |= held
-    age = f"older than {format_count(policy.days, 'day')}"
-    verdicts = [RetentionDecision(a.name, a.name not in kept, kept.get(a.name, age)) for a in own]
-    expired = [archive for archive in own if archive.name not in kept]
-    shares = [_list_own_snapshots(share, owner, verified) for share in other_nodes]
-    cluster_history = [*history, *chain.from_iterable(shares)]
-    blocker = _find_deletion_blocker(cluster_history, now_ms, verified, last_run)
+    reasons |= _find_snapshots_kept_by_policy(snapshots.past_history, policy, now_ms)
+
+    # Abandoned and damaged snapshots expire under the same policy. They get a separate pass, so
+    # that they never displace a snapshot of the cluster's own history.
+    history_names = {archive.name for archive in snapshots.history}
+    for name, reason in _find_snapshots_kept_by_policy(snapshots.past, policy, now_ms).items():
+        if name not in history_names:
+            reasons[name] = reason
+
+    only_here = [archive for archive in snapshots.own if archive.name not in facts.stored_elsewhere]
+    failures = find_failures(facts.tests, facts.readable)
+    kept_by_tests = _find_snapshots_protected_by_failed_tests(only_here, failures)
+    for name, reason in kept_by_tests.items():
+        reasons.setdefault(name, reason)
+
+    window_start_ms = now_ms - policy.changes_days * DAY_MS
+    base = _choose_base_snapshot_for_replay(snapshots.past_history, kept_by_tests, window_start_ms)
+    if base is not None and policy.changes_days:
+        window = format_count(policy.changes_days, "day")
+        reasons.setdefault(base, f"base snapshot for {window} of changes")
+
+    # The hold comes last, so that `held` has only what would be deleted without it. Its policy
+    # needs two passes for the same reason as the current one.
+    held: dict[str, str] = {}
+    for candidates in (snapshots.past, snapshots.past_history):
+        for name, reason in _find_snapshots_protected_after_restore(candidates, facts.hold, now_ms):
+            if name not in reasons:
+                held[name] = reason
+    return _KeptSnapshots(reasons | held, tuple(held), base)
+
+
+def find_veto(
+    snapshots: _SnapshotLists,
+    kept: _KeptSnapshots,
+    policy: RetentionPolicy,
+    now_ms: int,
+    facts: RetentionFacts,
+) -> _Veto | None:
+    """Return the first reason not to delete what has expired, or None.
+
+    The reasons that an operator cannot override come first.
+    """
+    # Such a record may be a failed run or restore test, which protects older backups.
+    if facts.unreadable_records:
+        return _Veto(f"this node cannot decode backup record {min(facts.unreadable_records)}")
+
+    # While timelines may conflict, it is unknown which one is production.
+    timelines = facts.timelines
+    if timelines.other_history:
+        return _Veto(timelines.other_history)
     if timelines.outage is not None:
-        blocker = f"the timelines could not be checked for a conflict: {timelines.outage}"
-    blocker = timelines.other_history or blocker
-    if unreadable_records:
-        blocker = f"this node cannot decode backup record {min(unreadable_records)}"
-    concern = None if blocker else _describe_misordered_snapshot_dates(cluster_history)
-    checks_share = not (blocker or concern) and policy_age_ms < policy.days * DAY_MS
-    if checks_share:
-        concern = _describe_excessive_deletion(len(expired), len(present), shares, policy, now_ms)
-    no_base_reason = blocker or concern
-    if base is None and not no_base_reason:
-        no_base_reason = (
-            f"no verified backup is older than {format_count(policy.changes_days, 'day')}"
-        )
-    blocked, doubt = (blocker, concern) if expired else (None, None)
-    if blocked:
-        verdicts = [replace(verdict, delete=False) for verdict in verdicts]
-    base = None if no_base_reason else base
-    return RetentionPlan(
-        (*verdicts, *others),
-        blocked,
-        doubt,
-        base=base,
-        no_base_reason=no_base_reason,
-        held=tuple(held),
-        _awaits_policy_age=checks_share and doubt is not None,
-    )
+        return _Veto(f"the timelines could not be checked for a conflict: {timelines.outage}")
+
+    cluster_history = [*snapshots.history, *chain.from_iterable(snapshots.other_nodes)]
+    if reason := _describe_missing_recent_backup(cluster_history, now_ms, facts):
+        return _Veto(reason)
+    if reason := _describe_misordered_snapshot_dates(cluster_history):
+        return _Veto(reason, is_overridable=True)
+
+    # The last veto must end by itself, or after a long stop retention would wait forever.
+    if facts.policy_age_ms >= policy.days * DAY_MS:
+        return None
+    if reason := _describe_excessive_deletion(snapshots, kept, policy, now_ms):
+        return _Veto(reason, is_overridable=True, ends_with_policy_age=True)
+    return None
+
+
+def build_plan(
+    snapshots: _SnapshotLists,
+    foreign_names: Iterable[str],
+    kept: _KeptSnapshots,
+    veto: _Veto | None,
+    policy: RetentionPolicy,
+) -> RetentionPlan:
+    """Turn the kept snapshots and the veto into a decision for each object.
+
+    Under an overridable veto, the plan still lists the deletions, for an operator to confirm.
+    """
+    may_delete = veto is None or veto.is_overridable
+    expiry_reason = f"older than {format_count(policy.days, 'day')}"
+    decisions = []
+    for archive in snapshots.own:
+        if archive.name in kept.reasons:
+            decisions.append(RetentionDecision(archive.name, False, kept.reasons[archive.name]))
+        else:
+            decisions.append(RetentionDecision(archive.name, may_delete, expiry_reason))
+    decisions += map(_keep_foreign_object, foreign_names)
+    plan = RetentionPlan(tuple(decisions), held=kept.held)
+
+    if veto is None:
+        if kept.base is not None:
+            return replace(plan, base=kept.base)
+        window = format_count(policy.changes_days, "day")
+        return replace(plan, no_base_reason=f"no verified backup is older than {window}")
+
+    # Every veto keeps all change segments, because a plan without a base deletes none. It is
+    # reported as `blocked` or `doubt` only if it also concerns a snapshot.
+    plan = replace(plan, no_base_reason=veto.reason)
+    if _count_expired(snapshots, kept) == 0:
+        return plan
+    if veto.is_overridable:
+        return replace(plan, doubt=veto.reason, _awaits_policy_age=veto.ends_with_policy_age)
+    return replace(plan, blocked=veto.reason)
 
 
 def is_keeping_pre_restore_segments(hold: RetentionHold, now_ms: int) -> bool:
@@ -232,25 +349,50 @@ def plan_versions(
     """Derive the deletion plan for former object versions.
 
     `plan` treated the `versions` as current objects. `present` are the objects that a listing
-    shows.
+    shows. A version that has not expired is deleted only in favor of a copy under another key.
+    Anyone who can write to the bucket can choose that copy's name, and the version may be all that
+    is left, so the copy is named in `instead`, to be verified first.
     """
-    with_new_key = {
-        parsed.content_id: name for name in present if (parsed := parse_archive_name(name))
-    }
+    present_by_content = {}
+    for name in present:
+        parsed = parse_archive_name(name)
+        if parsed is not None:
+            present_by_content[parsed.content_id] = name
 
     def decide_version(verdict: RetentionDecision) -> RetentionDecision:
         if strip_version(verdict.name) in present:  # The current object may be a forgery.
             return replace(verdict, delete=False, reason="former version of an existing snapshot")
         archive = parse_archive_name(verdict.name)
-        is_young = not (plan.blocked or verdict.delete)
-        if is_young and archive and archive.content_id in with_new_key:
-            reason, instead = "a copy under another key exists", with_new_key[archive.content_id]
-            return replace(verdict, delete=True, reason=reason, instead=instead)
-        return verdict
+        if plan.blocked or verdict.delete or archive is None:
+            return verdict
+        copy = present_by_content.get(archive.content_id)
+        if copy is None:
+            return verdict
+        return replace(verdict, delete=True, reason="a copy under another key exists", instead=copy)
 
-    return replace(
-        plan, verdicts=tuple(decide_version(v) for v in plan.verdicts if v.name in versions)
+    verdicts = [decide_version(verdict) for verdict in plan.verdicts if verdict.name in versions]
+    return replace(plan, verdicts=tuple(verdicts))
+
+
+def _group_snapshots(names: Iterable[str], now_ms: int, facts: RetentionFacts) -> _SnapshotLists:
+    own = _list_own_snapshots(names, facts.owner, facts.verified)
+    past = [archive for archive in own if not is_future_dated(archive.parsed.created_ms, now_ms)]
+    damaged = facts.timelines.damaged.difference(facts.verified)
+    outside_history = facts.timelines.abandoned | damaged
+    return _SnapshotLists(
+        own=own,
+        past=past,
+        history=[archive for archive in own if archive.name not in outside_history],
+        past_history=[archive for archive in past if archive.name not in outside_history],
+        other_nodes=[
+            _list_own_snapshots(directory, facts.owner, facts.verified)
+            for directory in facts.other_nodes
+        ],
     )
+
+
+def _count_expired(snapshots: _SnapshotLists, kept: _KeptSnapshots) -> int:
+    return sum(archive.name not in kept.reasons for archive in snapshots.own)
 
 
 def _list_own_snapshots(
@@ -281,14 +423,15 @@ def _find_snapshots_kept_by_policy(
     verified = [archive for archive in snapshots if archive.verified]
     if verified:
         # A wrong clock may have given the newest state an old date.
-        for archive in (verified[0], max(verified, key=lambda a: a.facts.state)):
+        for archive in (verified[0], max(verified, key=lambda a: a.parsed.state)):
             kept[archive.name] = "the newest verified backup"
     days = format_count(policy.days, "day")
     for archive in snapshots:
-        if archive.facts.created_ms > now_ms - policy.days * DAY_MS:
+        if archive.parsed.created_ms > now_ms - policy.days * DAY_MS:
             kept.setdefault(archive.name, f"not older than {days}")
-    least = sorted(snapshots, key=lambda a: a.verified, reverse=True)[: policy.keep_at_least]
-    for archive in least:
+    unverified = [archive for archive in snapshots if not archive.verified]
+    verified_first = verified + unverified
+    for archive in verified_first[: policy.keep_at_least]:
         kept.setdefault(archive.name, f"kept by keep_at_least: {policy.keep_at_least}")
     for name, reason in _select_last_snapshot_per_period(snapshots, policy.keep):
         kept.setdefault(name, reason)
@@ -300,11 +443,13 @@ def _find_snapshots_protected_after_restore(
 ) -> Iterator[tuple[str, str]]:
     """Yield each snapshot from before a restore that must be kept, with the reason.
 
-    `hold` has the retention policy that applied before the restore, if one was stored.
+    `hold` has the retention policy that applied before the restore, if one was stored. A
+    server.yaml that is written after a disaster rarely repeats that policy, and the default one
+    would delete the lost cluster's monthly and yearly snapshots.
     """
     if hold is None:
         return
-    older = [archive for archive in snapshots if hold.covers(*archive.facts.state)]
+    older = [archive for archive in snapshots if hold.covers(*archive.parsed.state)]
     if hold.policy is None:
         for archive in older:
             yield archive.name, "from before the restore, and no policy was stored with it"
@@ -312,7 +457,7 @@ def _find_snapshots_protected_after_restore(
     kept = _find_snapshots_kept_by_policy(snapshots, hold.policy, now_ms)
     # A restore drops the records of verified copies, so the base is chosen by date alone.
     since_ms = now_ms - hold.policy.changes_days * DAY_MS
-    base = next((a for a in snapshots if a.facts.created_ms <= since_ms), None)
+    base = next((a for a in snapshots if a.parsed.created_ms <= since_ms), None)
     if base is not None and hold.policy.changes_days:
         kept.setdefault(base.name, "base snapshot for point-in-time recovery")
     for archive in older:
@@ -325,12 +470,14 @@ def _choose_base_snapshot_for_replay(
 ) -> str | None:
     """Return the snapshot from which point-in-time recovery replays change segments.
 
-    This is the newest verified snapshot before `since_ms`. If that snapshot is in `suspect_names`,
-    because a restore test failed, the oldest suspect snapshot is returned instead.
+    This is the newest verified snapshot before `since_ms`. With a later one, the segments that
+    lead up to the start of the recovery window would be deleted, and its first days could not be
+    restored. If that snapshot is in `suspect_names`, because a restore test failed, the oldest
+    suspect snapshot is returned instead.
     """
-    base = next((a for a in snapshots if a.verified and a.facts.created_ms <= since_ms), None)
+    base = next((a for a in snapshots if a.verified and a.parsed.created_ms <= since_ms), None)
     if base is not None and base.name in suspect_names:
-        base = min((a for a in snapshots if a.name in suspect_names), key=lambda a: a.facts.state)
+        base = min((a for a in snapshots if a.name in suspect_names), key=lambda a: a.parsed.state)
     return None if base is None else base.name
 
 
@@ -339,20 +486,24 @@ def _find_snapshots_protected_by_failed_tests(
 ) -> dict[str, str]:
     """Return the snapshots that must be kept because a restore test failed.
 
-    The last snapshot that passed a test is kept, and so are all later snapshots. If no test ever
-    passed, every snapshot is kept.
+    It is then unknown whether the newer snapshots can be restored, so the last one that passed a
+    test must not expire. It is kept, and so are all later snapshots. If no test ever passed, every
+    snapshot is kept.
     """
-    reason = "a restore test failed: kept until a restore test passes"
-    passes = (failure.last_pass for failure in failures)
-    proven = [parse_archive_name(test.archive or "") if test else None for test in passes]
-    return {
-        archive.name: reason
-        for archive in snapshots
-        for good in proven
-        if good is None
-        or archive.facts.created_ms >= good.created_ms
-        or archive.facts.state >= good.state
-    }
+    kept = {}
+    for failure in failures:
+        last_good = None
+        if failure.last_pass is not None:
+            last_good = parse_archive_name(failure.last_pass.archive or "")
+        for archive in snapshots:
+            if last_good is None or _is_same_or_later(archive.parsed, last_good):
+                kept[archive.name] = "a restore test failed: kept until a restore test passes"
+    return kept
+
+
+def _is_same_or_later(snapshot: ArchiveName, other: ArchiveName) -> bool:
+    """Compare by date and by state, because a slow clock gives a later state an earlier date."""
+    return snapshot.created_ms >= other.created_ms or snapshot.state >= other.state
 
 
 _PERIODS: Final[tuple[tuple[str, str], ...]] = (
@@ -376,28 +527,33 @@ def _select_last_snapshot_per_period(
             continue
         last: dict[str, _OwnSnapshot] = {}
         for archive in snapshots:
-            created = datetime.fromtimestamp(archive.facts.created_ms / 1000, tz=UTC)
+            created = datetime.fromtimestamp(archive.parsed.created_ms / 1000, tz=UTC)
             period = created.strftime(date_format)
-            if period not in last or archive.verified > last[period].verified:
+            if period not in last or (archive.verified and not last[period].verified):
                 last[period] = archive
         for period in list(last)[:count]:
             yield last[period].name, f"{rule}: the last backup of {period}"
 
 
-def _find_deletion_blocker(
-    snapshots: list[_OwnSnapshot], now_ms: int, verified: Collection[str], last_run: Run | None
+def _describe_missing_recent_backup(
+    snapshots: list[_OwnSnapshot], now_ms: int, facts: RetentionFacts
 ) -> str | None:
-    """Return why nothing may be deleted now, regardless of age, or None."""
+    """Return why no backup is known to be both recent and good, or None if one is.
+
+    Old backups may go only once a new one has replaced them. Otherwise weeks of failed runs would
+    let the last good ones expire. While a clock is wrong, the age of every backup is unknown.
+    """
+    last_run = facts.last_run
     if not snapshots:
         return "there is no backup"
-    newest_ms = max(snapshots, key=lambda archive: archive.facts.state).facts.created_ms
+    newest_ms = max(snapshots, key=lambda archive: archive.parsed.state).parsed.created_ms
     if is_future_dated(newest_ms, now_ms):
         return f"a clock is wrong: the newest backup is dated {rfc3339(newest_ms)}"
     if last_run is not None and is_future_dated(last_run.started_ms, now_ms):
         return f"a clock is wrong: the last run began at {rfc3339(last_run.started_ms)}"
     if not any(archive.verified for archive in snapshots):
         return "no backup has been verified at this destination yet"
-    if last_run is not None and last_run.archive not in verified:
+    if last_run is not None and last_run.archive not in facts.verified:
         began = rfc3339(last_run.started_ms)
         return f"this destination has no verified backup from the last run, which began at {began}"
     return None
@@ -406,36 +562,43 @@ def _find_deletion_blocker(
 def _describe_misordered_snapshot_dates(snapshots: list[_OwnSnapshot]) -> str | None:
     """Return a warning if snapshots of older states have later dates, or else None.
 
-    Such dates mean that a clock was wrong, so an operator must confirm deletions. The warning ends
-    once the newer snapshots outnumber the misdated ones.
+    Such dates mean that a clock was wrong, so an operator must confirm deletions. No other check
+    notices a clock that went back, because the backup that it has just dated looks right. The
+    warning ends once the newer snapshots outnumber the misdated ones.
     """
-    by_state = sorted(snapshots, key=lambda a: (a.facts.state, a.facts.created_ms))
-    newest_ms = by_state[-1].facts.created_ms
-    later = [at for at, a in enumerate(by_state) if a.facts.created_ms > newest_ms + CLOCK_SKEW_MS]
-    if not later or len(by_state) - 1 - later[-1] > len(later):
+    by_state = sorted(snapshots, key=lambda a: (a.parsed.state, a.parsed.created_ms))
+    newest_ms = by_state[-1].parsed.created_ms
+    misdated_positions = [
+        position
+        for position, archive in enumerate(by_state)
+        if archive.parsed.created_ms > newest_ms + CLOCK_SKEW_MS
+    ]
+    if not misdated_positions:
+        return None
+    misdated_count = len(misdated_positions)
+    newer_count = len(by_state) - 1 - misdated_positions[-1]
+    if newer_count > misdated_count:
         return None
     return (
-        f"a clock was wrong: the newest backup is dated {rfc3339(newest_ms)}, and {len(later)} "
+        f"a clock was wrong: the newest backup is dated {rfc3339(newest_ms)}, and {misdated_count} "
         "older backups have later dates"
     )
 
 
 def _describe_excessive_deletion(
-    expired: int,
-    total: int,
-    other_nodes: Iterable[list[_OwnSnapshot]],
-    policy: RetentionPolicy,
-    now_ms: int,
+    snapshots: _SnapshotLists, kept: _KeptSnapshots, policy: RetentionPolicy, now_ms: int
 ) -> str | None:
     """Return a reason to wait if most snapshots would be deleted, both here and in the cluster.
 
     The policy may be mistyped, or the leader's clock may be ahead. A long pause looks the same.
     """
+    expired = _count_expired(snapshots, kept)
+    total = len(snapshots.past)
     if expired * 2 <= total:
         return None
-    for share in other_nodes:
-        total += len(share)
-        expired += len(share) - len(_find_snapshots_kept_by_policy(share, policy, now_ms))
+    for directory in snapshots.other_nodes:
+        total += len(directory)
+        expired += len(directory) - len(_find_snapshots_kept_by_policy(directory, policy, now_ms))
     if expired * 2 <= total:
         return None
     return (

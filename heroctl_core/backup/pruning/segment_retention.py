@@ -66,27 +66,29 @@ def plan_segment_deletion(
 
     `listed` is in name order and is consumed only as far as needed. Segments stored after
     `since_ms` are always kept, because a cluster that was rolled back uploads old revisions. So are
-    the segments that `hold` covers, and those of another cluster with the same id. The
-    `skip_markers` expire by the same rules, after the segments.
+    the segments that `hold` covers, and those of another cluster with the same id: a staging
+    cluster that was seeded from production must not delete production's. The `skip_markers` expire
+    by the same rules, after the segments.
     """
     parsed_base = parse_archive_name(base)
     assert parsed_base is not None, base
-    first, last = (
-        segment_listing_marker(cluster_id),
-        segment_listing_marker(cluster_id, parsed_base.revision),
-    )
-    names = tuple(
-        entry.name
-        for entry in takewhile(lambda entry: entry.name < last, listed)
-        if entry.name > first
-        and entry.modified_ms <= since_ms
-        and (parsed := parse_segment_name(strip_version(entry.name))) is not None
-        and ownership.owns(parsed)
-        and parsed.generation <= parsed_base.generation
-        and not (hold and hold.covers(parsed.generation, parsed.revision))
-    )
+    first = segment_listing_marker(cluster_id)
+    last = segment_listing_marker(cluster_id, parsed_base.revision)
+    names = []
+    for entry in takewhile(lambda entry: entry.name < last, listed):
+        if entry.name <= first or entry.modified_ms > since_ms:
+            continue
+        segment = parse_segment_name(strip_version(entry.name))
+        if (
+            segment is not None
+            and ownership.owns(segment)
+            and segment.generation <= parsed_base.generation
+            and not (hold and hold.covers(segment.generation, segment.revision))
+        ):
+            names.append(entry.name)
     for entry in skip_markers:
-        if (marker := parse_skip_marker(entry.name)) is None or entry.modified_ms > since_ms:
+        marker = parse_skip_marker(entry.name)
+        if marker is None or entry.modified_ms > since_ms:
             continue
         timeline = parse_timeline_id(marker.timeline)
         if (
@@ -96,10 +98,10 @@ def plan_segment_deletion(
             and marker.revision < parsed_base.revision
             and not (hold and hold.covers(timeline.generation, marker.revision))
         ):
-            names += (entry.name,)
+            names.append(entry.name)
     relation = "contains their changes" if names else "covers no stored change segments"
     return SegmentPrunePlan(
-        names, f"the backup from {rfc3339(parsed_base.created_ms)} {relation}", base
+        tuple(names), f"the backup from {rfc3339(parsed_base.created_ms)} {relation}", base
     )
 
 

@@ -117,8 +117,10 @@ class SnapshotUploader:
         except Exception as error:
             self._counters.count_failure(self.name, error)
             self._is_unavailable = isinstance(error, StorageUnavailable)
-            self._possibly_stored -= {archive.name}
-            self._possibly_stored |= {archive.name} if self._is_unavailable else set()
+            if self._is_unavailable:
+                self._possibly_stored.add(archive.name)
+            else:
+                self._possibly_stored.discard(archive.name)
             copy = Copy(
                 self._choose_copy_state_after_error(error, archive),
                 started_ms,
@@ -135,7 +137,7 @@ class SnapshotUploader:
             copy = replace(copy, failing_ms=before.failing_ms or started_ms)
         record_copy(self._backups, archive.name, self.name, copy)
         if copy.state is CopyState.FAILED and not self._get_local_archive_path(archive).exists():
-            # This tells self-repair that no upload from this node will follow.
+            # This shows self-repair that no upload from this node will follow.
             lost = Copy(CopyState.MISSING, started_ms)
             record_copy(self._backups, archive.name, LOCAL_PREFIX + self._node, lost)
         return copy.state in (CopyState.OK, CopyState.FAILED)

@@ -6,7 +6,12 @@ import pytest
 
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.backup.naming.ownership import Owner
-from heroctl_core.backup.pruning.retention import RetentionPlan, plan_retention, plan_versions
+from heroctl_core.backup.pruning.retention import (
+    RetentionFacts,
+    RetentionPlan,
+    plan_retention,
+    plan_versions,
+)
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
@@ -47,7 +52,7 @@ def plan(
         "last_run": run(names[0]),
         **known,
     }
-    return plan_retention(names, policy, now_ms, **facts)  # type: ignore[arg-type]
+    return plan_retention(names, policy, now_ms, RetentionFacts(**facts))  # type: ignore[arg-type]
 
 
 def reason(found: RetentionPlan, name: str) -> str:
