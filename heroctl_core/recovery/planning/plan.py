@@ -214,14 +214,12 @@ def make_plan(
     time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
     # A forced bootstrap declares that the quorum is lost, and must work beside frozen nodes.
     frozen = [peer for peer in peers if peer.is_silent and options.force_bootstrap]
+    # A peer that could not be queried may serve this cluster too.
+    own_ids = (head.cluster_id, target_facts.cluster_id, cluster_id)
     cluster_peers = [
         peer
         for peer in peers
-        if peer not in frozen
-        and (
-            peer.problem
-            or peer.cluster_id in (head.cluster_id, target_facts.cluster_id, cluster_id)
-        )
+        if peer not in frozen and (peer.problem or peer.cluster_id in own_ids)
     ]
     # These nodes join the restored one by themselves. A node without a cluster id is empty.
     running = [p for p in peers if not p.problem and (p in cluster_peers or not p.cluster_id)]
@@ -231,16 +229,22 @@ def make_plan(
     claims = find_open_claims(stored, cluster_id, parent_lineage) if needs_confirmation else ()
     stored = replace(stored, claims=claims)
     revived = () if options.revoke_tokens else revived
+    generation = _choose_generation_number(archive, target_facts, cluster_peers, stored)
+    start_instruction, _ = get_start_stop_instructions(archive, target_facts, options)
+    newer_backup_warnings = _warn_about_newer_backup(head, stored, options)
+    latest_warning = None
+    if newer_backup_warnings and not options.newest:
+        latest_warning = newer_backup_warnings[0]
+    member_warnings = []
+    if foreign and not options.online:
+        member_warnings = _warn_about_remaining_members(target_facts)
     plan = RestorePlan(
         archive=archive,
         present=target_facts,
         options=options,
         restore_id=restore_id,
         now_ms=now_ms,
-        lineage=(
-            *parent_lineage,
-            (_choose_generation_number(archive, target_facts, cluster_peers, stored), restore_id),
-        ),
+        lineage=(*parent_lineage, (generation, restore_id)),
         cluster_id=cluster_id,
         cluster_name=target_facts.cluster_name or head.cluster_name,
         parent=parent,
@@ -257,13 +261,9 @@ def make_plan(
             *(f"{peer.address} is assumed to be down: {peer.problem}" for peer in frozen),
             *stored.warnings,
             *describe_open_claims(claims),
-            *(newer := _warn_about_newer_backup(head, stored, options)),
+            *newer_backup_warnings,
             *time_warnings,
-            *(
-                _warn_about_remaining_members(target_facts)
-                if foreign and not options.online
-                else ()
-            ),
+            *member_warnings,
         ),
         refusals=find_reasons_to_refuse_restore(archive, target_facts, cluster_peers, options),
         nodes=_describe_restore_effect_per_node(target_facts, parent, foreign=foreign),
@@ -271,12 +271,12 @@ def make_plan(
             target_facts,
             parent,
             options,
-            get_start_stop_instructions(archive, target_facts, options)[0],
+            start_instruction,
             running,
             peer_addresses,
             foreign=foreign,
         ),
-        _latest_warning=newer[0] if newer and not options.newest else None,
+        _latest_warning=latest_warning,
     )
     plan = _adapt_plan_to_online_restore(plan) if options.online else plan
     return replace(plan, next_steps=(*plan.next_steps, *list_held_job_steps(plan)))
@@ -379,7 +379,8 @@ def _choose_start_revision(
     if restored_at is not None:
         present_ms = max(present_ms, int(datetime.fromisoformat(restored_at).timestamp()) * 1000)
     known = [(head.revision, head.created_ms), (target_facts.revision, present_ms)]
-    return choose_unused_revision(now_ms, [*known, *((e.revision, e.time_ms) for e in stored.ends)])
+    known += [(end.revision, end.time_ms) for end in stored.ends]
+    return choose_unused_revision(now_ms, known)
 
 
 def _choose_restored_cluster_time(
@@ -425,7 +426,11 @@ def _choose_generation_number(
     peers: Sequence[ProbedPeer],
     stored: StoredEnds,
 ) -> int:
-    """Return a generation number above all in the archive, target, peers and destinations."""
+    """Return a generation number above all in the archive, target, peers and destinations.
+
+    Timeline selection relies on a restore exceeding every stored generation, including one that the
+    archive does not know, such as that of an earlier recovery.
+    """
     lineages = [target_facts.lineage, archive.lineage, *(peer.lineage for peer in peers)]
     numbers = [number for lineage in lineages for number, _ in lineage]
     numbers += [end.generation for end in stored.ends]

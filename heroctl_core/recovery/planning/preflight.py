@@ -76,19 +76,19 @@ def find_reasons_to_refuse_restore(
     results = [
         _refuse_checksum_mismatch(archive, options),
         _refuse_unconfirmed_cluster(archive, target_facts, options),
-    ]
-    results += [
         _refuse_excluding_absent_sections(archive, options),
         _refuse_newer_extension_rows(archive, options),
+        _refuse_mixing_rehearsal_and_real_cluster(target_facts, options),
     ]
-    results += [_refuse_mixing_rehearsal_and_real_cluster(target_facts, options)]
     start, stop = get_start_stop_instructions(archive, target_facts, options)
     if not is_finishing(archive, target_facts, options):
-        asked = [peer for peer in peers if not peer.problem]
-        results += [_refuse_while_peers_are_running(asked, target_facts, options, stop)]
-        results += [_refuse_beside_unasked_addresses(peers, stop)]
-        results += [_refuse_repeated_forced_restore(archive, target_facts, options, start)]
-        results += [_refuse_undo_after_peers_joined(target_facts, options)]
+        running = [peer for peer in peers if not peer.problem]
+        results += [
+            _refuse_while_peers_are_running(running, target_facts, options, stop),
+            _refuse_beside_unidentified_peers(peers, stop),
+            _refuse_repeated_forced_restore(archive, target_facts, options, start),
+            _refuse_undo_after_peers_joined(target_facts, options),
+        ]
     return tuple(refusal for refusal in results if refusal is not None)
 
 
@@ -196,7 +196,12 @@ def _refuse_unconfirmed_cluster(
 def _refuse_while_peers_are_running(
     peers: Sequence[ProbedPeer], target_facts: TargetFacts, options: RestoreOptions, stop: str
 ) -> RestoreRefusal | None:
-    if serving := [peer for peer in peers if peer.has_quorum]:
+    """Refuse to start a second history beside running nodes, which could leave two clusters.
+
+    A forced bootstrap declares that they have lost their quorum, so it never overrides a live one.
+    """
+    serving = [peer for peer in peers if peer.has_quorum]
+    if serving:
         hint = _build_hint_for_running_quorum(options, stop)
         if target_facts.is_empty and not options.rehearsal:
             join = (
@@ -221,19 +226,19 @@ def _refuse_while_peers_are_running(
     return None
 
 
-def _refuse_beside_unasked_addresses(
+def _refuse_beside_unidentified_peers(
     peers: Sequence[ProbedPeer], stop: str
 ) -> RestoreRefusal | None:
-    """Refuse while an address responds but cannot be asked, because it may serve this cluster."""
-    unasked = [peer for peer in peers if peer.problem]
-    if not unasked:
+    """Refuse while an address responds but cannot be queried, as it may serve this cluster."""
+    unidentified = [peer for peer in peers if peer.problem]
+    if not unidentified:
         return None
-    flags = " ".join(f"--not-ours {shell_quote(peer.address)}" for peer in unasked)
+    flags = " ".join(f"--not-ours {shell_quote(peer.address)}" for peer in unidentified)
     return RestoreRefusal(
         "; ".join(
             f"{peer.address} responds, but cannot be asked whether it serves this cluster "
             f"({peer.problem})"
-            for peer in unasked
+            for peer in unidentified
         ),
         f"if it is a node of this cluster, stop it first: {stop}; if not, add {flags}",
     )
@@ -318,14 +323,10 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
             f"{format_count(target_facts.doubtful, 'write')} may not have been acknowledged; "
             f"{'it is' if target_facts.doubtful == 1 else 'they are'} kept in the safety copy"
         )
-    related = extends_lineage(archive.lineage, target_facts.lineage) or extends_lineage(
-        target_facts.lineage, archive.lineage
-    )
-    if (
-        not target_facts.is_empty
-        and target_facts.cluster_id == archive.header.cluster_id
-        and not related
-    ):
+    is_descendant = extends_lineage(archive.lineage, target_facts.lineage)
+    is_ancestor = extends_lineage(target_facts.lineage, archive.lineage)
+    is_same_cluster = target_facts.cluster_id == archive.header.cluster_id
+    if is_same_cluster and not (target_facts.is_empty or is_descendant or is_ancestor):
         warnings.append(
             "the snapshot comes from a restore that is not in this data directory's history"
         )

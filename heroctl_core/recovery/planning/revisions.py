@@ -20,6 +20,8 @@ def choose_unused_revision(now_ms: int, known: Iterable[tuple[int, int]]) -> int
     `known` holds (revision, time) pairs of known states, each of which is assumed to have advanced
     by at most one revision per millisecond since. Times are milliseconds since 1970.
     """
-    now = max(0, now_ms - ORIGIN_MS)
-    reached = (revision + max(0, now - max(0, time_ms - ORIGIN_MS)) for revision, time_ms in known)
-    return 1 + max([now, *reached])
+    highest = max(0, now_ms - ORIGIN_MS)
+    for revision, time_ms in known:
+        age_ms = max(0, now_ms - max(time_ms, ORIGIN_MS))
+        highest = max(highest, revision + age_ms)
+    return highest + 1

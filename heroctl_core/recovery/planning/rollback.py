@@ -73,12 +73,17 @@ class Rollback:
     def choose_settings(
         self, earlier: SharedConfig | None
     ) -> tuple[SharedConfig | None, list[str]]:
-        """Return the shared configuration of the recovered cluster, and the plan's warnings."""
+        """Return the shared configuration of the recovered cluster, and the plan's warnings.
+
+        The newest one is the default, because the alert URLs and bucket credentials of the earlier
+        point may have been replaced since.
+        """
         warnings = []
         if self.newest is None or not self.newest.is_complete:
             warnings.append(f"not all later backups can be read, so {OUTDATED_SETTINGS}")
-        if self.newest is None or (newer := self.newest.shared) is None:
+        if self.newest is None or self.newest.shared is None:
             return earlier, warnings
+        newer = self.newest.shared
         changes = describe_changed_settings(earlier or SharedConfig(), newer)
         warnings += (f"after the recovered point, {change}" for change in changes)
         if self.takes_earlier_settings:
@@ -89,4 +94,6 @@ class Rollback:
                 "the cluster keeps the newest backup and alert configuration; if an intruder may "
                 "have changed it, recover with --earlier-settings before you start the node"
             )
-        return chosen, [*warnings, outcome] if changes else warnings
+        if changes:
+            warnings.append(outcome)
+        return chosen, warnings

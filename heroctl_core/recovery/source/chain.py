@@ -152,34 +152,36 @@ class _SegmentWalk:
 
     def apply_all(self, names: Mapping[str, SegmentName]) -> ReplayOutcome:
         order = sort_for_replay(names)
-        applied, missed, foreign_ends = 0, [0], set[int]()
+        lowest_starts = _list_lowest_start_revisions([names[name] for name in order])
+        applied = 0
+        highest_missed = 0  # The end of the last segment that is unreadable or follows a gap.
+        foreign_ends = set[int]()  # The ends of the segments that belong to another history.
         self.is_at_target = self.state.now.revision + 1 == self.target.before
-        for name, oldest in zip(
-            order, _list_lowest_start_revisions([names[key] for key in order]), strict=True
-        ):
+        for name, lowest_start in zip(order, lowest_starts, strict=True):
             segment = None  # Release the previous one first, because a segment can be large.
-            self.undo_log = [undo for undo in self.undo_log if undo.position.revision >= oldest]
-            parsed, now = names[name], self.state.now.revision
-            if self.is_at_target or parsed.revision <= now:
+            self.undo_log = self._list_undo_records(lowest_start)
+            parsed = names[name]
+            revision = self.state.now.revision
+            if self.is_at_target or parsed.revision <= revision:
+                # The segment is not needed, but it may show that the history has forked.
                 if self._list_undo_records(parsed.after) and (segment := self.load(name)):
                     self._refuse_forked_history(name, segment)
-            elif parsed.after > now:
+            elif parsed.after > revision:
+                # A segment that continues another history does not show a gap in this one.
                 if parsed.after in foreign_ends:
                     foreign_ends.add(parsed.revision)
                 else:
-                    missed.append(parsed.revision)
+                    highest_missed = max(highest_missed, parsed.revision)
             elif (segment := self.load(name)) is None:
-                missed.append(parsed.revision)
+                highest_missed = max(highest_missed, parsed.revision)
             elif self._apply_segment(name, segment):
                 applied += 1
             else:
                 self._refuse_forked_history(name, segment)
                 foreign_ends.add(parsed.revision)
-        unreachable_revision = max(missed)
-        is_reached = self.is_at_target or unreachable_revision <= self.state.now.revision
-        return ReplayOutcome(
-            applied, len(foreign_ends), 0 if is_reached else unreachable_revision, self.is_at_target
-        )
+        has_gap = not self.is_at_target and highest_missed > self.state.now.revision
+        behind_gap = highest_missed if has_gap else 0
+        return ReplayOutcome(applied, len(foreign_ends), behind_gap, self.is_at_target)
 
     def _apply_segment(self, name: str, segment: ChangeSegment) -> bool:
         """Apply a segment, stopping at the target.
@@ -211,7 +213,8 @@ class _SegmentWalk:
         `steps` are the segment's changes up to the target.
         """
         now, end = self.state.now, _read_end_position(segment)
-        revision, time_ms = max([step[:2] for step in steps], default=(now.revision, now.time_ms))
+        positions = [(step.revision, step.time_ms) for step in steps]
+        revision, time_ms = max(positions, default=(now.revision, now.time_ms))
         if self.target.before is not None:  # A revision that changed no row has no step.
             revision = min(self.target.before - 1, segment.head.revision)
         real_ms = end.real_ms - (end.time_ms - time_ms)
@@ -222,7 +225,12 @@ class _SegmentWalk:
         return [undo for undo in self.undo_log if undo.position.revision >= revision]
 
     def _refuse_forked_history(self, name: str, segment: ChangeSegment) -> None:
-        """Raise RecoveryError if `segment` forks from the history that was already replayed."""
+        """Raise RecoveryError if `segment` forks from the history that was already replayed.
+
+        After a rollback or a cloning, two segments continue the same state, and the order of their
+        names must not choose between them. This undoes the replay up to the start of `segment`,
+        tries the segment there, and then redoes the replay.
+        """
         state, undo_records = self.state, self._list_undo_records(segment.head.after)
         if not undo_records:
             return
@@ -233,18 +241,15 @@ class _SegmentWalk:
         start = state.now
         steps = [step for step in segment.steps if step.revision > start.revision]
         undo = state.apply_rows(_merge_row_changes(steps), _read_end_position(segment))
-        diverges = state.matches_end_of(segment)
+        continues_start = state.matches_end_of(segment)
         state.apply_rows(*undo)
-        if diverges:
-            steps = [
-                step
-                for step in steps
-                if (
-                    self.target.includes(step.revision, step.time_ms)
-                    if self.is_at_target
-                    else step.revision <= here.revision
-                )
-            ]
+        diverges = False
+        if continues_start:
+            # It is a fork only if it leads to other rows at the point that the replay has reached.
+            if self.is_at_target:
+                steps = [s for s in steps if self.target.includes(s.revision, s.time_ms)]
+            else:
+                steps = [s for s in steps if s.revision <= here.revision]
             undo = state.apply_rows(_merge_row_changes(steps), here)
             diverges = state.fingerprints() != fingerprints
             state.apply_rows(*undo)

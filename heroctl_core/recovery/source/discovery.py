@@ -47,9 +47,8 @@ class DiscoveringRepository(BackupRepository):
         self._uses_former_versions = former_versions
         self._former_versions_option = "" if former_versions else "--former-versions"
         self.newest_key_ids: Sequence[str] = ()  # The keys of the newest snapshot, once it is read.
-        self.missing_key_id: str | None = (
-            None  # The oldest snapshot needs it, and it was not given.
-        )
+        # The key that the oldest snapshot needs, if it was not given.
+        self.missing_key_id: str | None = None
 
     @contextmanager
     def recover(
@@ -93,7 +92,7 @@ class DiscoveringRepository(BackupRepository):
         points = filter_requested_points(catalog.snapshot_points, query)
         points.sort(key=lambda point: (point.wall_ms, point.revision))
         snapshots = [catalog.snapshots[str(point.snapshot)] for point in points]
-        if snapshots[1:]:
+        if len(snapshots) > 1:
             self.missing_key_id = find_missing_key_id(self._keys, snapshots[0])
         while snapshots:
             snapshot = snapshots.pop()

@@ -63,11 +63,16 @@ class RecoveryRun:
         self.possible_loss: list[str] = []
         self.is_stored_end = False  # The only possible loss is after the last stored change.
         running = () if position is None else position.ancestry
-        ancestry, position = (running, position) if request.prefer_running else ((), None)
+        ancestry = running
+        if not request.prefer_running:
+            ancestry = ()
+            position = None
         self._position = position
         self._query = StateQuery(
             request.at_ms, request.before, request.timeline, request.cluster_id, ancestry
         )
+        # Even if the running cluster does not choose the timeline, it proves that it was not
+        # replaced. Otherwise a rehearsal would win if production has stored nothing since.
         if request.prefer_running or request.timeline is not None:
             running = ()
         self._selector = SnapshotSelector(
@@ -102,7 +107,8 @@ class RecoveryRun:
         """
         self._former = former
         at_ms, policy = self._request.at_ms, replay.header.retention
-        is_continuous |= replay.applied > 0 or (policy is not None and policy.changes_days > 0)
+        if replay.applied > 0 or (policy is not None and policy.changes_days > 0):
+            is_continuous = True
         unlisted = shortfalls.find_unlisted_destinations(
             self._catalog.errors,
             {} if self._request.snapshot_only else self._catalog.segments.unlisted,
@@ -113,13 +119,10 @@ class RecoveryRun:
             # time after its change segments have expired, and the result says where it ends.
             replay.behind_gap, is_continuous = 0, False
         is_exact = self._is_target_reached(replay, is_continuous=is_continuous)
-        found = [] if is_exact else self._find_shortfalls(replay, unlisted)
-        if is_exact and not (self._is_timeline_given or self._query.cluster_id):
-            self._refuse_if_other_cluster_may_have_target(unlisted)
-        if is_exact and at_ms is not None:
-            # The time was reached on this timeline, but a later one may have replaced it by then.
-            error = self._find_better_unreadable_snapshot(replay, self.timeline.generation + 1)
-            found = [] if error is None else [Shortfall(error)]
+        if is_exact:
+            found = self._check_timeline_of_exact_result(replay, unlisted)
+        else:
+            found = self._find_shortfalls(replay, unlisted)
         if at_ms is not None and not self._request.snapshot_only:
             if not found or self._request.allow_older:
                 self._refuse_ambiguous_target_time(replay, at_ms)
@@ -127,8 +130,9 @@ class RecoveryRun:
                 found = self._check_stored_changes_reach_target_time(replay, at_ms, is_exact)
         if found:
             self._accept_or_refuse(found, replay, unlisted)
-        for error in unlisted.values() if is_exact else ():
-            self._reporter.warn(f"{error}; the target was reached without that destination")
+        if is_exact:
+            for error in unlisted.values():
+                self._reporter.warn(f"{error}; the target was reached without that destination")
 
     def _is_target_reached(self, replay: Replay, *, is_continuous: bool) -> bool | None:
         """Return whether the result is provably the requested state, or None if that is unknown."""
@@ -139,24 +143,39 @@ class RecoveryRun:
             return None
         return self._has_all_changes_until(replay, at_ms)
 
+    def _check_timeline_of_exact_result(
+        self, replay: Replay, unlisted: Collection[str]
+    ) -> list[Shortfall]:
+        """Look for unreadable backups that may show that the target is on another timeline."""
+        if not (self._is_timeline_given or self._query.cluster_id):
+            self._refuse_if_other_cluster_may_have_target(unlisted)
+        if self._request.at_ms is None:
+            return []
+        # The time was reached on this timeline, but a later one may have replaced it by then.
+        error = self._find_better_unreadable_snapshot(replay, self.timeline.generation + 1)
+        return [] if error is None else [Shortfall(error)]
+
     def _find_shortfalls(
         self, replay: Replay, unlisted: Mapping[str, StorageError]
     ) -> list[Shortfall]:
         """Return what could give a better state but cannot be read, the most specific first."""
-        objects = self._find_better_unreadable_snapshot(replay), replay.find_unreadable_segment()
-        found = [Shortfall(error) for error in objects if error is not None]
+        object_errors = [
+            self._find_better_unreadable_snapshot(replay),
+            replay.find_unreadable_segment(),
+        ]
+        found = [Shortfall(error) for error in object_errors if error is not None]
+        has_unreadable_object = bool(found)
         consequence = f"it may have writes after {_describe_state(replay)}"
-        found += (
-            Shortfall(shortfalls.describe_unreadable(error, consequence, name))
-            for name, (segment, error) in self._catalog.undated.items()
-            if not self._is_timeline_given and shortfalls.could_be_rival(segment, self.timeline)
-        )
-        found += (
-            Shortfall(shortfalls.describe_unreadable(error, consequence), name)
-            for name, error in unlisted.items()
-        )
-        if not any(objects):
-            if (gap := replay.find_gap()) is not None:
+        if not self._is_timeline_given:
+            for name, (segment, cause) in self._catalog.undated.items():
+                if shortfalls.could_be_rival(segment, self.timeline):
+                    error = shortfalls.describe_unreadable(cause, consequence, name)
+                    found.append(Shortfall(error))
+        for name, cause in unlisted.items():
+            found.append(Shortfall(shortfalls.describe_unreadable(cause, consequence), name))
+        if not has_unreadable_object:
+            gap = replay.find_gap()
+            if gap is not None:
                 found.append(Shortfall(self._describe_retired_segment() or gap))
             elif self._query.is_latest and not self._request.snapshot_only:
                 found += self._find_lost_last_changes(replay, unlisted)
@@ -167,7 +186,11 @@ class RecoveryRun:
         return found + self._find_unfollowed_moves(replay)
 
     def _find_unfollowed_moves(self, replay: Replay) -> list[Shortfall]:
-        """Return the moves before the target, if only former destinations have been read."""
+        """Return the moves before the target, if only former destinations have been read.
+
+        If no change segment there names the new destination, only a marker shows the move. The
+        recovery would otherwise end silently at the state from before it.
+        """
         moves = self._catalog.find_moves(self.timeline)
         current = self._list_destinations_with_backups().difference(moves, self._former)
         if current or self._request.destination not in (None, "all"):
@@ -193,9 +216,11 @@ class RecoveryRun:
         running = self._running
         if running is None or not self._should_reach_running_cluster(running):
             return []
-        skipped, found = {*unlisted, *self._list_empty_destinations(unlisted)}, []
+        already_reported = {*unlisted, *self._list_empty_destinations(unlisted)}
+        found = []
         for name in self._list_configured_destinations():
-            if name in skipped or (uploaded := running.uploaded.get(name, 0)) <= replay.revision:
+            uploaded = running.uploaded.get(name, 0)
+            if name in already_reported or uploaded <= replay.revision:
                 continue
             error = RecoveryError(
                 f"the cluster stored revision {uploaded} at {name}, but the backups end at "
@@ -209,7 +234,8 @@ class RecoveryRun:
         """Return whether the selected history should contain all that the cluster has stored."""
         timeline_id = self.timeline.id
         if self._query.timeline is None:
-            # Another timeline is selected if every object of the cluster's own is lost.
+            # If every object of the running timeline is lost, an earlier or abandoned one is
+            # selected. It must not pass for the latest state.
             return self._is_running_or_superseded_timeline(running)
         # A snapshot's name can exclude one of the two histories that a reverted disk leaves.
         points = [point for point in self._catalog.points if point.timeline_id == timeline_id]
@@ -225,7 +251,11 @@ class RecoveryRun:
         )
 
     def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
-        """Return the destinations that look like the mount point of a disk that is not mounted."""
+        """Return the destinations that look like the mount point of a disk that is not mounted.
+
+        Listing one succeeds. If it counted as read completely, a restore would return another
+        destination's older state without saying so.
+        """
         stored = self._list_destinations_with_backups()
         empty = [each.name for each in self._catalog.locations if each.is_directory]
         if not (unlisted or stored.difference(self._former)):
@@ -233,7 +263,10 @@ class RecoveryRun:
         return [name for name in empty if name not in stored and name not in unlisted]
 
     def _refuse_if_other_cluster_may_have_target(self, unlisted: Collection[str]) -> None:
-        """Refuse if another cluster has this name, and some of its backups may be out of sight."""
+        """Refuse if another cluster has this name, and some of its backups may be unreadable.
+
+        With all backups readable, the two might conflict. An outage must not choose between them.
+        """
         unreadable = self._selector.list_unreadable_snapshots()
         others = {s.parsed.cluster_id for s in (*self._catalog.snapshots.values(), *unreadable)}
         if self._running is not None:
@@ -275,10 +308,10 @@ class RecoveryRun:
             could_be_better = shortfalls.could_snapshot_be_better(
                 snapshot.parsed, timeline, replay.revision, is_timeline_given=is_given
             )
-            if could_be_better or (
-                not is_given
-                and shortfalls.is_base_of_rival(snapshot.parsed, timeline, self._catalog.points)
-            ):
+            may_be_rival = not is_given and shortfalls.is_base_of_rival(
+                snapshot.parsed, timeline, self._catalog.points
+            )
+            if could_be_better or may_be_rival:
                 consequence = (
                     f"that snapshot has revision {snapshot.parsed.revision}, and without it "
                     f"changes are missing after {_describe_state(replay)}"
@@ -382,18 +415,15 @@ class RecoveryRun:
 
     def _list_segments(self, base: TimelinePoint, key_ids: Sequence[str]) -> SegmentSource:
         """List the segments between a snapshot with the keys `key_ids` and the target."""
-        timeline_id, query, following = (
-            self.timeline.id,
-            self._query,
-            self._find_next_snapshot(base),
-        )
+        timeline_id = self.timeline.id
+        query = self._query
+        following = self._find_next_snapshot(base)
         end = query.before or (following.revision if following else None)
 
         def is_segment_needed_for_target(segment: SegmentName) -> bool:
-            is_own = get_segment_timeline(segment) == timeline_id and (
-                end is None or segment.after < end
-            )
-            return is_own or query.is_latest
+            is_own = get_segment_timeline(segment) == timeline_id
+            starts_before_end = end is None or segment.after < end
+            return query.is_latest or (is_own and starts_before_end)
 
         store = self._catalog.segments
         listed = store.list_after(base.cluster_id, base.revision, is_segment_needed_for_target)
@@ -411,7 +441,8 @@ class RecoveryRun:
             or (query.timeline is None and get_segment_timeline(segment) not in rejected)
         }
         keys = self._keys
-        # An earlier snapshot may have been rewrapped, unlike the segments that follow it.
+        # After the newest snapshot, a segment with a replaced key may be forged. An earlier
+        # snapshot may have been rewrapped, unlike the segments that follow it.
         if following is None and query.timeline != base.snapshot:
             keys = drop_replaced_keys(keys, key_ids)
         return SegmentSource(store, current, keys, is_segment_needed_for_target)

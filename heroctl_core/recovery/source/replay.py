@@ -237,11 +237,15 @@ class Replay:
         )
         if not later or self._target.before is not None:
             return 0
-        first_name = later[0][-1]
+        *_, first_name = later[0]
+        _, _, last_revision, _ = later[-1]
         with source.store.open_reader([first_name], source.keys) as read:
             first = read(first_name)
-        if first is None or not first.steps or self._target.includes(*first.steps[0][:2]):
-            return later[-1][2]
+        if first is None or not first.steps:
+            return last_revision
+        first_step = first.steps[0]
+        if self._target.includes(first_step.revision, first_step.time_ms):
+            return last_revision
         return 0
 
     def find_unreadable_segment(self) -> HeroctlError | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import combinations
 
 from ...backup.inventory.catalog import StoredSnapshot
 from ...backup.naming.object_metadata import KEY_IDS
@@ -35,7 +36,9 @@ def find_snapshot_with_newer_key(
 ) -> StoredSnapshot | None:
     """Return one of `others` whose key has replaced one of `key_ids`, the keys of an archive."""
     newer_ids = list_newer_key_ids(keys, key_ids)
-    for snapshot in others if newer_ids else ():
+    if not newer_ids:
+        return None
+    for snapshot in others:
         if newer_ids.intersection(_read_snapshot_key_ids(snapshot, downloader)):
             return snapshot
     return None
@@ -49,8 +52,9 @@ def drop_replaced_keys(keys: Sequence[BackupKey], key_ids: Collection[str]) -> l
 
 
 def _iter_replacements(keys: Sequence[BackupKey]) -> Iterator[tuple[str, str]]:
-    for ids in (list_key_ids([key]) for key in keys):
-        yield from ((newer, older) for n, newer in enumerate(ids) for older in ids[n + 1 :])
+    """Yield the id of each key together with the id of each earlier key in the same kit."""
+    for key in keys:
+        yield from combinations(list_key_ids([key]), 2)  # The ids are newest first.
 
 
 def find_missing_key_id(keys: Sequence[BackupKey], snapshot: StoredSnapshot) -> str | None:

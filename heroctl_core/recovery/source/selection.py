@@ -78,7 +78,9 @@ class SnapshotSelector:
     def select(self) -> tuple[Timeline, TimelinePoint, DownloadedSnapshot]:
         """Return the timeline, its newest snapshot up to the target, and that snapshot's file.
 
-        A snapshot that fails authentication is discarded, and the selection is repeated.
+        The catalog has only unauthenticated manifests, so a damaged or forged object could cause a
+        conflict or decide one. Each snapshot that the outcome depends on is therefore downloaded.
+        One that fails authentication is discarded, and the selection is repeated.
         """
         while True:
             try:
@@ -86,11 +88,12 @@ class SnapshotSelector:
                 if timeline is not None:
                     refuse_takeover(timeline, self._catalog.points, self._running)
             except TimelineConflict as conflict:
-                newest = (
-                    point for candidate in conflict.timelines for point in candidate.snapshots[-1:]
-                )
-                evidence = [*conflict.branches, *newest]
-                # A destination that stopped answering has not disproved its snapshots.
+                evidence = list(conflict.branches)
+                for candidate in conflict.timelines:
+                    if candidate.snapshots:
+                        evidence.append(candidate.snapshots[-1])
+                # A destination that stopped responding has not disproved its snapshots. Its outage
+                # must not resolve the conflict in favor of the other timeline.
                 if self._authenticate_snapshots(evidence) or self._has_download_failed():
                     raise build_timeline_conflict_error(self._catalog.cluster, conflict) from None
                 continue
@@ -121,7 +124,8 @@ class SnapshotSelector:
     def _discard_if_key_is_retired(self, base: TimelinePoint, download: DownloadedSnapshot) -> bool:
         """Discard `base` and return True if an earlier snapshot has a newer key.
 
-        A snapshot that the operator named is trusted. Discarding one is reported as possible loss.
+        Anyone who has a leaked key could have forged `base` to look like the newest snapshot. A
+        snapshot that the operator named is trusted. Discarding one is reported as possible loss.
 
         Raises:
             RecoveryError: The key is retired, and the request does not accept an older state.
@@ -155,20 +159,15 @@ class SnapshotSelector:
         Those after the target count too if they are from before `generation`, because they may show
         that their timeline was never replaced.
         """
-        unread = (each for each in self._catalog.snapshots.values() if each.header is None)
-        return sorted(
-            (
-                snapshot
-                for snapshot in (*self._discarded, *unread)
-                if self._is_snapshot_closer_to_target(snapshot.parsed, None)
-                or (
-                    snapshot.parsed.generation < generation
-                    and snapshot.parsed.cluster_id.startswith(shorten_id(self._query.cluster_id))
-                )
-            ),
-            key=lambda snapshot: (snapshot.parsed.state, snapshot.name),
-            reverse=True,
-        )
+        unread = [each for each in self._catalog.snapshots.values() if each.header is None]
+        id_prefix = shorten_id(self._query.cluster_id)
+        relevant = []
+        for snapshot in (*self._discarded, *unread):
+            name = snapshot.parsed
+            is_earlier = name.generation < generation and name.cluster_id.startswith(id_prefix)
+            if is_earlier or self._is_snapshot_closer_to_target(name, None):
+                relevant.append(snapshot)
+        return sorted(relevant, key=lambda each: (each.parsed.state, each.name), reverse=True)
 
     def _has_download_failed(self) -> bool:
         errors = (error for snapshot in self._discarded for error in snapshot.errors)
@@ -206,14 +205,15 @@ class SnapshotSelector:
 
     def _report_unreadable_snapshots(self, base: TimelinePoint | None) -> None:
         for snapshot in self._catalog.snapshots.values():
-            if snapshot.header is None and self._is_snapshot_closer_to_target(
-                snapshot.parsed, base
-            ):
-                for error in snapshot.errors:
-                    if isinstance(error, UnsupportedVersion):
-                        raise error
-                    if base is not None or not isinstance(error, StorageError):
-                        self._reporter.warn(f"{error}: trying the next copy")
+            if snapshot.header is not None:
+                continue
+            if not self._is_snapshot_closer_to_target(snapshot.parsed, base):
+                continue
+            for error in snapshot.errors:
+                if isinstance(error, UnsupportedVersion):
+                    raise error  # It may be the right snapshot, so an older one must not be used.
+                if base is not None or not isinstance(error, StorageError):
+                    self._reporter.warn(f"{error}: trying the next copy")
 
     def _list_noncurrent_snapshot_versions(self, base: TimelinePoint | None) -> list[str]:
         catalog = self._catalog
@@ -229,8 +229,9 @@ class SnapshotSelector:
 
     def _report_skipped_snapshots(self, base: TimelinePoint) -> None:
         self._report_unreadable_snapshots(base)
-        for name in self._list_noncurrent_snapshot_versions(base)[:1]:
-            text = f"the bucket keeps a former version with a newer state: {shlex.quote(name)}"
+        former = self._list_noncurrent_snapshot_versions(base)
+        if former:
+            text = f"the bucket keeps a former version with a newer state: {shlex.quote(former[0])}"
             option = self._former_versions_option
             self._reporter.warn(f"{text}; to use it, add {option}" if option else text)
 
@@ -241,7 +242,7 @@ class SnapshotSelector:
             cause = choose_copy_error(snapshot.errors)
             if isinstance(cause, StorageDenied | StorageUnavailable):
                 return describe_unreadable(cause, "this restore needs that snapshot", snapshot.name)
-        # A destination that did not answer may well have the snapshot.
+        # A destination that did not respond may well have the snapshot.
         for refusal in self._catalog.errors.values():
             return refusal
         error: Damaged | ObjectMissing = Damaged(

@@ -68,7 +68,9 @@ def could_snapshot_be_better(
 ) -> bool:
     """Return whether an unreadable snapshot before the target could improve on `revision`.
 
-    `is_timeline_given` means that the operator or a running cluster has decided on `timeline`.
+    A snapshot of another timeline counts too. It may be the only object that reveals a conflict,
+    and without it a rehearsal or another cluster of the same name would be restored. That does not
+    apply if `is_timeline_given`: the operator or a running cluster has decided on `timeline`.
     """
     is_same_cluster = name.cluster_id == timeline.cluster_id
     if is_same_cluster and name.generation == timeline.generation:
@@ -87,16 +89,20 @@ def is_base_of_rival(
 ) -> bool:
     """Return whether a snapshot's timeline may have continued after `timeline` branched off.
 
-    That is so if a later timeline descends from it, and bypasses `timeline`.
+    That is so if a later timeline descends from it, and bypasses `timeline`. `timeline` may then be
+    only a rehearsal, which was selected because this snapshot cannot be read.
     """
-    return name.generation < timeline.generation and any(
-        shorten_id(point.cluster_id) == name.cluster_id
-        and point.timeline_id not in timeline.replaces
-        and point.lineage[-1][0] > timeline.generation
-        and name.generation in dict(point.lineage)
-        and timeline.last.lineage[-1] not in point.lineage
-        for point in points
-    )
+    if name.generation >= timeline.generation:
+        return False
+    for point in points:
+        generation, _ = point.lineage[-1]
+        is_same_cluster = shorten_id(point.cluster_id) == name.cluster_id
+        is_later = generation > timeline.generation and point.timeline_id not in timeline.replaces
+        descends_from_snapshot = name.generation in dict(point.lineage)
+        bypasses_timeline = timeline.last.lineage[-1] not in point.lineage
+        if is_same_cluster and is_later and descends_from_snapshot and bypasses_timeline:
+            return True
+    return False
 
 
 def could_be_rival(segment: SegmentName, timeline: Timeline) -> bool:
@@ -147,28 +153,33 @@ def refuse_older_state(
 
     `is_in_cluster` means that the running cluster has the requested state, so nothing need be lost.
     `unreachable` names the destinations that could not be listed at all. A request that fails at
-    any other one is likely to succeed later, so its hint does not offer --allow-older.
+    any other one is likely to succeed later, so its hint does not offer --allow-older. The hint
+    lists the remedies that lose nothing first, because an operator may follow the first one.
     """
     error = shortfall.error
-    alternative = (
-        "accept the loss with --allow-older, or name the newest state that can be reached: "
-        f"{target.suggest_revision(revision)}"
-    )
-    if isinstance(error, StorageUnavailable) and shortfall.destination not in unreachable:
-        alternative = (
-            "repeat this command later; only if the error persists, accept the loss and name the "
-            f"newest state that can be reached: {target.suggest_revision(revision)}"
-        )
-    if has_expired_credentials(error) and shortfall.destination not in unreachable:
-        alternative = (
-            "only if the credentials cannot be renewed, accept the loss and name the newest state "
-            f"that can be reached: {target.suggest_revision(revision)}"
-        )
+    option = target.suggest_revision(revision)
+    may_be_transient = shortfall.destination not in unreachable
     if is_abandoned:
         alternative = (
             f"choose a state from heroctl backup timeline; revision {revision} is from before a "
             "later restore, which may have abandoned it"
         )
+    elif may_be_transient and has_expired_credentials(error):
+        alternative = (
+            "only if the credentials cannot be renewed, accept the loss and name the newest state "
+            f"that can be reached: {option}"
+        )
+    elif may_be_transient and isinstance(error, StorageUnavailable):
+        alternative = (
+            "repeat this command later; only if the error persists, accept the loss and name the "
+            f"newest state that can be reached: {option}"
+        )
+    else:
+        alternative = (
+            "accept the loss with --allow-older, or name the newest state that can be reached: "
+            f"{option}"
+        )
+    # A new backup at a write-only destination could not be read either.
     is_write_only = shortfall.destination is not None and isinstance(error, PermissionMissing)
     can_backup_help = is_in_cluster and not is_write_only
     back_up = "store the running cluster's state: heroctl backup run" if can_backup_help else None
