@@ -418,7 +418,8 @@ def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
         try:
             is_listed = _is_object_listed(storage, name)
         except StorageDenied as error:
-            is_listed, missing = True, finding_from_error(destination, error).text
+            is_listed = True
+            missing = finding_from_error(destination, error).text
         [deleted] = delete_probe(storage, name)
     except HeroctlError as error:
         return finding_from_error(destination, error)

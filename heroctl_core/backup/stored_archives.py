@@ -181,7 +181,7 @@ class StoredBackups(Service):
             listed.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: The destination is not configured.
         """
         chosen = self._select_destinations(place, "list", actor)
@@ -213,7 +213,7 @@ class StoredBackups(Service):
             An error message for each destination that could not be reconciled.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
         """
         calls = {
             retention.name: retention.reconcile_records
@@ -241,7 +241,7 @@ class StoredBackups(Service):
             examined.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: The destination is not configured.
         """
         chosen = self._select_destinations(place, "list", actor)
@@ -270,7 +270,7 @@ class StoredBackups(Service):
             The objects that were deleted and those that could not be.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: The destination is not configured.
             Conflict: The current plan keeps one of the objects.
             RecoveryError: The cluster is a rehearsal.
@@ -296,7 +296,7 @@ class StoredBackups(Service):
             The result of the deletion.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: The destination is not configured.
             Conflict: The current plan has a different base.
             RecoveryError: The cluster is a rehearsal.
@@ -337,7 +337,7 @@ class StoredBackups(Service):
             The result at each destination that had the snapshot.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: The destination is not configured.
             RecoveryError: It is the newest verified snapshot and `newest` is false, or the cluster
                 is a rehearsal.
@@ -402,7 +402,7 @@ class StoredBackups(Service):
             results.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NoLeader: This node has yet to receive or load the cluster's state.
         """
         check_permission(actor, "list", "backup", "*")

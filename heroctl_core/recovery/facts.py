@@ -310,7 +310,7 @@ class RevivedToken:
 
     Attributes:
         name: The name of the token.
-        reason: `deleted`, `replaced` or `expired`, or `unknown` if no state can tell.
+        reason: `deleted`, `replaced` or `expired`, or `unknown` if no state shows which.
         command: The command that revokes it again.
     """
 

@@ -36,7 +36,7 @@ from ..naming.timelines import Timeline, read_replaced_timelines
 from .timeline_survey import TimelineSurvey, TimelineSurveyor
 
 CHECK_EVERY_S: Final = 3600.0
-_RETRY_S: Final = 300.0  # A destination that did not answer is listed again sooner.
+_RETRY_S: Final = 300.0  # A destination that did not respond is listed again sooner.
 _NEW_CLUSTER_MS: Final = 86_400_000  # An older cluster is not warned that it may be a mistake.
 REQUESTED_BY: Final = "timeline check"
 _REPLACES_MAX: Final = 100  # so many entries fit into one backup record
@@ -196,7 +196,7 @@ class TimelineMonitor:
         if own is None:
             return
         conflict = survey.describe_conflict(own)
-        # The cause of a known conflict may be at a destination that did not answer.
+        # The cause of a known conflict may be at a destination that did not respond.
         if conflict != CONFLICT.read(self._backups) and (conflict or not survey.outages):
             if conflict is not None:
                 log.error("%s", conflict["text"])

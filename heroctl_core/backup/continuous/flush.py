@@ -95,7 +95,7 @@ class ContinuousBackup(Service):
             changes, and `unchecked` those whose contents could not be listed afterwards.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             UsageError: Continuous backup is off.
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
@@ -189,7 +189,7 @@ class ContinuousBackup(Service):
             The cluster's history and the highest revision that each destination has.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             ReadOnly: This node has not joined a cluster.
         """
         check_permission(actor, "list", "backup", "*")
@@ -215,7 +215,7 @@ class ContinuousBackup(Service):
         return self._read_cluster_position(revision)
 
     def _request_flush_and_wait(self, threads: SegmentThreads, needs_all: bool) -> int | None:
-        """Return the revision up to which the leader flushed, or None if it did not answer.
+        """Return the revision up to which the leader flushed, or None if it did not respond.
 
         Without `needs_all`, the wait ends shortly after one destination has that revision. A
         collision ends it too, because it stops all uploads.

@@ -171,7 +171,7 @@ class SegmentWriter:
             FLUSH.change(self._backups, advance)
 
     def _confirm_flush_request(self, request: FlushRequest | None) -> None:
-        """Answer a flush request with the flushed revision, unless a newer request exists."""
+        """Respond to a flush request with the flushed revision, unless a newer request exists."""
         self._flush_until_s = self._clock.monotonic_s() + FLUSH_TIMEOUT_S
         self._awaited_revision = self._flushed_revision
 

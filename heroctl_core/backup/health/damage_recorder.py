@@ -1,4 +1,4 @@
-"""Tell a reader of backups what the cluster expects of them, and record what it finds."""
+"""Give a reader of backups the contents that the cluster expects, and record its findings."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ class BackupEvidence:
         return [_judge_copies(item, findings) if findings else item for item in self.archives]
 
     def list_open_findings(self, destination: str) -> list[DamageFinding]:
-        """Return the recorded findings at a destination that no newer snapshot has answered."""
+        """Return the recorded findings at a destination that no newer snapshot has resolved."""
         newest = _find_base(self.judge_archives(), destination, self.generation)
         return [
             finding

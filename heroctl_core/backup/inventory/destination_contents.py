@@ -393,14 +393,14 @@ def evaluate_3_2_1_rule(
     copies = {name: _get_copy_state(archive, name) for name in known}
     good = [known[name] for name, state in copies.items() if state == CopyState.OK]
     media = {traits.medium for traits in good}
-    lacks = []
+    unmet = []
     if len(good) < _REQUIRED_COPIES:
-        lacks.append(f"{len(good)} of {_REQUIRED_COPIES} copies")
+        unmet.append(f"{len(good)} of {_REQUIRED_COPIES} copies")
     if len(media) < _REQUIRED_MEDIA:
-        lacks.append(f"{format_count(len(media), 'medium', 'media')} of {_REQUIRED_MEDIA}")
+        unmet.append(f"{format_count(len(media), 'medium', 'media')} of {_REQUIRED_MEDIA}")
     if not any(traits.offsite for traits in good):
-        lacks.append("no copy offsite")
-    return CopyRedundancy(archive, copies, tuple(lacks))
+        unmet.append("no copy offsite")
+    return CopyRedundancy(archive, copies, tuple(unmet))
 
 
 def predict_3_2_1_shortfalls(storages: Iterable[model.Storage]) -> tuple[str, ...]:

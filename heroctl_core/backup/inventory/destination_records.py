@@ -108,7 +108,7 @@ def update_destination_records(
         for name, url_id in configured.items():
             _move_records(backups, _TEMPORARY_PREFIX + url_id, name)
             if url_id not in url_ids.values():
-                # The place may have earlier changes, but the next upload need not continue them.
+                # This URL may have earlier changes, but the next upload need not continue them.
                 CHANGES[name].change(backups, lambda kept: kept or UploadedChanges(0, 0, 0))
         if missed := MISSED_WRITES.read(backups):
             request_missed_write_check(backups, missed.epoch)

@@ -221,8 +221,8 @@ def filter_requested_points(
     """Keep the points of the cluster id and the timeline that the operator named.
 
     A snapshot name also picks one of the two histories that a reverted disk leaves in a timeline.
-    If the history with the highest revision has only change segments of its own, the last snapshot
-    that both share picks it.
+    If the history with the highest revision has only change segments after the fork, the last
+    snapshot that both share picks it.
     """
     prefix = shorten_id(query.cluster_id)
     points = [point for point in points if point.cluster_id.startswith(prefix)]

@@ -1,6 +1,6 @@
 """Count how long the retention policy has applied to regular backups. This module does no I/O.
 
-A mistyped policy or a clock that jumped can make most snapshots expire at once. Neither is likely
+A mistyped policy or a clock that jumped can make most snapshots expire together. Neither is likely
 once the same policy has applied to a whole retention period of verified snapshots. Time counts only
 as far as the schedule explains it, so a clock jump cannot shorten this wait.
 

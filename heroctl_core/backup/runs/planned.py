@@ -157,7 +157,7 @@ class Planned(Service):
             The schedule, its next five run times and the retention settings.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
         """
         check_permission(actor, "read", "backup", "schedule")
         config, cluster_id = self._config, self._replicator.status().cluster_id
@@ -207,7 +207,7 @@ class Planned(Service):
             The status of the requested run.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             Busy: Another run is already requested or in progress.
             UsageError: Backups are disabled on this node.
             RecoveryError: The cluster is paused or is a rehearsal.
@@ -250,7 +250,7 @@ class Planned(Service):
             actor: The caller, who needs `write` permission on `backup`.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             UsageError: Backups are disabled on this node.
             RecoveryError: The cluster is a rehearsal.
         """
@@ -319,7 +319,7 @@ class Planned(Service):
             The status of each run, newest first.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NoLeader: This node has yet to receive or load the cluster's state.
         """
         check_permission(actor, "list", "backup", RUNS.prefix)
@@ -358,7 +358,7 @@ class Planned(Service):
             The status of the run's latest attempt.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: There is no such run.
         """
         check_type("name", name, str)
@@ -383,7 +383,7 @@ class Planned(Service):
 
 
 def _find_why_run_is_stalled(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:
-    """Return why an unfinished run cannot continue, as far as this node can tell, or None."""
+    """Return why an unfinished run cannot continue, as far as this node knows, or None."""
     connected = {member.name for member in status.members if member.connected}
     if archive is not None and find_uploads_without_source_file(archive, connected):
         return f"node {run.node}, which has the snapshot file, is unreachable"

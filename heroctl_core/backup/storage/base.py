@@ -121,7 +121,7 @@ class BackupStorage(Protocol):
     def can_read_locks(self, name: str) -> bool | None:
         """Return whether `head` can report the object lock of the versioned object `name`.
 
-        Returns None if these credentials cannot even tell whether the destination uses locks.
+        Returns None if these credentials cannot even check whether the destination uses locks.
         """
 
     def list(self, after: str = "") -> Iterator[ListedObject]:

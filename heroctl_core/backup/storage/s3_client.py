@@ -231,7 +231,8 @@ class S3Client:
         is_loading = self._cached_client is None  # Possibly in another thread.
         with self._lock:
             if self._cached_client is None:
-                self._keys, self._created_s = _load_credentials(self._config), time.monotonic()
+                self._keys = _load_credentials(self._config)
+                self._created_s = time.monotonic()
                 self._cached_client = self._create_client(*self._keys)
             if is_loading:
                 report_activity()  # Loading boto3 is not the destination's silence.

@@ -27,7 +27,7 @@ from .base import BackupStorage, ListedObject, ObjectHead, ProgressCallback, no_
 T = TypeVar("T")
 
 SILENCE_LIMIT_S: Final = 10.0
-GIVE_UP_AFTER_S: Final = 7.0  # This applies once another destination has answered.
+GIVE_UP_AFTER_S: Final = 7.0  # This applies once another destination has responded.
 _NOTE_AFTER_S: Final = 2.0
 _PROGRESS_EVERY_S: Final = 5.0
 _POLL_S: Final = 0.2

@@ -1,4 +1,4 @@
-"""Record what the destinations held at a restore, so that later backups can be told apart."""
+"""Record what the destinations held at a restore, so that later backups can be distinguished."""
 
 from __future__ import annotations
 

@@ -128,7 +128,8 @@ def prepare_restore(
         # Rows that cannot be compared must not block the restore that replaces them.
         present = replace(stored.facts, unreadable=describe_error(error), unapplied=None)
         stored = replace(stored, facts=present, view=None)
-        losses, revived = (), find_revived_tokens(restored, KnownTokens(), now_ms)
+        losses = ()
+        revived = find_revived_tokens(restored, KnownTokens(), now_ms)
     violations = find_violations(restored)[:_WARNINGS_MAX] if thorough else ()
     addresses = _list_peer_addresses(stored) | set(peers)
     plan = make_plan(
@@ -171,7 +172,7 @@ def _exclude_sections(
 
 
 def _probe_peers(probe: Probe, addresses: set[str], not_ours: Sequence[str]) -> list[ProbedPeer]:
-    """Probe the addresses, ignoring those of `not_ours` that cannot be asked.
+    """Probe the addresses, ignoring those of `not_ours` that cannot be queried.
 
     An address in `not_ours` that turns out to be a node of this cluster still counts.
     """

@@ -58,7 +58,7 @@ class PeerSurvey:
     Attributes:
         situation: The inputs of the generation rules, with the hellos of all nodes.
         peers: The configured address of each peer, by name.
-        join_address: The member that this node was told to join, if any.
+        join_address: The member that this node was instructed to join, if any.
     """
 
     situation: RuleInputs

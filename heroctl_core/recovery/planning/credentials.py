@@ -51,13 +51,13 @@ def assess_target_tokens(
     if options.online or options.undo:
         return KnownTokens(view, is_later, is_complete=is_later)
     own = shorten_id(head.cluster_id)
-    may_lack_writes = (
+    may_be_missing_writes = (
         target.untouched  # It is itself only a restored backup.
         or target.unapplied is not None
         or (options.force_bootstrap and bool(target.others))
         or any(end.timeline.startswith(own) and end.revision > view.revision for end in stored.ends)
     )
-    return KnownTokens(view, is_later, is_complete=is_later and not may_lack_writes)
+    return KnownTokens(view, is_later, is_complete=is_later and not may_be_missing_writes)
 
 
 def find_revived_tokens(

@@ -124,7 +124,7 @@ class RestoreReport:
         plan: The executed plan, with the losses as of the switch.
         ended_ms: The end time, in milliseconds since 1970.
         safety_copy: The path of the archive of the previous state, if one was written.
-        no_safety_copy: The reason why there is no safety copy, or what the safety copy lacks.
+        no_safety_copy: The reason why there is no safety copy, or what is missing from it.
         finished: Whether an earlier run had already done the restore, except perhaps its last step.
         kept: The path of this report on the node, if it was stored.
         not_kept: The reason why the report could not be stored.

@@ -92,7 +92,7 @@ class RestoreTests(Service):
 
         Raises:
             Busy: A restore test is already running on this node.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
         """
         check_permission(actor, "write", "backup", RESTORE_TESTS.prefix)
         now_ms = self._replicator.clock_ms()
@@ -111,7 +111,7 @@ class RestoreTests(Service):
             The tests, newest first.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NoLeader: This node has yet to receive or load the cluster's state.
         """
         check_permission(actor, "list", "backup", RESTORE_TESTS.prefix)

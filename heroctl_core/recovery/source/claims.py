@@ -1,6 +1,6 @@
 """Name and list the empty objects in `claims/`, which backup listings and retention never read.
 
-A `.claim` announces that a recovery is about to confirm its timeline. An `.override` tells the
+A `.claim` announces that a recovery is about to confirm its timeline. An `.override` notifies the
 cluster of a timeline that an operator has confirmed another recovery in its place.
 """
 

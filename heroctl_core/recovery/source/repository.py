@@ -312,7 +312,7 @@ class BackupRepository(Service):
                 return recovery, replay, ends
 
     def _read_expectations(self) -> Mapping[str, ExpectedContents]:
-        """Return what a running cluster expects at its destinations, if it can be asked."""
+        """Return what a running cluster expects at its destinations, if it is reachable."""
         try:
             return self._recorder.read_expectations() if self._recorder else {}
         except HeroctlError:
