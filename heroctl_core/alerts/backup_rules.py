@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain
 from typing import Final
 
 from ..backup.health.recovery_point import find_last_verified_ms
@@ -22,7 +21,7 @@ from ..catalogue.backup_records import (
 from ..catalogue.damage import DamageFinding
 from ..limits import BACKUP_RECORDS
 from ..values.alerts import AlertProblem, ProblemsBySubject
-from .facts import HOUR_MS, AlertFacts, BackupFacts
+from .facts import HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 
 COPY_LATE_MS: Final = HOUR_MS  # This is longer than a brief provider outage.
 LAG_LIMIT_S: Final = 900  # This is longer than a brief provider outage.
@@ -83,11 +82,13 @@ def _is_making_up_backup(backups: BackupFacts, verified_ms: int | None) -> bool:
 
 def _list_upload_errors(backups: BackupFacts) -> Iterator[str]:
     """Yield the error of each destination that failed to store the newest snapshot."""
-    for archive in backups.archives[:1]:
-        for name in backups.destinations:
-            copy = archive.copies.get(name)
-            if copy is not None and copy.state is not CopyState.OK and copy.error:
-                yield f"{name}: {copy.error.removeprefix(f'{name}: ')}"
+    if not backups.archives:
+        return
+    newest = backups.archives[0]
+    for name in backups.destinations:
+        copy = newest.copies.get(name)
+        if copy is not None and copy.state is not CopyState.OK and copy.error:
+            yield f"{name}: {copy.error.removeprefix(f'{name}: ')}"
 
 
 def check_restore_test_overdue(facts: AlertFacts) -> ProblemsBySubject:
@@ -95,11 +96,8 @@ def check_restore_test_overdue(facts: AlertFacts) -> ProblemsBySubject:
     tests = facts.tests
     if tests is None or tests.max_age_ms is None:
         return {}
-    if tests.catch_up_ms > facts.since_ms and all(
-        test.verdict is Verdict.PASSED and test.started_ms < tests.catch_up_ms
-        for test in tests.ended[:1]
-    ):
-        return {}  # The node has just started, and is making up the test that it missed.
+    if _is_making_up_restore_test(tests, facts.since_ms):
+        return {}
     runs = facts.backups.runs if facts.backups else ()
     if 0 < len(runs) < BACKUP_RECORDS and facts.since_ms < runs[-1].started_ms <= facts.now_ms:
         # Backups may have been turned on late, and no test is due before the first one.
@@ -109,6 +107,16 @@ def check_restore_test_overdue(facts: AlertFacts) -> ProblemsBySubject:
     return _report_if_last_success_too_old(
         facts, max(plausible, default=None), tests.max_age_ms, "restore test passed"
     )
+
+
+def _is_making_up_restore_test(tests: RestoreTestFacts, since_ms: int) -> bool:
+    """Check whether a starting node missed a test after `since_ms`, and the last did not fail."""
+    if tests.catch_up_ms <= since_ms:
+        return False
+    last_test = tests.last_ended
+    if last_test is None:  # The missed test is the first one.
+        return True
+    return last_test.verdict is Verdict.PASSED and last_test.started_ms < tests.catch_up_ms
 
 
 def _report_if_last_success_too_old(
@@ -339,10 +347,11 @@ def check_restore_test_failed(facts: AlertFacts) -> ProblemsBySubject:
     tests = facts.tests
     if tests is None:
         return {}
-    newest = (test for test in tests.ended[:1] if test.verdict is not Verdict.PASSED)
-    last = next(chain(newest, tests.failed), None)
-    if last is None:
-        return {}
+    last = tests.last_ended
+    if last is None or last.verdict is Verdict.PASSED:
+        if not tests.failed:
+            return {}
+        last = tests.failed[0]
     outcome = "failed"
     if tests.again_ms is not None:
         outcome = f"was inconclusive and will be retried by {rfc3339(tests.again_ms)}"

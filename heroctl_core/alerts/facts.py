@@ -30,6 +30,11 @@ class RestoreTestFacts:
     again_ms: int | None = None  # When an inconclusive test will be retried.
     catch_up_ms: int = 0  # While this node is starting, when a test was last due.
 
+    @property
+    def last_ended(self) -> RestoreTest | None:
+        """The newest test that has ended, or None if none has."""
+        return self.ended[0] if self.ended else None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupFacts:

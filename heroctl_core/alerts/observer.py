@@ -43,9 +43,12 @@ INTERVALS_MAX: Final = 2
 CATCH_UP_S: Final = 300.0  # The time that a node gets after its start to make up missed work.
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Observer:
-    """A collector of the current inputs for the alert rules. Thread-safe."""
+    """A collector of the current inputs for the alert rules. Thread-safe.
+
+    No input has a default, because one that was forgotten would silently disable its alerts.
+    """
 
     node: str
     data_dir: Path
@@ -58,23 +61,22 @@ class Observer:
     uptime_s: Callable[[], float]  # This clock is monotonic.
     lag_s: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
     scheduled: Tasks
-    job_statuses: Callable[[], Mapping[str, JobStatus]] = dict
-    count_refusals: Callable[[], int] = int
-    key_problem: Callable[[], str | None] = lambda: None  # See `facts.BackupFacts`.
-    key_file_problem: Callable[[], str | None] = lambda: None  # See `facts.AlertFacts`.
-    agent_warnings: Callable[[int], Mapping[str, list[str]]] = lambda _now_ms: {}
-    renewals: Callable[[], Mapping[str, Renewal]] = dict
-    tokens: Callable[[], tuple[ExpiringToken, ...]] = tuple
-    token_time_ms: Callable[[], int] = int
-    usage: Callable[[], tuple[LimitUsage, ...]] = tuple
-    is_from_arguments: bool = False  # See `facts.AlertFacts`.
+    job_statuses: Callable[[], Mapping[str, JobStatus]]
+    count_refusals: Callable[[], int]
+    key_problem: Callable[[], str | None]  # See `facts.BackupFacts`.
+    key_file_problem: Callable[[], str | None]  # See `facts.AlertFacts`.
+    agent_warnings: Callable[[int], Mapping[str, list[str]]]  # It takes the current time in ms.
+    renewals: Callable[[], Mapping[str, Renewal]]
+    tokens: Callable[[], tuple[ExpiringToken, ...]]
+    token_time_ms: Callable[[], int]
+    usage: Callable[[], tuple[LimitUsage, ...]]
+    is_from_arguments: bool  # See `facts.AlertFacts`.
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
     # The uptime at which each task was first seen without a holder.
     _unheld_since_s: dict[str, float] = field(default_factory=dict, init=False)
-    _last_values: dict[str, Any] = field(
-        default_factory=dict, init=False
-    )  # The last value of each fact.
+    # The last value of each fact.
+    _last_values: dict[str, Any] = field(default_factory=dict, init=False)
 
     def gather_facts(self, failing: Mapping[str, str]) -> AlertFacts | None:
         """Return the current facts, or None while this node belongs to no cluster.
@@ -179,9 +181,8 @@ class Observer:
             return None
         config, records = self.plan(), self.records
         hours, archives = config.max_age_hours, tuple(records.archives())
-        if (
-            not config.enabled and not archives
-        ):  # A cluster that once had backups is still monitored.
+        # A cluster that once had backups is still monitored.
+        if not config.enabled and not archives:
             return None
         if hours:
             max_age_ms = hours * HOUR_MS

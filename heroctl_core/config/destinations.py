@@ -39,8 +39,13 @@ def parse_destination(text: str) -> Storage:
     except ValueError as error:
         raise UsageError(f"{text}: {error}") from error
     directory = prefix.strip("/")
-    prefix = prefix[:-1] if prefix.endswith("*") else directory and f"{directory}/"
-    return Storage("s3", "s3-1", bucket=bucket, prefix=prefix, offsite=True)
+    if prefix.endswith("*"):
+        key_prefix = prefix.removesuffix("*")
+    elif directory:
+        key_prefix = f"{directory}/"
+    else:
+        key_prefix = ""
+    return Storage("s3", "s3-1", bucket=bucket, prefix=key_prefix, offsite=True)
 
 
 def refuse_url_as_path(storages: Iterable[Storage], key: str) -> None:
@@ -77,11 +82,13 @@ def format_recover_command(storage: Storage) -> str:
 
 def find_new_destinations(known: Sequence[Storage], named: Iterable[Storage]) -> list[Storage]:
     """Return the destinations in `named` that are at another place than all `known` ones."""
-    places, names = set(map(_identify_place, known)), {storage.name for storage in known}
+    known_places = {_identify_place(storage) for storage in known}
+    used_names = {storage.name for storage in known}
+    named_by_place = {_identify_place(storage): storage for storage in named}
     return [
-        replace(storage, name=_choose_unused_name(storage, names))
-        for place, storage in {_identify_place(storage): storage for storage in named}.items()
-        if place not in places
+        replace(storage, name=_choose_unused_name(storage, used_names))
+        for place, storage in named_by_place.items()
+        if place not in known_places
     ]
 
 

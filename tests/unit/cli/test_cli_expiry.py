@@ -46,10 +46,28 @@ class AgingNode:
             replicator, node.acl, lambda: catalogue.writer.state_limit_bytes, lambda: self.memory
         )
         observer = Observer(
-            "n1", directory, replicator, int, dict, Backup, catalogue.backups, lambda: None,
-            clock.monotonic_s, dict, catalogue.tasks, tokens=capacity.list_expiring_tokens,
-            token_time_ms=node.acl.time_ms, usage=capacity.measure_usage,
-        )  # fmt: skip
+            node="n1",
+            data_dir=directory,
+            replicator=replicator,
+            since_ms=lambda: 0,
+            certificates=dict,
+            plan=Backup,
+            records=catalogue.backups,
+            uncopied_key=lambda: None,
+            uptime_s=clock.monotonic_s,
+            lag_s=dict,
+            scheduled=catalogue.tasks,
+            job_statuses=dict,
+            count_refusals=lambda: 0,
+            key_problem=lambda: None,
+            key_file_problem=lambda: None,
+            agent_warnings=lambda _now_ms: {},
+            renewals=dict,
+            tokens=capacity.list_expiring_tokens,
+            token_time_ms=node.acl.time_ms,
+            usage=capacity.measure_usage,
+            is_from_arguments=False,
+        )
         node.alerts = Alerts(
             replicator, observer.gather_facts, Acknowledgements(catalogue.backups, "n1"), [],
             directory, clock, cluster="c", node="n1",
