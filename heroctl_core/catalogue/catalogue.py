@@ -12,14 +12,12 @@ from ..base.refusals import RefusalCounter
 from ..crypto.sealed import Keyring
 from ..locks.lock import Lock, require_fencing_token
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
-from ..state.command_kinds import to_operation
 from ..state.commands import (
     AppendMetrics,
     CallExtension,
     Command,
     CommitEffects,
     StageChanges,
-    Transaction,
 )
 from ..state.extensions import Extension
 from ..state.lock_commands import HoldLock, TakeLock
@@ -37,6 +35,7 @@ from .locks import Leases, Locks
 from .members import Members
 from .metrics import Metrics, SeriesShares
 from .milestones import read_milestone
+from .payloads import build_transaction
 from .reads import Consistency, StateReader, document_read
 from .records import RESTORED, UPGRADED
 from .resources.ingress import Ingress
@@ -161,7 +160,7 @@ class Catalogue(ResourceServices):
             fence = require_fencing_token(under)
             parts = [*parts, self.locks.expectation(under.name, fence)]
         try:
-            command = Transaction([to_operation(part) for part in parts])
+            command = build_transaction(parts)
         except TypeError as error:
             raise invalid_input(
                 f"a transaction consists of commands and expectations: {error}"

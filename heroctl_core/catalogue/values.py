@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
 # The types that JSON and YAML have besides strings.
 _DOCUMENT_TYPES: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
-_last_encoded: Final = [pack(None)]
 
 
 def invalid_input(message: str) -> CommandRejected:
@@ -80,17 +79,7 @@ def encode_json(field: str, value: object) -> bytes:
         raise CommandRejected(
             "too_large", f"{field} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
         )
-    _last_encoded[0] = data
     return data
-
-
-def was_just_encoded(data: bytes) -> bool:
-    """Return whether `data` is the same object that `encode_json` most recently returned.
-
-    A command is usually submitted right after it is built. This test lets the write path skip
-    validating the command's JSON document a second time.
-    """
-    return data is _last_encoded[0]
 
 
 def decode_stored_field(fields: dict[str, Any], name: str, *, is_map: bool) -> None:

@@ -25,7 +25,14 @@ from ..state.acl_commands import DeleteToken
 from ..state.audit import SECURITY_KINDS, AuditNames
 from ..state.cluster_commands import CommitRestore, PutBackupRecord
 from ..state.command_kinds import to_operation
-from ..state.commands import ClaimIngress, Command, Expectation, PutJobStatus, Transaction
+from ..state.commands import (
+    ClaimIngress,
+    Command,
+    Expectation,
+    PutJobStatus,
+    Transaction,
+    get_checked_document,
+)
 from ..state.compatibility import (
     ALLOCATIONS_SCHEMA,
     AUDIT_NAMES_VERSION,
@@ -231,9 +238,8 @@ class CommandWriter:
     ) -> PreparedWrite:
         """Validate, authorize and encode a command, or raise CommandRejected."""
         check_actor_type(actor)
-        kind, body = _validate_command_fields(
-            command, actor
-        )  # The permission checks rely on the types.
+        # The permission checks rely on the types.
+        kind, body = _validate_command_fields(command, actor)
         if not actor.operator:
             bound = self._authorize(command, actor, request_id)
             claims = bound if self.is_dry_run else convert_to_claims(actor, bound)
@@ -243,7 +249,7 @@ class CommandWriter:
                 bound = claims
             if bound is not command:
                 kind, body = to_operation(bound)
-        validate_payloads(kind, body)
+        validate_payloads(kind, body, get_checked_document(command))
         now_ms = self._replicator.time_ms()
         if request_id is None:
             request_id, stamp_ms = (

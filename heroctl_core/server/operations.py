@@ -22,6 +22,7 @@ from ..base.redaction import is_plain_word
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.accessors import CatalogueParts
 from ..catalogue.catalogue import Catalogue
+from ..catalogue.payloads import build_transaction
 from ..catalogue.resources.base import Resource
 from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
@@ -30,8 +31,7 @@ from ..kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
 from ..responses.common import ProblemJson, RefusalJson
 from ..responses.resources import CheckJson, ReadJson
-from ..state.command_kinds import to_operation
-from ..state.commands import Command, Expectation, Transaction
+from ..state.commands import Command, Expectation
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
 from ..values.deny_patterns import list_pattern_warnings
@@ -151,9 +151,7 @@ def transact(node: ApiNode, actor: Actor, *, operations: _Writes) -> Command:
     """Apply all operations atomically, with a single revision."""
     kinds, limit = (*_TRANSACTION_KINDS, "lock"), limits.TRANSACTION_OPERATIONS
     items = parse_operations(operations, "transaction", "put delete expect", kinds, limit)
-    return Transaction(
-        [to_operation(_build_part_with_numbered_errors(node, actor, item)) for item in items]
-    )
+    return build_transaction(_build_part_with_numbered_errors(node, actor, item) for item in items)
 
 
 def _build_part_with_numbered_errors(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, dataclass_transform
 
 from ..kinds import KINDS, Kind
 
@@ -101,8 +101,29 @@ class Reversion(Command):
     expect: int | None = None
 
 
+class DocumentCommand(Command):
+    """The base class of commands that can carry a JSON document as canonical msgpack.
+
+    A command that HeroCtl builds remembers which document it has checked, so that the write path
+    need not decode it again. The mark is not a field: it never enters the log, and a command that
+    is built directly, decoded or copied does not have it.
+    """
+
+    __slots__ = ("_checked_document",)
+
+    def _mark_checked(self, document: bytes | None) -> Self:
+        """Record that `document` is a result of `encode_json`, and return this command."""
+        object.__setattr__(self, "_checked_document", document)
+        return self
+
+
+def get_checked_document(command: object) -> bytes | None:
+    """Return the document of a command that is known to be canonical JSON, or None."""
+    return getattr(command, "_checked_document", None)
+
+
 @command(1, "job", since_schema=3)
-class PutJob(Command):
+class PutJob(DocumentCommand):
     """Write a job; `spec` is canonical msgpack."""
 
     name: str
@@ -122,7 +143,7 @@ class RevertJob(Reversion):
 
 
 @command(18, since_schema=4)
-class PutJobStatus(Command):
+class PutJobStatus(DocumentCommand):
     """Write a job's status, given as canonical msgpack, without changing its spec or revision."""
 
     name: str
@@ -159,7 +180,7 @@ class ResealSecret(Command):
 
 
 @command(40, "setting", since_schema=8)
-class PutSetting(Command):
+class PutSetting(DocumentCommand):
     """Write a setting; `value` is canonical msgpack."""
 
     name: str
@@ -282,7 +303,7 @@ class PutNodeState(Command):
 
 
 @command(50, since_schema=9)
-class PutNodeStatus(Command):
+class PutNodeStatus(DocumentCommand):
     """Write a catalog node's status, given as canonical msgpack, without changing its revision."""
 
     name: str
@@ -373,7 +394,7 @@ class StageChanges(Command):
 
 
 @command(17, since_schema=3)
-class Transaction(Command):
+class Transaction(DocumentCommand):
     """Apply several writes and expectations atomically, given as [[kind, body], ...]."""
 
     operations: list[list[Any]]

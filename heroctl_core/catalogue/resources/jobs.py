@@ -106,7 +106,7 @@ class Jobs(Versioned[Job], kind="job"):
         labels = validate_labels(f"job {name}", labels)
         encoded = encode_json_map(f"spec of job {name}", spec)
         _check_managed_spec(name, encoded)
-        return PutJob(name, encoded, labels, expect)
+        return PutJob(name, encoded, labels, expect)._mark_checked(encoded)
 
     def _check_reverted_version(self, name: str, fields: Fields) -> None:
         _check_managed_spec(name, fields["spec"])  # Release 0.5.0 stored any spec.
@@ -154,7 +154,8 @@ class Jobs(Versioned[Job], kind="job"):
             Invalid: An argument is not valid.
         """
         check_name("job", name)
-        return PutJobStatus(name, encode_json_map(f"status of job {name}", status))
+        encoded = encode_json_map(f"status of job {name}", status)
+        return PutJobStatus(name, encoded)._mark_checked(encoded)
 
     @document_write
     def put_status(

@@ -133,7 +133,8 @@ class Nodes(Resource[Node], kind="node"):
             Invalid: An argument is not valid.
         """
         check_name("node", name)
-        return PutNodeStatus(name, encode_json_map(f"status of node {name}", status))
+        encoded = encode_json_map(f"status of node {name}", status)
+        return PutNodeStatus(name, encoded)._mark_checked(encoded)
 
     @document_write
     def put_status(

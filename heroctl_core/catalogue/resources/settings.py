@@ -40,7 +40,8 @@ class Settings(Versioned[Setting], kind="setting"):
         """
         check_new_name("setting", name)
         validate_expected_revision(expect)
-        return PutSetting(name, encode_json(f"value of setting {name}", value), expect)
+        encoded = encode_json(f"value of setting {name}", value)
+        return PutSetting(name, encoded, expect)._mark_checked(encoded)
 
     @document_write
     def put(

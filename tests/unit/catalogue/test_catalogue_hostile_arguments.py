@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -198,6 +199,29 @@ def test_encoded_setting_is_not_taken_for_a_job_spec(plane: ControlPlane) -> Non
     setting: Any = plane.settings.put_command("limit", [1])
     with pytest.raises(CommandRejected, match="spec of job web is not encoded as"):
         plane.submit(PutJob("web", setting.value, {}))
+    with pytest.raises(CommandRejected, match="spec of job web is not encoded as"):
+        plane.transaction([setting, PutJob("web", setting.value, {})])
+
+
+def test_changed_copy_of_a_built_command_is_checked_again(plane: ControlPlane) -> None:
+    built: Any = plane.settings.put_command("limit", [1])
+    changed = replace(built, name="other", value=b"\xc1")
+    with pytest.raises(CommandRejected, match="value of setting other is not encoded as"):
+        plane.submit(changed)
+    with pytest.raises(CommandRejected, match="value of setting other is not encoded as"):
+        plane.transaction([built, changed])
+
+
+def test_document_of_a_built_command_is_not_decoded_again(
+    plane: ControlPlane, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("heroctl_core.catalogue.payloads.is_canonical_json", lambda _: False)
+    plane.nodes.put("n9", address="10.0.0.9")
+    plane.nodes.put_status("n9", {"load": 1})
+    plane.jobs.put("api", {"image": "a"})
+    plane.jobs.put_status("api", {"running": 1})
+    setting = plane.settings.put_command("limit", [1])
+    plane.transaction([setting, plane.jobs.expectation("absent", 0)])
 
 
 def test_lone_expectation_is_refused(plane: ControlPlane) -> None:
