@@ -40,6 +40,7 @@ from ..recovery.source.downloads import Reporter
 from ..recovery.source.repository import BackupRepository, RecoveredState
 from ..recovery.source.request import RecoveryRequest
 from ..snapshot.archive import outline
+from .engine_calls import call_on_engine
 
 if TYPE_CHECKING:
     from ..raft.datadir.directory import DataDirectory
@@ -191,7 +192,7 @@ class AutomaticRecovery:
             address = None if joining is None else str(joining["address"])
             return PeerSurvey(situation, generations.settings.peers, address)
 
-        return self._lifecycle._call_on_engine(survey_on_engine)
+        return call_on_engine(self._runtime, survey_on_engine)
 
     def read_destinations(self) -> Sequence[DestinationReading]:
         """Read every destination."""
@@ -219,7 +220,7 @@ class AutomaticRecovery:
 
     def set_hold(self, hold: Hold | None) -> None:
         """Pass the hold to the engine, which logs it and shows it in the status and in errors."""
-        self._lifecycle._call_on_engine(lambda: self._runtime.set_hold(hold))
+        call_on_engine(self._runtime, lambda: self._runtime.set_hold(hold))
 
     def restore_latest(
         self, destinations: Sequence[str], approve: Callable[[LatestState], None]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from ..base.clock import Clock
 from ..errors import RecoveryError
 from ..raft.generations.messages import CONTESTED_HINT
+from .engine_calls import call_on_engine
 
 if TYPE_CHECKING:
     from ..raft.runtime import Runtime
@@ -19,23 +20,11 @@ _DECISION_TIMEOUT_S: Final = 20.0
 _PROBE_TIMEOUT_S: Final = 3.0  # A machine that is switched off never refuses a connection.
 
 
-class EngineCaller(Protocol):
-    """A callable that runs a function on the engine thread and returns its result.
-
-    It raises Busy or OutcomeUnknown if the engine does not finish in time.
-    """
-
-    def __call__(self, function: Callable[[], T], /) -> T: ...
-
-
 class GenerationConflicts:
     """A resolver of generation conflicts on one running node. It is thread-safe."""
 
-    def __init__(
-        self, runtime: Runtime, on_engine: EngineCaller, cluster: str, clock: Clock
-    ) -> None:
+    def __init__(self, runtime: Runtime, cluster: str, clock: Clock) -> None:
         self._runtime = runtime
-        self._on_engine = on_engine
         self._cluster = cluster
         self._clock = clock
 
@@ -151,3 +140,6 @@ class GenerationConflicts:
         return self._on_engine(
             lambda: operator_decisions.yield_to_generation(runtime.generations, now_s, name)
         )
+
+    def _on_engine(self, function: Callable[[], T]) -> T:
+        return call_on_engine(self._runtime, function)

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..base.clock import Clock
 from ..base.files import has_systemd_unit
@@ -35,10 +35,10 @@ from ..errors import (
     OutcomeUnknown,
     RecoveryError,
 )
-from ..limits import TRANSFER_TIMEOUT_S
 from ..raft.generations.messages import CONTESTED_HINT, HAS_QUORUM_HINT
 from ..raft.interface import Mode
 from .confirmation import Confirmer
+from .engine_calls import call_on_engine, freeze_node, unfreeze_node
 from .generation_conflicts import GenerationConflicts
 from .keys import NodeKeys
 
@@ -52,9 +52,6 @@ if TYPE_CHECKING:
     from ..recovery.planning.plan_json import RestoreReport
     from ..snapshot.archive import ArchiveReader
 
-T = TypeVar("T")
-
-_ENGINE_TIMEOUT_S: Final = 30.0
 _SERVING_TIMEOUT_S: Final = 20.0
 _ADVANCE_ATTEMPTS: Final = 10
 _PENDING_PLANS_MAX: Final = 8
@@ -108,9 +105,7 @@ class Lifecycle(Service):
         self._keys = keys
         self._config = config
         self._clock = clock
-        self._conflicts = GenerationConflicts(
-            runtime, self._call_on_engine, config.cluster.name, clock
-        )
+        self._conflicts = GenerationConflicts(runtime, config.cluster.name, clock)
         self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys.backup)
         self._restore_lock = Lock()
         self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
@@ -125,7 +120,7 @@ class Lifecycle(Service):
             RecoveryError: This node already belongs to a cluster.
             UsageError: The request is not valid for this node or address.
         """
-        self._call_on_engine(lambda: self._data_dir.set_join_address(address))
+        call_on_engine(self._runtime, lambda: self._data_dir.set_join_address(address))
 
     def force_bootstrap(
         self, archive: Path, options: RestoreOptions
@@ -240,7 +235,8 @@ class Lifecycle(Service):
         from ..recovery.planning.initial_records import build_missed_writes_record
 
         check_permission(actor, "restore", "snapshot", "*")
-        reports, keys = None if keys else self._data_dir.reports, [*keys, *self._keys.all_keys]
+        reports = None if keys else self._data_dir.reports
+        keys = [*keys, *self._keys.all_keys]
         with _open_restore_archive(archive, keys, options) as opened:
             target = self._create_online_target(actor, reports)
             source = make_archive_source(opened, options.archive_name or archive.name, keys)
@@ -417,59 +413,17 @@ class Lifecycle(Service):
     def _restore_while_frozen(
         self, prepare: Callable[[], PreparedRestore], check: Callable[[], None] = lambda: None
     ) -> RestoreReport:
-        self._freeze_node(check)
+        freeze_node(self._runtime, check)
         before = self._data_dir.header
         try:
             report = prepare().execute()
         finally:
             # The node serves whichever generation CURRENT names now, which may still be the old
             # one.
-            self._unfreeze_node()
+            unfreeze_node(self._runtime)
         if self._data_dir.header != before:
             self._wait_until_serving()
         return report
-
-    def _freeze_node(self, check: Callable[[], None]) -> None:
-        """Stop the node's Raft activity, unless `check` raises on the engine thread.
-
-        On a timeout, queue a call that resumes it afterwards.
-        """
-
-        def freeze() -> None:
-            check()
-            self._runtime.freeze("forced bootstrap")
-
-        try:
-            self._call_on_engine(freeze)
-        except OutcomeUnknown:
-            self._runtime.call(self._runtime.thaw)
-            raise
-
-    def _unfreeze_node(self) -> None:
-        """Unfreeze the node, which loads the whole state. This is never canceled on timeout."""
-        try:
-            self._runtime.call(self._runtime.thaw).result(TRANSFER_TIMEOUT_S)
-        except TimeoutError as error:
-            raise _build_engine_timeout_error(TRANSFER_TIMEOUT_S) from error
-
-    def _call_on_engine(self, function: Callable[[], T]) -> T:
-        """Run `function` on the engine thread and return its result.
-
-        Raises:
-            Busy: The function did not start in time and was canceled.
-            OutcomeUnknown: The function started but did not finish in time.
-        """
-        future = self._runtime.call(function)
-        try:
-            return future.result(_ENGINE_TIMEOUT_S)
-        except TimeoutError as error:
-            if future.cancel():
-                raise Busy(
-                    f"the Raft engine did not start the operation within {_ENGINE_TIMEOUT_S:g} s: "
-                    "nothing was changed",
-                    hint="check the node's log and disk, then try again",
-                ) from error
-            raise _build_engine_timeout_error(_ENGINE_TIMEOUT_S) from error
 
     def _check_no_quorum(self) -> None:
         mode = self._runtime.status().mode
@@ -501,7 +455,7 @@ class Lifecycle(Service):
             wrapping=lambda: self._keys.wrapping,
             keys=self._keys.all_keys,
             is_running=True,
-            running_view=self._call_on_engine(self._runtime.machine.view),
+            running_view=call_on_engine(self._runtime, self._runtime.machine.view),
         )
         return prepare_restore(
             make_archive_source(opened, options.archive_name or name, self._keys.all_keys),
@@ -582,10 +536,3 @@ def _open_restore_archive(
     file_keys = None if options.file_key is None else FileKeys.from_file_key(options.file_key)
     allow_unencrypted = not options.encrypted
     return open_archive(archive, keys, allow_unencrypted=allow_unencrypted, file_keys=file_keys)
-
-
-def _build_engine_timeout_error(timeout_s: float) -> OutcomeUnknown:
-    return OutcomeUnknown(
-        f"the Raft engine has not finished the operation after {timeout_s:g} s",
-        hint="check the node's log and disk; heroctl status shows the outcome",
-    )

@@ -17,7 +17,7 @@ from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, RecoveryError
 from heroctl_core.interpreter import suspend_gc
-from heroctl_core.node import lifecycle, probing
+from heroctl_core.node import engine_calls, probing
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
@@ -118,7 +118,7 @@ def test_busy_engine_leaves_the_node_unfrozen(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    monkeypatch.setattr(lifecycle, "_ENGINE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(engine_calls, "_ENGINE_TIMEOUT_S", 0.05)
     proceed = Event()
     with ControlPlane.open(config, wait_s=0) as plane:
         plane._runtime.call(lambda: proceed.wait(WAIT_S))
@@ -151,7 +151,7 @@ def test_timed_out_freeze_is_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
     with ControlPlane.open(config, wait_s=0) as plane:
         with monkeypatch.context() as patch:
-            patch.setattr(lifecycle, "_ENGINE_TIMEOUT_S", 0.05)
+            patch.setattr(engine_calls, "_ENGINE_TIMEOUT_S", 0.05)
             patch.setattr(Runtime, "freeze", slow)
             patch.setattr(Runtime, "call", begin)
             with pytest.raises(OutcomeUnknown, match="has not finished the operation"):
