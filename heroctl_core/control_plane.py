@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
 from .base.blocks import OpenBlocks
@@ -28,7 +28,7 @@ from .node.coordination import NodeCoordination
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
     from types import TracebackType
 
@@ -93,29 +93,11 @@ class ControlPlane(NodeCoordination):
             bootstrap: Whether the node may create a new cluster in an empty data directory.
             extensions: The application's own replicated tables.
         """
-        # These imports are deferred because a program that imports ControlPlane may never open a
-        # node.
+        # Each step imports what it builds, because a program that imports ControlPlane may never
+        # open a node.
         with suspend_gc():
-            from .base.group_access import reset_data_directory_modes
-            from .base.periodic import INTERVAL_S, PeriodicRunner
-            from .catalogue.catalogue import Catalogue
-            from .catalogue.rotation import KeyringSource, Rotation
-            from .node.backups import NodeBackups
-            from .node.first_start import check_first_start
-            from .node.hooks import ExtensionHooks
-            from .node.key_change import KeyChange
-            from .node.key_files import KeyFileMonitor
-            from .node.key_follower import KeyFollower
-            from .node.keys import CLUSTER_KEY, derive_proof_key, discard_unused_key, read_node_keys
-            from .node.lifecycle import Lifecycle
-            from .node.new_members import NewMemberRecorder
-            from .node.opening import build_raft_settings, validate_extensions
-            from .node.parts import NodeParts
+            from .node.opening import validate_extensions
             from .node.serving import ApiListeners
-            from .node.unreadable_files import UnreadableFileReporter
-            from .raft.datadir.directory import DataDirectory
-            from .raft.network.credentials import PeerCredentials
-            from .raft.runtime import Runtime
 
         extensions = validate_extensions(extensions)
         self.config = self.local_config = config
@@ -129,33 +111,99 @@ class ControlPlane(NodeCoordination):
         self._closing_thread: threading.Thread | None = None
         self._is_closed = False
         clock = _clock or SystemClock()
+
+        # Storage comes first, because it locks the data directory against other processes. The
+        # engine needs the keys to authenticate its peers, the services read and write through the
+        # engine, and the background work calls the services. `_start` sets all of it running.
+        with self._open_storage(config):
+            old_backups = self._load_keys(config, clock, alone=alone, bootstrap=bootstrap)
+            self._build_engine(config, clock, extensions, alone=alone, old_backups=old_backups)
+        self._build_catalogue(config, extensions)
+        # The shared configuration needs the catalog, and the later steps need its settings.
+        self.config = self._add_shared_config(config)
+        self._build_services(self.config, clock)
+        self._build_background_work(self.config, clock, extensions)
+        # This comes last, because it finds the services among the attributes.
+        attach_services(self._catalogue, self)
+        attach_services(self, self)
+
+    # -- The steps of building and starting a node
+
+    @contextmanager
+    def _open_storage(self, config: Config) -> Iterator[None]:
+        """Open the data directory, which stays open unless the block fails.
+
+        After a failure, a key that the block has generated is discarded too.
+        """
+        with suspend_gc():
+            from .base.group_access import reset_data_directory_modes
+            from .node.keys import CLUSTER_KEY, discard_unused_key
+            from .raft.datadir.directory import DataDirectory
+
         reset_data_directory_modes(config.node.data_dir)
         self._data_dir = DataDirectory.open(
             config.node.data_dir, node_name=config.node.name, cluster_name=config.cluster.name
         )
         had_key = os.path.lexists(self._data_dir.path / CLUSTER_KEY)
         try:
-            self._keys = read_node_keys(config, self._data_dir)
-            backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
-            key = self._keys.wrapping
-            follower = KeyFollower(self._keys, self._data_dir, None if alone else config, clock)
-            self._key_follower, self._credentials = follower, follower.credentials
-            settings = build_raft_settings(
-                config,
-                key.key_id,
-                len(self._keys.chain),
-                extensions,
-                alone=alone,
-                old_backups=backups,
-            )
-            trust = PeerCredentials(derive_proof_key(key), self._credentials)
-            self._runtime = Runtime(self._data_dir, settings, clock, trust)
-            follower.attach(self._runtime)
+            yield
         except BaseException:
             if not had_key:
                 discard_unused_key(self._data_dir)
             self._data_dir.close()
             raise
+
+    def _load_keys(self, config: Config, clock: Clock, *, alone: bool, bootstrap: bool) -> str:
+        """Load the keys and certificates, and check that an empty node may create a cluster.
+
+        Return the warning that backups of an earlier cluster exist, or "" if there are none.
+        """
+        with suspend_gc():
+            from .node.first_start import check_first_start
+            from .node.key_follower import KeyFollower
+            from .node.keys import read_node_keys
+
+        self._keys = read_node_keys(config, self._data_dir)
+        old_backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
+        listener_config = None if alone else config
+        self._key_follower = KeyFollower(self._keys, self._data_dir, listener_config, clock)
+        self._credentials = self._key_follower.credentials
+        return old_backups
+
+    def _build_engine(
+        self,
+        config: Config,
+        clock: Clock,
+        extensions: Sequence[Extension],
+        *,
+        alone: bool,
+        old_backups: str,
+    ) -> None:
+        with suspend_gc():
+            from .node.keys import derive_proof_key
+            from .node.opening import build_raft_settings
+            from .raft.network.credentials import PeerCredentials
+            from .raft.runtime import Runtime
+
+        key = self._keys.wrapping
+        settings = build_raft_settings(
+            config,
+            key.key_id,
+            len(self._keys.chain),
+            extensions,
+            alone=alone,
+            old_backups=old_backups,
+        )
+        trust = PeerCredentials(derive_proof_key(key), self._credentials)
+        self._runtime = Runtime(self._data_dir, settings, clock, trust)
+        self._key_follower.attach(self._runtime)
+
+    def _build_catalogue(self, config: Config, extensions: Sequence[Extension]) -> None:
+        """Build the services for stored rows, and the keyring that encrypts their secrets."""
+        with suspend_gc():
+            from .catalogue.catalogue import Catalogue
+            from .catalogue.rotation import KeyringSource, Rotation
+
         catalogue = Catalogue(
             self._runtime,
             self._get_or_create_keyring,
@@ -174,7 +222,18 @@ class ControlPlane(NodeCoordination):
             self._keyring,
             self._reseal_shared_config,
         )
-        self.config = config = self._add_shared_config(config)
+
+    def _build_services(self, config: Config, clock: Clock) -> None:
+        """Build the services for restores, backups and key changes."""
+        with suspend_gc():
+            from .node.backups import NodeBackups
+            from .node.key_change import KeyChange
+            from .node.key_files import KeyFileMonitor
+            from .node.lifecycle import Lifecycle
+            from .node.parts import NodeParts
+            from .node.unreadable_files import UnreadableFileReporter
+
+        catalogue = self._catalogue
         self._lifecycle = Lifecycle(
             self._runtime, catalogue, self._data_dir, self._keys, config, clock, lambda: self.config
         )
@@ -213,6 +272,18 @@ class ControlPlane(NodeCoordination):
             lambda: self.config,
             lambda: self._runtime.call(self._runtime.generations.list_connected_peers),
         )
+        self.backups._open_commands = self._open_backup_commands
+
+    def _build_background_work(
+        self, config: Config, clock: Clock, extensions: Sequence[Extension]
+    ) -> None:
+        """Build the periodic tasks, the hooks of extensions and the automatic recovery."""
+        with suspend_gc():
+            from .base.periodic import INTERVAL_S, PeriodicRunner
+            from .node.hooks import ExtensionHooks
+            from .node.new_members import NewMemberRecorder
+
+        catalogue = self._catalogue
         self._periodic_tasks = self._build_periodic_tasks()
         member_ids = list(self._runtime.node.configuration.members) if self._runtime.node else []
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
@@ -228,9 +299,6 @@ class ControlPlane(NodeCoordination):
         self._sign_writer: SignWriter | None = None
         if config.cluster.recover:
             self._build_recovery_services(clock)
-        self.backups._open_commands = self._open_backup_commands
-        attach_services(catalogue, self)
-        attach_services(self, self)
 
     def _build_recovery_services(self, clock: Clock) -> None:
         from .node.sign_writer import SignWriter  # These imports load the storage code.
@@ -268,6 +336,8 @@ class ControlPlane(NodeCoordination):
                 service.start()
         if self.config.cluster.shared:
             self._shared_replica.start()
+
+    # -- Opening, services and configuration
 
     @classmethod
     def open(
