@@ -410,7 +410,8 @@ def _stream_watch_events(
     Raise an error if events were lost (Compacted, EpochChanged), or if no node responds within
     `RECONNECT_TIMEOUT_S`.
     """
-    has_started, disconnected_at_s = False, None  # The monotonic time at which the stream broke.
+    has_started = False
+    disconnected_at_s = None  # The monotonic time at which the stream broke.
     while True:
         try:
             with connection.connect(addr) as client:

@@ -109,7 +109,8 @@ class CommandRejected(HeroctlError):
         if message is None:
             if self.reason not in REJECT_REASONS:
                 raise TypeError(f"{type(self).__name__} needs a reason and a message")
-            reason, message = self.reason, reason
+            message = reason  # A subclass knows its reason, so its only argument is the message.
+            reason = self.reason
         # The message often quotes part of the input, which can be of any length.
         super().__init__(shorten(message, limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason

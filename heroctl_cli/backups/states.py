@@ -122,7 +122,8 @@ def split_arguments(
     FILE is None if --latest, --at or --before selects the archive instead.
     """
     if other is None:
-        file, other = None, file
+        other = file
+        file = None
     require_one_archive_source(file, selection)
     if other is None:
         raise UsageError("a positional argument is missing", hint="see --help")

@@ -60,7 +60,8 @@ class OutputReader:
                 raise
             return []  # A poll is safe to repeat, so a failover does not end the request.
         data, self.ending = b64decode(chunk["data"]), chunk["ending"]
-        self._offset, self._answered_s = self._offset + len(data), time.monotonic()
+        self._offset = self._offset + len(data)
+        self._answered_s = time.monotonic()
         self.is_idle = not data and self.ending is None
         if self.is_idle and chunk["silent_s"] > _SILENCE_S:
             hint = "the agent may have stopped, or be connected to a node of release 0.6.0"

@@ -219,7 +219,8 @@ def _advance_until_done(
             if has_advanced and (last is None or stage != last[0]):
                 output.print_notice(KeyStage(stage).describe())
             if (stage, reason) != last:
-                last, since_s = (stage, reason), time.monotonic()
+                last = (stage, reason)
+                since_s = time.monotonic()
             if time.monotonic() - since_s > _WAITS[reason][0]:
                 raise _build_wait_error(change)
         time.sleep(_POLL_S)

@@ -20,7 +20,8 @@ from .health_summary import count_spare_voters, filter_alerts, list_voters, spel
 from .page import Tone
 
 _REQUIRED_COPIES: Final = 3
-_WIDTH, _GAP = 14, 11  # The width of one icon, and the gap before the offsite icons.
+_WIDTH: Final = 14  # The width of one icon.
+_GAP: Final = 11  # The gap before the offsite icons.
 _BACKUP_ALERTS: Final = frozenset({"backup_overdue", "copy_failed", "backup_failed"})
 
 

@@ -14,7 +14,8 @@ from .page import StatusBadge
 
 _MONTHS: Final = 12
 _COLUMN_WIDTH: Final = 100  # The width of one month in the chart.
-_HEIGHT, _TOP = 72.0, 11.2  # The longest recovery time is drawn just below the top edge.
+_HEIGHT: Final = 72.0
+_TOP: Final = 11.2  # The longest recovery time is drawn just below the top edge.
 _VERDICTS: Final[Mapping[str, StatusBadge]] = {
     "passed": StatusBadge("ok", "passed"),
     "failed": StatusBadge("bad", "failed"),

@@ -44,8 +44,13 @@ FAILED: Final = 0x08 | 0x10
 
 _SOCKET_PATH_BYTES_MAX: Final = 107 if IS_LINUX else 103
 _MACOS_OPEN_MAX: Final = 10_240  # macOS reports an unlimited hard limit, but rejects it as soft.
-_SOL_LOCAL, _LOCAL_PEERCRED = 0, 1  # from <sys/un.h> of macOS
-_MACOS_TCP_KEEPALIVE, _MACOS_TCP_RXT_CONNDROPTIME = 0x10, 0x80  # from <netinet/tcp.h>
+# These are from <sys/un.h> of macOS.
+_SOL_LOCAL: Final = 0
+_LOCAL_PEERCRED: Final = 1
+# These are from <netinet/tcp.h> of macOS.
+_MACOS_TCP_KEEPALIVE: Final = 0x10
+_MACOS_TCP_RXT_CONNDROPTIME: Final = 0x80
+
 _KEEPALIVE_IDLE_S: Final = 2
 _XUCRED: Final = struct.Struct("2Ih16I")  # version, user id, number of groups, groups
 _ACL_ATTRIBUTE: Final = "system.posix_acl_access"

@@ -23,7 +23,8 @@ class RefusalCounter:
         """Count a refused request to `route`."""
         with self._lock:
             self._by_route[route] += 1
-            self._recent_count, self._last_s = self.count_recent() + 1, time.monotonic()
+            self._recent_count = self.count_recent() + 1
+            self._last_s = time.monotonic()
 
     def count_recent(self) -> int:
         """Return the number of refusals in the current overload, or 0 if it has ended."""

@@ -135,7 +135,8 @@ class RetryState:
         """Return the state of a batch, which continues from that of its first write."""
         tries = copy(members[0])
         tries._call, tries.members = call, members
-        tries._unreachable, tries._excluded = tries._unreachable.copy(), tries._excluded.copy()
+        tries._unreachable = tries._unreachable.copy()
+        tries._excluded = tries._excluded.copy()
         return tries
 
     def use_token(self, token: str | None) -> None:

@@ -375,7 +375,8 @@ def parse_problem(document: Any) -> HeroctlError:
     error = _map_reasons_to_error_classes().get(reason, HeroctlError)(detail, hint=hint)
     error.hint = hint
     if reason != error.reason:  # A newer node sent an unknown reason; use its exit code.
-        error.reason, error.exit_code = reason, int(document.get("exit_code", 1))
+        error.reason = reason
+        error.exit_code = int(document.get("exit_code", 1))
     return error
 
 

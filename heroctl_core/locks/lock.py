@@ -203,7 +203,8 @@ class Lock(BlockingLockHandle):
         `lost` is replaced, because a thread that does not exist in the child may hold its mutex.
         """
         self._loss_reason, self._is_released = "it belongs to the parent process", True
-        self.lost, self._entry_mutex = threading.Event(), threading.Lock()
+        self.lost = threading.Event()
+        self._entry_mutex = threading.Lock()
         self.lost.set()
 
     renewed = DeprecatedAlias("confirm_renewal")

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 _TIME_MAX_MS: Final = 253_402_300_799_999  # The end of the year 9999.
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{8,}")
-_WARNINGS_MAX, _WARNING_LENGTH = 8, 400  # The summary has to fit into a response header.
+# The summary has to fit into a response header.
+_WARNINGS_MAX: Final = 8
+_WARNING_LENGTH: Final = 400
 
 _UNENCRYPTED: Final = flag("the archive is not encrypted")
 _WITH_KEY: Final = flag("include the key of this one archive in X-Heroctl-Snapshot")

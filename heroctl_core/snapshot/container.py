@@ -315,7 +315,8 @@ class GzipReader:
             writer.feed(data)
             self.size += len(data)
         writer.finish()
-        self.file_size, self.sha256 = sum(sizes), digest.hexdigest()
+        self.file_size = sum(sizes)
+        self.sha256 = digest.hexdigest()
 
     def _verify_gzip_layer(self) -> None:
         digest = hashlib.sha256()

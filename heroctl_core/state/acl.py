@@ -158,7 +158,8 @@ def rebuild_references(rows: StateRows) -> None:
     The indexes count the uses of each policy and role, and record which combinations of them make a
     token an administrator.
     """
-    rows.acl_references, rows.grant_sets = ReferenceCounts(), ReferenceCounts()
+    rows.acl_references = ReferenceCounts()
+    rows.grant_sets = ReferenceCounts()
     for part in rows.tables["acl"].parts:
         for key, row in part.items():
             if not key.startswith(POLICY_PREFIX):

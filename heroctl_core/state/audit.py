@@ -200,11 +200,9 @@ class Audit:
     def copy(self) -> Audit:
         """Return a copy for use in another thread. This takes microseconds."""
         other = Audit()
-        other.number, other.writes, other.security = (
-            self.number,
-            self.writes.copy(),
-            self.security.copy(),
-        )
+        other.number = self.number
+        other.writes = self.writes.copy()
+        other.security = self.security.copy()
         return other
 
     def to_bytes(self) -> bytes:
@@ -337,7 +335,8 @@ class AuditTrail:
     def copy(self) -> AuditTrail:
         """Return a copy for use in another thread."""
         other = AuditTrail(self.floor, self.floor_digest)
-        other.blocks, other.pending = self.blocks.copy(), self.pending.copy()
+        other.blocks = self.blocks.copy()
+        other.pending = self.pending.copy()
         other._bytes = self._bytes
         return other
 

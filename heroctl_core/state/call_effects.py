@@ -120,7 +120,8 @@ def run_call(
             escape_surrogates(violation.message[: 2 * limits.MESSAGE_BYTES]),
         ]
     except BaseException as error:  # noqa: BLE001 – user code; the caller receives the error
-        failure, refusal = error, ["invalid", _format_failure(call.name, type(error).__name__)]
+        failure = error
+        refusal = ["invalid", _format_failure(call.name, type(error).__name__)]
     fingerprint, used = table.fingerprint.to_bytes(32), vars(recording)
     reads = {} if rows._is_scanned else rows._reads
     effects = CommitEffects(

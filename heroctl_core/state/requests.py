@@ -167,10 +167,12 @@ class RequestTable:
     def copy(self) -> RequestTable:
         """Return a copy that another thread can read to write a Raft snapshot."""
         other = RequestTable()
-        other._buckets, other._rejections = self._buckets.copy(), self._rejections.copy()
+        other._buckets = self._buckets.copy()
+        other._rejections = self._rejections.copy()
         other._oldest_locations, other._oldest_stamps = self._oldest_locations, self._oldest_stamps
         other._packed_chunks = self._packed_chunks.copy()
-        other._locations, other._stamps = self._locations.copy(), self._stamps.copy()
+        other._locations = self._locations.copy()
+        other._stamps = self._stamps.copy()
         other._evicted_count, other._count = self._evicted_count, self._count
         other._oldest_ms, other.horizon_ms = self._oldest_ms, self.horizon_ms
         other._results, other._results_bytes = self._results.copy(), self._results_bytes

@@ -108,10 +108,12 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
     for kind in {*rows.tables, *staged}.difference(NOT_ARCHIVED):
         if kind in staged or kind != "keyring":
             table = staged.get(kind) or Table(kind)
-            table.kind, table.version = kind, versions.get(kind, 0)
+            table.kind = kind
+            table.version = versions.get(kind, 0)
             rows.tables[kind] = table
     rows.recount_totals()
-    rows.job_references, rows.location_references = Referrers(), Referrers()
+    rows.job_references = Referrers()
+    rows.location_references = Referrers()
     ingress.rebuild_references(rows)
     acl.rebuild_references(rows)
     metrics.rebuild_series_blocks(rows)

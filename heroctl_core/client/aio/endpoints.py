@@ -267,7 +267,8 @@ class EndpointMixin:
                 try:
                     events = await stream.read_events()
                 except ResponseOverdue as silence:
-                    events, call = [], _build_resuming_call(path, resumed_query)
+                    events = []
+                    call = _build_resuming_call(path, resumed_query)
                     stream = await self._calls.replace_silent_stream(call, stream, silence)
                 lag.record_events(events)
                 for event in events:

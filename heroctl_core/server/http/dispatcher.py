@@ -54,7 +54,10 @@ class TracebackRedactionFilter(logging.Filter):
         if error is None:
             return True
         record.exc_info = None
-        record.msg, record.args = "%s: %s", (record.getMessage(), _format_exception_chain(error))
+        message = record.getMessage()
+        causes = _format_exception_chain(error)
+        record.msg = "%s: %s"
+        record.args = (message, causes)
         return not isinstance(error, ConnectionError)
 
 
@@ -400,7 +403,8 @@ class RequestDispatcher:
             self._release_write_slots(caller, slots)
             self._run_request_step(exchange, lambda: reply)
 
-        caller, slots = exchange.actor.name, _count_write_slots(exchange, len(batch.writes))
+        caller = exchange.actor.name
+        slots = _count_write_slots(exchange, len(batch.writes))
         self._loop_queue.hold(caller, slots)
         BatchExecution(self._batch_services, exchange, batch.writes, send_reply).start()
 

@@ -55,10 +55,8 @@ class NodeStateHeaders:
         now_s = time.monotonic()
         if now_s >= self._refresh_at_s:
             status = self._node.status()
-            self._refresh_at_s, self._headers = (
-                now_s + _REFRESH_INTERVAL_S,
-                _build_status_headers(status),
-            )
+            self._headers = _build_status_headers(status)
+            self._refresh_at_s = now_s + _REFRESH_INTERVAL_S
             self._age_s = status.age_s
 
 
@@ -184,7 +182,8 @@ class HttpExchange:
             headers["ETag"] = tag = f'"{reply.revision}"'
             request = self.request
             if request.method in ("GET", "HEAD") and request.headers.get("if-none-match") == tag:
-                body, self.status = b"", 304  # The client already has this revision.
+                self.status = 304  # The client already has this revision.
+                body = b""
         self.request.send_response(self.status, headers, body)
         self.log_request(error)
 

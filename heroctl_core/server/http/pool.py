@@ -45,7 +45,8 @@ class BoundedThreadPool:
         self._queue.burst = self._burst or _WAITING_PER_THREAD * threads
         size = threads if self._slots else self._queue.max_slots
         self._executor = DaemonThreadPool(size, self._name)
-        self._threads, self._renewal_s = threads, time.monotonic() + _THREAD_LIFETIME_S
+        self._threads = threads
+        self._renewal_s = time.monotonic() + _THREAD_LIFETIME_S
 
     def resize(self, threads: int) -> None:
         """Use a new pool of `threads` threads, and let the old pool finish its work."""

@@ -225,7 +225,8 @@ class _ChangeSignal:
 
     async def wait(self, send: Callable[[], bool]) -> None:
         """Sleep until `wake` is called, or until `send` leaves changes unsent or raises."""
-        self._send, self._woken = send, asyncio.get_running_loop().create_future()
+        self._send = send
+        self._woken = asyncio.get_running_loop().create_future()
         await self._woken
 
     def wake(self) -> None:
