@@ -388,7 +388,7 @@ class ControlPlane(NodeCoordination):
                 `enabled` and `continuous` are on, and `storage` also takes URLs and paths.
             alerts: The channels that receive alerts: entries of the configuration's `alerts` block
                 as mappings, and functions, which may be named as `"module:attribute"`. A function
-                is called with each message in a thread of its own, and again if it raises.
+                is called with each message in a separate thread, and again if it raises.
             recover: Whether empty members restore the latest backup instead of forming a new
                 cluster. This call then blocks until the state is restored and confirmed, however
                 long that takes, unless `wait_s` is 0. It needs `backup`.

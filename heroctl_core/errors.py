@@ -140,7 +140,7 @@ class LockHeld(Conflict):
 
 
 class Denied(CommandRejected):
-    """The caller lacks permission, or its token is missing, invalid or expired."""
+    """The caller does not have permission, or its token is missing, invalid or expired."""
 
     reason = "denied"
     exit_code, http_status = REJECT_REASONS[reason]
@@ -177,7 +177,7 @@ class NotApplied(HeroctlError):
 
 
 class NoLeader(NotApplied):
-    """No leader responded in time despite a quorum, or the node lacks the cluster's state."""
+    """No leader responded in time despite a quorum, or the node is missing the cluster's state."""
 
     reason = "no_leader"
     default_hint = "an election takes about a second; try again"

@@ -29,7 +29,7 @@ def parse_unknown_route(message: str) -> str | None:
     return message.removeprefix("no route ") if message.startswith("no route ") else None
 
 
-def lacks_parameter(error: HeroctlError, name: str) -> bool:
+def is_unknown_parameter(error: HeroctlError, name: str) -> bool:
     """Return whether a released node refused the query parameter `name`, which it does not know."""
     return f"unknown query parameter {name!r}" in error.message
 

@@ -60,7 +60,7 @@ class HeroctlSettingsSource(EnvSettingsSource):
 
         Raises:
             Invalid: Two names fill the same field, or a secret is not UTF-8 text.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum, or the node is too old.
             Unreachable: No node responded.
         """

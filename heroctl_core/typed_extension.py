@@ -67,7 +67,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
     on the node that receives a call, possibly several times, so it must have no side effects.
 
     A field with a default can be added to a dataclass or pydantic model of the rows or results
-    without a new version. Code that lacks the field ignores it, and keeps it when it changes the
+    without a new version. Code without the field ignores it, and keeps it when it changes the
     row. A command with an unknown field is refused.
 
     Args:
@@ -337,7 +337,7 @@ class _DecodedRows(Mapping[str, R]):
     def _record_unknown_fields(
         self, key: str, row: bytes, writer: TypedExtension[Any, Any, Any], value: Any
     ) -> Any:
-        """Remember the fields of `row` that `value` lacks. Return its plain data, or None."""
+        """Remember the fields of `row` missing from `value`. Return its plain data, or None."""
         # The plain data of one format need not fit into another.
         is_same_format = writer._functions["serialize"] == self._extension._functions["serialize"]
         if not (self._keeps_unknown and writer._has_row_fields and is_same_format):
@@ -358,7 +358,7 @@ class _DecodedRows(Mapping[str, R]):
             return repr(value)
 
     def encode_row(self, key: str, value: R | None) -> bytes | None:
-        """Encode the new value of a row, with the stored fields that its classes lack."""
+        """Encode the new value of a row, with the stored fields that its classes do not know."""
         if value is None:
             return None
         if self._keeps_unknown and key not in self._values:

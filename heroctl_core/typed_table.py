@@ -57,7 +57,7 @@ class TypedTable(_BoundTable[C, R, T]):
             Invalid: The command cannot be serialized, or `apply` fails on it or refuses it as
                 `invalid`.
             Conflict, NotFound: `apply` returned a Refusal with that reason.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
         """
@@ -72,7 +72,7 @@ class TypedTable(_BoundTable[C, R, T]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
@@ -89,7 +89,7 @@ class TypedTable(_BoundTable[C, R, T]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
         """
@@ -111,7 +111,7 @@ class TypedTable(_BoundTable[C, R, T]):
             done.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
         """
@@ -136,7 +136,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             Invalid: The command cannot be serialized, or `apply` fails on it or refuses it as
                 `invalid`.
             Conflict, NotFound: `apply` returned a Refusal with that reason.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
         """
@@ -151,7 +151,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
@@ -168,7 +168,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
         """
@@ -190,7 +190,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             done.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
         """

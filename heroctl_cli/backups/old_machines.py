@@ -21,7 +21,7 @@ others_destroyed_option = click.option(
 
 
 def ask_if_destroyed(plan: RestorePlan) -> RestorePlan:
-    """At a terminal, ask before an empty directory is filled; return the plan with the answer."""
+    """Ask at a terminal before an empty directory is filled; return the plan with the answer."""
     from heroctl_core.recovery.planning.plan import declare_others_destroyed  # This import is slow.
 
     is_open = plan.present.is_empty and not (plan.options.others_destroyed or plan.is_rehearsal)

@@ -317,7 +317,7 @@ def show_backup_status(addr: str | None) -> int:
     return 0 if report["holds"] else PartialCopy.exit_code
 
 
-def _lacks_only_destinations(report: BackupStatusJson) -> bool:
+def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
     """Check whether the 3-2-1 rule is not met although nothing has failed."""
     if report["holds"] or not report["snapshots"]:
         return False
@@ -329,7 +329,7 @@ def _lacks_only_destinations(report: BackupStatusJson) -> bool:
 
 def _print_backup_status(report: BackupStatusJson) -> None:
     snapshots = report["snapshots"]
-    if _lacks_only_destinations(report):
+    if _needs_only_more_destinations(report):
         output.print_line("every configured copy of the newest snapshot is good")
         output.print_line(f"the exit code is 10 only because {describe_3_2_1_gap(report['lacks'])}")
         output.print_line()

@@ -31,7 +31,7 @@ def describe_recent_joins(alerts: Iterable[ActiveAlertJson], now_s: float) -> st
 
 
 def _describe_join(alert: ActiveAlertJson, now_s: float) -> str:
-    name = alert["subject"] or "a member"  # The caller may lack permission to read the alert.
+    name = alert["subject"] or "a member"  # The caller may not have permission to read the alert.
     since = alert.get("since")
     age_s = now_s - datetime.fromisoformat(since).timestamp() if since else 0
     return f"{name} joined {format_age(max(0, int(age_s)))} ago"

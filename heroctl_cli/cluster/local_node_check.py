@@ -51,8 +51,8 @@ def _is_same_file(path: Path, other: Path) -> bool:
 def require_reloadable(path: Path, result: ConfigCheckJson) -> str | None:
     """Raise ConfigError if the node could not reload `path`, or return a warning to restart it.
 
-    A variable that only this command has is no error. systemd gives a new variable of the unit to
-    the check of a reload, but to the node only at its next start.
+    A variable that only this command has is not an error. systemd gives a new variable of the unit
+    to the check of a reload, but to the node only at its next start.
     """
     if result["error"] is None:
         return None

@@ -46,7 +46,7 @@ class ConsoleSession:
     """The secrets of one run of the console.
 
     The login link works only once. The first visitor receives the cookie and later visitors are
-    told that the link has been used, so an intruder cannot go unnoticed.
+    notified that the link has been used, so an intruder cannot go unnoticed.
     """
 
     def __init__(self, port: int) -> None:

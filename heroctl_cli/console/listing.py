@@ -123,7 +123,7 @@ def fetch_list_page(
     """Fetch the requested page of `documents`, ordered by name.
 
     `filters` are the API query parameters of the filter that the user selected. If a web page shows
-    several lists, `list_id` tells them apart, so that each has its own pagination.
+    several lists, `list_id` distinguishes them, so that each has its own pagination.
     """
     search, parameters = request.query.get("q", "").strip(), request.query
     is_selector = has_labels and not _SELECTOR_CHARACTERS.isdisjoint(search)

@@ -1,4 +1,4 @@
-"""Suggest repeating a command with sudo if it failed for lack of access to a local file."""
+"""Suggest repeating a command with sudo if it was denied access to a local file."""
 
 from __future__ import annotations
 

@@ -230,7 +230,7 @@ class Alerts(Service):
             The alert with the new acknowledgement.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotFound: The alert is not active on this node.
             NotApplied: The acknowledgement was not committed.
             OutcomeUnknown: The acknowledgement may or may not have been committed.
@@ -283,7 +283,7 @@ class Alerts(Service):
             The error of each channel by name, or None for a channel that worked.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             RecoveryError: The cluster is a rehearsal.
         """
         check_permission(actor, "write", "operator", "alerts")

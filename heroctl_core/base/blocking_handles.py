@@ -62,7 +62,7 @@ H = TypeVar("H", bound=BlockingHandle)
 def abandon_if_cancelled(handle: H) -> H:
     """Return `handle`, and end it if it becomes the result of a cancelled `asyncio.to_thread`.
 
-    That also covers `run_in_executor`. Neither tells its thread of a cancellation, so this finds
+    That also covers `run_in_executor`. Neither notifies its thread of a cancellation, so this finds
     their futures through private names of the standard library. Without those, it has no effect.
     """
     if "asyncio" in sys.modules and (call := _find_executor_call()) is not None:

@@ -10,7 +10,7 @@ from .blocking_handles import BlockingHandle
 
 
 def run_to_completion(label: str, result: object) -> None:
-    """Finish a call that returned `result`, on an event loop of its own if that is awaitable.
+    """Finish a call that returned `result`, on a separate event loop if that is awaitable.
 
     A decorator can hide what kind of function it wraps, so only the result is reliable.
 

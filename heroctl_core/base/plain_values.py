@@ -27,8 +27,8 @@ from .quoting import quote
 from .set_order import sort_set
 from .unknown_fields import has_named_fields, sort_dumped_sets
 
-# What loading does with a field that its class lacks. With "by_class", a dataclass refuses it, and
-# a pydantic model follows its `extra` setting.
+# What loading does with a field missing from its class. With "by_class", a dataclass refuses it,
+# and a pydantic model follows its `extra` setting.
 OnUnknown = Literal["skip", "refuse", "by_class"]
 
 

@@ -32,7 +32,7 @@ if sys.platform != "win32":
 IS_LINUX: Final = sys.platform == "linux"
 IS_WINDOWS: Final = sys.platform == "win32"
 
-# Flags for os.open. Windows translates line endings without the first, and lacks the others.
+# Flags for os.open. Windows translates line endings without the first, and has none of the others.
 O_BINARY: Final[int] = getattr(os, "O_BINARY", 0)
 O_NONBLOCK: Final[int] = getattr(os, "O_NONBLOCK", 0)
 PIPE_BUF: Final[int] = getattr(select, "PIPE_BUF", 512)

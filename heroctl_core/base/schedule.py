@@ -257,7 +257,7 @@ def jitter_ms(cluster_id: str, scheduled_ms: int, max_s: int) -> int:
     """Return a deterministic delay of at most `max_s` seconds for a scheduled run.
 
     It is the same on every node but differs between clusters, so that clusters that share a
-    destination do not all upload at once.
+    destination do not all upload at the same time.
     """
     digest = sha256(f"{cluster_id} {scheduled_ms}".encode()).digest()
     return int.from_bytes(digest[:8]) % (max_s * 1000 + 1)

@@ -1,4 +1,4 @@
-"""Find the fields of a stored value that its classes lack, and carry them over to a changed value.
+"""Find the stored fields that a value's classes do not know, and carry them over when it changes.
 
 During a rolling deploy, or after a rollback, old code changes rows to which newer code has added
 fields. Those fields would be erased if only the loaded object were stored.
@@ -143,7 +143,7 @@ class UnknownFields:
             return None
         loaded = self._by_id[id(value)] = LoadedObject(value, stored)
         layout = _get_layout(value)
-        # A key that an ordinary dict lacks was removed on purpose, for example by a validator.
+        # A key missing from an ordinary dict was removed on purpose, for example by a validator.
         if layout is not None or has_typed_dict:
             declared = layout.attributes if layout else {}
             for name, each in stored.items():

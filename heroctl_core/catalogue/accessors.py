@@ -67,7 +67,7 @@ class CatalogueParts(HidesNames, ResourceServices):
             with the same `request_id`.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
             Invalid: The command is malformed.
             Overloaded: Too many writes are waiting.
         """

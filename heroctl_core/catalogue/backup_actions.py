@@ -45,7 +45,7 @@ class BackupActions(Service):
         Raises:
             PartialCopy: A destination has not stored the snapshot. The upload is retried.
             UsageError: Backups are off.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             RecoveryError: The cluster is paused or is a rehearsal.
             NotApplied: The cluster has no quorum, or no leader has started the run.
             Busy: Another run has not ended in time.
@@ -64,7 +64,7 @@ class BackupActions(Service):
             actor: The caller, who needs `list` permission on `backup`.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NoLeader: This node has yet to receive or load the cluster's state.
         """
         return self._open_commands(actor).status()
@@ -84,7 +84,7 @@ class BackupActions(Service):
         Raises:
             PartialCopy: A destination is still missing changes.
             UsageError: Continuous backup is off.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
         """
@@ -104,9 +104,9 @@ class BackupActions(Service):
 
         Raises:
             DrillFailed: The backup is bad.
-            DrillNoVerdict: The test could not tell, for example because there is no backup.
+            DrillNoVerdict: The test was inconclusive, for example because there is no backup.
             Busy: A restore test is already running on this node.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             OutcomeUnknown: The time of `within` has elapsed. The test continues.
         """
         return self._open_commands(actor).test()

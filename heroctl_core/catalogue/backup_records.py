@@ -166,7 +166,7 @@ class Pruned:
 class RetentionHold:
     """A hold that keeps older backups from being pruned after disaster recovery.
 
-    After a restore into an empty data directory, the new server.yaml may lack the retention
+    After a restore into an empty data directory, the new server.yaml may omit the retention
     settings of the lost cluster. The hold protects the backups taken before that restore.
 
     Attributes:

@@ -78,7 +78,7 @@ class Members(Service):
             actor: The caller whose permissions are checked.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
             UsageError: `revoke` is set, but this node trusts the CA of `tls.auto`.
             NotFound: There is no such member.
             RecoveryError: The remaining reachable voters would not form a quorum.
@@ -111,7 +111,7 @@ class Members(Service):
             The new leader.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
             NotFound: There is no such member.
             RecoveryError: The member cannot become the leader.
             NotApplied: The member did not take over in time.

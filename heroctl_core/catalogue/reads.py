@@ -51,7 +51,7 @@ By default the call waits at most {READ_TIMEOUT_S:g} s for a quorum to confirm t
 includes every write acknowledged before the call. With consistency="stale" it reads this node's
 local state immediately, or raises NoLeader if the node has yet to receive or load that state.
 
-It raises Denied if the actor lacks permission, and NotFound if a requested row does not exist; both
+It raises Denied if the actor is not permitted, and NotFound if a requested row does not exist; both
 are a CommandRejected. It raises NotApplied, or its subclass NoLeader or ReadOnly, if no quorum
 responds: retry, or use a stale read."""
 
@@ -99,7 +99,7 @@ class StateReader:
         For "stale" this returns immediately.
 
         Raises:
-            NotApplied: The cluster has no leader or no quorum, or this node lacks its state.
+            NotApplied: The cluster has no leader or no quorum, or this node is missing its state.
         """
         self._prepare_read(consistency)
 

@@ -174,7 +174,7 @@ class ConflictRecord(TypedDict):
 
 
 class CollisionRecord(TypedDict):
-    """A stored state that the cluster lacks, and the epoch in which it was found."""
+    """A stored state that the cluster is missing, and the epoch in which it was found."""
 
     text: str
     stored_ms: int

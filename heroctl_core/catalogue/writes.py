@@ -183,7 +183,7 @@ class CommandWriter:
         """Propose a command to Raft without waiting, and return a future for its outcome.
 
         Raises:
-            CommandRejected: The command is malformed, or the actor lacks permission.
+            CommandRejected: The command is malformed, or the actor does not have permission.
             Overloaded: Too many writes are waiting.
         """
         write = self.prepare(command, actor, request_id)
@@ -356,7 +356,7 @@ class CommandWriter:
         record.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
         """
         with suppress(NotApplied, OutcomeUnknown):
             self.write(command, actor)

@@ -25,7 +25,7 @@ class KeyStage(StrEnum):
     DONE = "done"
 
     def describe(self) -> str:
-        """Tell the operator what the old key can still do."""
+        """Describe for the operator what the old key can still do."""
         return {
             KeyStage.INSTALLED: "the old key is still in use",
             KeyStage.IN_USE: "the new key is in use, but the old key is still accepted",

@@ -141,7 +141,7 @@ class Groups(Service):
         """Return the members of a group, in the order in which they joined.
 
         Args:
-            group: The name of the group. A group that nobody has joined is empty.
+            group: The name of the group. A group that no process has joined is empty.
         """
         prefix = build_group_prefix(group)
         return parse_members(prefix, self._list_locks(prefix))

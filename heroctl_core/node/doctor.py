@@ -284,7 +284,7 @@ class Doctor(Service):
             One finding for each check.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
         """
         check_permission(actor, "write", "backup", "*")
         node = self._observe()
@@ -342,7 +342,7 @@ class Doctor(Service):
 
         Raises:
             WrongKey: New backups do not use this key.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
         """
         check_permission(actor, "write", "backup", "*")
         if key_id not in (*self._list_key_ids(), *self._newest_ids):

@@ -263,7 +263,7 @@ class KeyChange:
         )
 
     def _record_keys(self) -> None:
-        """As the leader, update a record that a restore or a manual key change has left behind."""
+        """Update a record left behind by a restore or a manual key change, if this node leads."""
         if not self._leads:
             return
         stored, held = KEY_STATE.read(self._backups), list_key_ids(self._keys.backup)
@@ -284,7 +284,7 @@ class KeyChange:
         return state.with_backup_key(key_id, replaced).without_oldest(self._keys.chain)
 
     def _reseal(self) -> None:
-        """As the leader, replace what the retired key could open, and request a snapshot."""
+        """Replace what the retired key could open and request a snapshot, if this node leads."""
         state, machine = self._keys.state, self._replicator.machine
         is_retired = state.presented != self._keys.chain[-1] and not state.also_accepted
         if not (is_retired and self._leads) or machine.is_paused:

@@ -209,7 +209,7 @@ class Lifecycle(Service):
         *,
         keys: Sequence[BackupKey] = (),
     ) -> RestoreReport | DryRunResult:
-        """Replace the state of the running cluster with an archive, on all nodes at once.
+        """Replace the state of the running cluster with an archive, atomically on all nodes.
 
         If the restore fails, all nodes discard the rows that were already staged.
 
@@ -224,7 +224,7 @@ class Lifecycle(Service):
             The restore report, or only the plan if `options.dry_run` is set.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             Conflict: Another restore is in progress or the confirmed plan is no longer valid.
             RecoveryError: A preflight check refuses the restore.
             ArchiveError: The archive cannot be used.
@@ -320,7 +320,7 @@ class Lifecycle(Service):
             actor: The caller, who needs `restore` permission on `snapshot`.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
         """
         check_permission(actor, "restore", "snapshot", "*")
         target = self._create_online_target(actor)

@@ -69,7 +69,7 @@ class Snapshots(Service):
             case the archive may be missing writes.
 
         Raises:
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NoKey: The node has no cluster key.
             FileFault: `target` cannot be written, or it exists and `overwrite` is not set.
             NotApplied: The `before_save` hook of an extension failed.
@@ -91,7 +91,7 @@ class Snapshots(Service):
         not_ours: Sequence[str] = (),
         actor: Actor = OPERATOR,
     ) -> RestoreReport:
-        """Replace the state of the running cluster with an archive, on all nodes at once.
+        """Replace the state of the running cluster with an archive, atomically on all nodes.
 
         This blocks until the restored state is being served.
 
@@ -116,7 +116,7 @@ class Snapshots(Service):
         Raises:
             RecoveryError: A preflight check refused the restore. The error says why and what to do.
             ArchiveError: The archive cannot be used.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The restore failed and nothing was changed.
             OutcomeUnknown: It is not known whether the restore was committed.
         """

@@ -160,11 +160,11 @@ class JobPlanner:
         running, restored = state.iter_running(seen), state.list_restored_secrets(spec)
         if obstacle := precautions.find_restore_obstacle(target, seen, running, restored):
             return self._leave_alone(obstacle, spec.replicas)
-        lacks = self._find_unsuitable(spec)
-        wanted = self._place(spec, lacks)
-        if obstacle := precautions.find_shortage(job.revision, target, wanted, lacks, seen):
+        unsuitable = self._find_unsuitable(spec)
+        wanted = self._place(spec, unsuitable)
+        if obstacle := precautions.find_shortage(job.revision, target, wanted, unsuitable, seen):
             return self._postpone(obstacle, spec)
-        return self._plan_next_step(job.revision, target, wanted, lacks)
+        return self._plan_next_step(job.revision, target, wanted, unsuitable)
 
     def _leave_alone(self, message: str, desired: int) -> JobDecision:
         job, seen = self.job, self.seen
@@ -189,32 +189,36 @@ class JobPlanner:
             previous = old.versions.get(old.stable or "")
         if previous is None:
             return waiting
-        lacks = self._find_unsuitable(previous.spec)
+        unsuitable = self._find_unsuitable(previous.spec)
         if is_stopping_only:
             wanted = precautions.select_remaining(spec, self.seen)
         else:
-            wanted = self._place(previous.spec, lacks)
-        step = self._plan_next_step(old.job_revision, previous, wanted, lacks)
+            wanted = self._place(previous.spec, unsuitable)
+        step = self._plan_next_step(old.job_revision, previous, wanted, unsuitable)
         return replace(step, status=waiting.status)
 
     def _find_unsuitable(self, spec: JobSpec) -> dict[str, str]:
-        lacks = {
-            name: machine.find_lack(spec, self._select_taken_ports(spec, name))
+        reasons = {
+            name: machine.find_unmet_requirement(spec, self._select_taken_ports(spec, name))
             for name, machine in self.seen.machines.items()
         }
-        return {name: lack for name, lack in lacks.items() if lack}
+        return {name: reason for name, reason in reasons.items() if reason}
 
     def _select_taken_ports(self, spec: JobSpec, machine: str) -> list[int]:
         pairs = [(machine, port) for port in spec.host_ports.values()]
         return [p[1] for p in pairs if p in self.taken_ports and p not in self.memory.host_ports]
 
-    def _place(self, spec: JobSpec, lacks: Collection[str]) -> list[str]:
+    def _place(self, spec: JobSpec, unsuitable: Collection[str]) -> list[str]:
         placed = plan.list_placed(self.seen)
         ready = [name for name, digest in placed.items() if self.seen.is_ready(name, digest)]
-        return place_replicas(spec, placed, ready, self.seen.machines, self.load, lacks)
+        return place_replicas(spec, placed, ready, self.seen.machines, self.load, unsuitable)
 
     def _plan_next_step(
-        self, job_revision: int, target: JobVersion, wanted: list[str], lacks: Mapping[str, str]
+        self,
+        job_revision: int,
+        target: JobVersion,
+        wanted: list[str],
+        unsuitable: Mapping[str, str],
     ) -> JobDecision:
         memory, seen, now_s, spec = self.memory, self.seen, self.now_s, target.spec
         timers = memory.rollout
@@ -236,5 +240,5 @@ class JobPlanner:
         due_s = [*timers.deadlines_s.values(), *recovering.values()]
         again_s = max(0, min(due_s) - now_s) if due_s else None
         allocation = precautions.add_holds(allocation, seen) if spec.replicas else allocation
-        status = describe_progress(spec, allocation, wanted, lacks, seen, recovering)
+        status = describe_progress(spec, allocation, wanted, unsuitable, seen, recovering)
         return JobDecision(allocation, status, again_s)

@@ -62,7 +62,7 @@ class Machine:
         known = (self.report and self.report.keys) or _FIRST_KEYS
         return [key for key in spec.list_keys() if key not in known]
 
-    def find_lack(self, spec: JobSpec, taken_ports: Sequence[int]) -> str | None:
+    def find_unmet_requirement(self, spec: JobSpec, taken_ports: Sequence[int]) -> str | None:
         """Return what keeps the machine from running `spec`, as far as its report shows."""
         if self.report is None:
             return None

@@ -47,10 +47,13 @@ def find_shortage(
     job_revision: int,
     target: JobVersion,
     wanted: Sequence[str],
-    lacks: Mapping[str, str],
+    unsuitable: Mapping[str, str],
     seen: Observation,
 ) -> str | None:
-    """Return why a change must not begin, or None. `lacks` says why a machine cannot run it."""
+    """Return why a change must not begin, or None.
+
+    `unsuitable` maps each machine that cannot run it to the reason.
+    """
     spec, old, placed = target.spec, seen.allocation, list_placed(seen)
     if old is not None and (old.job_revision, old.target) == (job_revision, target.digest):
         return None  # It has begun.
@@ -61,23 +64,23 @@ def find_shortage(
         if keys := seen.machines[name].list_unknown_keys(spec):
             cause = f"the agent on {name} is too old for {keys[0]} in the job's spec"
             return f"{cause}; upgrade the agent, or {advise_edit(seen.job)}"
-    if unsuitable := [name for name in spec.machines if name in lacks and name not in placed]:
-        return describe_shortage(len(unsuitable), spec, lacks, seen)
-    usable = [name for name in wanted if seen.is_available(name) and name not in lacks]
+    if unusable := [name for name in spec.machines if name in unsuitable and name not in placed]:
+        return describe_shortage(len(unusable), spec, unsuitable, seen)
+    usable = [name for name in wanted if seen.is_available(name) and name not in unsuitable]
     drained = [] if spec.machines else [n for n, m in seen.machines.items() if m.is_drained]
     staying = [name for name in placed if name not in drained]
     is_same = all(seen.find_digest(name) == target.digest for name in placed)
-    if is_same and all(name in wanted and name not in lacks for name in staying):
+    if is_same and all(name in wanted and name not in unsuitable for name in staying):
         return None  # Nothing would be replaced.
     staying = [name for name in staying if name in seen.machines]
     if usable and not any(map(seen.is_serving, staying)):
         return None  # There is nothing to protect.
     # A change waits only if it would cost a replica. That of a silent machine may still serve.
     silent = [name for name in staying if not seen.is_available(name)]
-    kept = [name for name in silent if name in wanted and name not in lacks]
+    kept = [name for name in silent if name in wanted and name not in unsuitable]
     needed = min(spec.replicas, len(staying)) - len(kept)
     missing = max(needed, min(spec.replicas, len(staying) - len(silent))) - len(usable)
-    return describe_shortage(missing, spec, lacks, seen) if missing > 0 else None
+    return describe_shortage(missing, spec, unsuitable, seen) if missing > 0 else None
 
 
 def select_remaining(spec: JobSpec, seen: Observation) -> list[str]:

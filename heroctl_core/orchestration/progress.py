@@ -28,7 +28,7 @@ def describe_progress(
     spec: JobSpec,
     allocation: Allocation,
     wanted: Sequence[str],
-    lacks: Mapping[str, str],
+    unsuitable: Mapping[str, str],
     seen: Observation,
     recovering: Collection[str] = (),
 ) -> JobStatus:
@@ -45,10 +45,10 @@ def describe_progress(
         )
     drained: tuple[str, ...] = ()
     if state == "stable" and len(wanted) < spec.replicas:
-        drained = _list_blocking_drains(spec, wanted, lacks, seen)
+        drained = _list_blocking_drains(spec, wanted, unsuitable, seen)
         state, message = (
             "waiting",
-            waits.describe_shortage(spec.replicas - len(wanted), spec, lacks, seen),
+            waits.describe_shortage(spec.replicas - len(wanted), spec, unsuitable, seen),
         )
     available = filter(seen.is_available, allocation.machines if spec.replicas else ())
     problems = filter(None, (seen.proxies.find_problem(seen.job, name) for name in available))
@@ -76,13 +76,16 @@ def describe_progress(
 
 
 def _list_blocking_drains(
-    spec: JobSpec, wanted: Sequence[str], lacks: Collection[str], seen: Observation
+    spec: JobSpec, wanted: Sequence[str], unsuitable: Collection[str], seen: Observation
 ) -> tuple[str, ...]:
     """Return the drained machines, if they could run all missing replicas and one remains."""
     drained = sorted(
         name
         for name, machine in seen.machines.items()
-        if machine.is_drained and machine.has_agent and name not in lacks and name not in wanted
+        if machine.is_drained
+        and machine.has_agent
+        and name not in unsuitable
+        and name not in wanted
     )
     return tuple(drained) if wanted and len(wanted) + len(drained) >= spec.replicas else ()
 

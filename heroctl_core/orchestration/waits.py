@@ -68,7 +68,7 @@ def describe_unready(machines: Sequence[str], spec: JobSpec, seen: Observation) 
 
 
 def describe_shortage(
-    count: int, spec: JobSpec, lacks: Mapping[str, str], seen: Observation
+    count: int, spec: JobSpec, unsuitable: Mapping[str, str], seen: Observation
 ) -> str:
     """Say that a job needs `count` more machines, and why those that exist do not count."""
     edit = advise_edit(seen.job)
@@ -76,18 +76,18 @@ def describe_shortage(
         if name not in seen.machines:
             enroll = f"enroll it: heroctl agent token {shell_quote(name)}"
             return f"its machine {name} is not enrolled; {enroll}; or {edit}"
-        if name in lacks:
-            return f"its machine {name} {lacks[name]}; correct that, or {edit}"
+        if name in unsuitable:
+            return f"its machine {name} {unsuitable[name]}; correct that, or {edit}"
         for remedy in describe_silent([name], seen):
             return f"its machine {name} is not ready; {remedy}; then {edit}"
     missing = format_count(count, "more machine")
     parts = [f"it needs {missing}: ready, not drained, with a {spec.driver} driver"]
-    if lacks:
-        parts.append("{} {}".format(*min(lacks.items())))
+    if unsuitable:
+        parts.append("{} {}".format(*min(unsuitable.items())))
     drains = [
         f"{name} is drained; to use it again: heroctl node drain {shell_quote(name)} --undo"
         for name, machine in sorted(seen.machines.items())
-        if machine.is_drained and machine.has_agent and name not in lacks
+        if machine.is_drained and machine.has_agent and name not in unsuitable
     ]
     parts += drains
     if len(drains) < count:

@@ -51,8 +51,8 @@ if TYPE_CHECKING:
 class DoctorInterface(Protocol):
     """Diagnoses the backup setup.
 
-    `examine` and `confirm` raise CommandRejected with the reason `denied` if the actor lacks
-    permission.
+    `examine` and `confirm` raise CommandRejected with the reason `denied` if the actor does not
+    have permission.
     """
 
     def examine(self, *, actor: Actor) -> Sequence[Finding]:
@@ -75,7 +75,7 @@ class SnapshotInterface(Protocol):
         """Write a verified archive to `path`, using this node's local state if there is no quorum.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
             NoKey: No backup key is available.
             FileFault: The file cannot be written.
         """
@@ -111,10 +111,10 @@ class LifecycleInterface(Protocol):
     def restore_online(
         self, archive: Path, options: RestoreOptions, actor: Actor
     ) -> RestoreReportInterface:
-        """Replace the cluster's state with the archive's, on all nodes at once.
+        """Replace the cluster's state with the archive's, atomically on all nodes.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
             Conflict: Another restore is in progress, or `options.plan` is no longer valid.
             RecoveryError: The restore was refused.
             ArchiveError: The archive cannot be read.
@@ -274,7 +274,7 @@ class ApiNode(Protocol):
         """Propose a write and return a future for its outcome.
 
         Raises:
-            Denied: The actor lacks permission. This is raised directly, not through the
+            Denied: The actor does not have permission. This is raised directly, not through the
                 future.
         """
 

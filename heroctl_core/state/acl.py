@@ -153,7 +153,7 @@ def has_bootstrap_token(table: TableView) -> bool:
 
 
 def rebuild_references(rows: StateRows) -> None:
-    """Rebuild the access control indexes after many rows were replaced at once.
+    """Rebuild the access control indexes after many rows were replaced in one step.
 
     The indexes count the uses of each policy and role, and record which combinations of them make a
     token an administrator.

@@ -260,7 +260,7 @@ class AuditTrail:
     """The newest audit records of one category, oldest first, in a chain of hashed blocks.
 
     Each block's digest covers the previous digest. Records are added in `apply`, which is the hot
-    path, so they stay tuples until RECORDS_PER_BLOCK of them can be packed and hashed at once. The
+    path, so they stay tuples until RECORDS_PER_BLOCK of them can be packed and hashed together. The
     resulting bytes put no load on the garbage collector.
     """
 

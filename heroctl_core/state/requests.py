@@ -31,9 +31,7 @@ _ID_BYTES: Final = 16
 _REVISION_BYTES: Final = 8
 _RECORD_BYTES: Final = _ID_BYTES + _REVISION_BYTES
 _CHUNK_ENTRIES: Final = 1024
-_EVICTIONS_PER_WRITE: Final = (
-    64  # After an idle period, evicting everything at once would take 50 ms.
-)
+_EVICTIONS_PER_WRITE: Final = 64  # After an idle period, evicting everything would take 50 ms.
 
 StoredOutcome = int | Rejected  # An applied outcome is stored as its revision.
 # The bucket number of an applied request, or the id of a rejected one.

@@ -62,7 +62,7 @@ def part_index_for_key(key: str) -> int:
 def _split_key_ranges(keys: Sequence[str], span: range) -> Iterator[tuple[str | None, str | None]]:
     """Split a shard into key ranges of a few hundred rows each. None means unbounded.
 
-    Sorting a whole shard at once would block every thread for 15 ms.
+    Sorting a whole shard in one step would block every thread for 15 ms.
     """
     bounds = [None, *keys[span.start + _STEP_KEYS : span.stop : _STEP_KEYS], None]
     return pairwise(bounds)
@@ -193,8 +193,8 @@ class TableView:
     def release(self, pause: Callable[[], None]) -> None:
         """Free the rows gradually. The view must not be used afterwards.
 
-        If later writes have copied the table's dicts, freeing a million rows at once would block
-        every thread for 60 ms.
+        If later writes have copied the table's dicts, freeing a million rows in one step would
+        block every thread for 60 ms.
 
         Args:
             pause: A function that is called between steps, so that other threads can run.

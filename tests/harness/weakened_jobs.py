@@ -28,12 +28,12 @@ def _load_all_or_nothing(
 
 
 def _demand_a_full_fleet(
-    revision: int, target: Any, wanted: list[str], lacks: Any, seen: Observation
+    revision: int, target: Any, wanted: list[str], unsuitable: Any, seen: Observation
 ) -> str | None:
     is_change = seen.allocation is not None and seen.allocation.target != target.digest
     if is_change and sum(map(seen.is_available, seen.machines)) < target.spec.replicas:
         return "it needs more machines"
-    return find_shortage(revision, target, wanted, lacks, seen)
+    return find_shortage(revision, target, wanted, unsuitable, seen)
 
 
 def _await_every_proxy(assignments: Any, wanted: list[str], goal: str, seen: Observation) -> None:

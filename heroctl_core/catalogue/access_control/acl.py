@@ -318,7 +318,7 @@ class Acl(Service):
         for token in {(token.policies, token.roles): token for token in tokens}.values():
             grants = {"policies": token.policies, "roles": token.roles}
             # A token with too many rules, or one that was just deleted, may do nothing. Neither may
-            # any token on a node that lacks its state.
+            # any token on a node that is missing its state.
             with suppress(CommandRejected, NoLeader):
                 actors.append(Actor(token.name, tuple(self._collect_token_policies(grants))))
         return actors

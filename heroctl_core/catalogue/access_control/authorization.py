@@ -178,7 +178,7 @@ class Actor:
             name: The name of the resource.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
         """
         if not self.may(action, resource, name):
             raise self.build_denial(f"{action} {resource} {name}")
@@ -297,6 +297,6 @@ def check_actor_type(actor: object) -> None:
 
 
 def check_permission(actor: Actor, action: str, resource: str, name: str) -> None:
-    """Raise CommandRejected if the actor lacks permission, or UsageError if it is not an Actor."""
+    """Raise CommandRejected if the actor is not permitted, or UsageError if it is not an Actor."""
     check_actor_type(actor)
     actor.check(action, resource, name)

@@ -108,7 +108,7 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
         so that a concurrent change causes a conflict.
 
     Raises:
-        Denied: The command grants, changes or revokes a permission that the actor lacks.
+        Denied: The command grants, changes or revokes a permission that the actor does not have.
     """
     if actor.operator:
         return command

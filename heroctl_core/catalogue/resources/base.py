@@ -201,7 +201,7 @@ class ReadOnlyResource(Service, Generic[V]):
         return self._followers.follow(self, lambda value: value, prefix, on_change)
 
     def _list_local_rows(self, prefix: str = "") -> builtins.list[V]:
-        """Return the resources that this node has, even if it lacks its state, for its services."""
+        """Return this node's resources, even if it is missing its state, for its services."""
         return self._reader.read_page(
             self._table, self._prefix + prefix, None, None, LOCAL, self._decode_row
         )

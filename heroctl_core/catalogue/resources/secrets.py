@@ -71,7 +71,7 @@ class Secrets(Versioned[Secret], kind="secret"):
             The command, which holds the encrypted value. The secret has not been written yet.
 
         Raises:
-            Denied: The actor lacks permission.
+            Denied: The actor does not have permission.
             Invalid: An argument is not valid.
             TooLarge: The value is too large.
         """

@@ -119,8 +119,8 @@ class Watches(Service):
             Denied: The actor may see nothing under the prefix.
             Compacted: The changes after the cursor are no longer available.
             EpochChanged: The state was restored after the cursor was issued.
-            NotApplied: The node lacks its state, could not catch up to the cursor, or has too many
-                watches.
+            NotApplied: The node is missing its state, could not catch up to the cursor, or has too
+                many watches.
         """
         return self._open_watch(
             self.collections.resolve_prefix(prefix, actor), since, actor, notify

@@ -18,7 +18,7 @@ from .calls import ClientTransport
 from .connection import EventStream
 from .lag import LagFailover
 
-# The maximum jitter before reconnecting, because all watchers of a failed node move at once.
+# The maximum jitter before reconnecting, because all watchers of a failed node move together.
 _RECONNECT_JITTER_S: Final = 0.1
 
 

@@ -77,7 +77,7 @@ def request_backup_run(
     """Request a new backup run, after waiting for any run in progress to finish.
 
     A run in progress cannot be reused, because it may have started before the caller's last write.
-    `until_s` is a deadline on the monotonic clock, and `notify` is told once about a wait.
+    `until_s` is a deadline on the monotonic clock, and `notify` is called once about a wait.
     """
     progressed_s = monotonic()
     is_announced = False
@@ -229,7 +229,7 @@ def wait_for_restore_test(
 
 
 def check_restore_test_passed(test: RestoreTestJson) -> None:
-    """Raise DrillFailed if the backup is bad, or DrillNoVerdict if the test could not tell."""
+    """Raise DrillFailed if the backup is bad, or DrillNoVerdict if the test was inconclusive."""
     if test["verdict"] == "failed":
         raise DrillFailed(
             "the backup failed the restore test", hint="create a new backup: heroctl backup run"

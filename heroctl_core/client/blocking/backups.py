@@ -188,7 +188,7 @@ class Backups(RemoteService):
 
         Raises:
             DrillFailed: The backup is bad.
-            DrillNoVerdict: The test could not tell, for example because there is no backup.
+            DrillNoVerdict: The test was inconclusive, for example because there is no backup.
             OutcomeUnknown: The time of `within` has elapsed. The test continues.
         """
         until_s = self._compute_deadline_s()

@@ -108,7 +108,7 @@ class RemoteCollection(RemoteService, Generic[V]):
 
         Raises:
             NotFound: It does not exist, and there is no `default`.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -305,7 +305,7 @@ class RemoteVersionedResource(RemoteResource[V]):
 
         Raises:
             NotFound: It does not exist, and there is no `default`.
-            Denied: The caller lacks permission.
+            Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """

@@ -1,7 +1,7 @@
 """Start the node process from a worker, and start it again whenever it is gone.
 
 Every worker supervises the node, because any of them may exit at any time. They need no agreement:
-if several start a process at once, all but one of those find the node's lock taken and exit.
+if several start a process concurrently, all but one of those find the node's lock taken and exit.
 """
 
 from __future__ import annotations

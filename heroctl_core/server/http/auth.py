@@ -57,7 +57,7 @@ def authenticate_bearer_token(acl: Acl, header: str | None, *, source: str) -> A
 
     Raises:
         Denied: The token is missing or invalid (status 401).
-        NoLeader: This node lacks its state, so it cannot tell.
+        NoLeader: This node is missing its state, so it cannot decide.
     """
     scheme, _, token = (header or "").partition(" ")
     if header is None and (anonymous := acl.anonymous(source=source)) is not None:

@@ -78,7 +78,7 @@ _COMPUTING_THREADS: Final = 4
 WRITES_IN_FLIGHT: Final = 2048  # Writes that are proposed and not yet answered.
 _PACED_WRITES_IN_FLIGHT: Final = 64  # A watcher gets more than this many changes in one turn.
 _CLIENT_BURST: Final = 16  # One client sends at most this many requests at a time.
-_FLEET_BURST: Final = 1024  # This many clients may reconnect at once after a node restarts.
+_FLEET_BURST: Final = 1024  # This many clients may reconnect together after a node restarts.
 
 StepResult = HandlerResult | None  # None means that a callback or task continues the request.
 StreamHandler = Callable[[HttpExchange, wire.ApiCall], Awaitable[wire.ApiReply | None]]
@@ -262,7 +262,7 @@ class RequestDispatcher:
         try:
             exchange.actor = authenticate(request)
         except NoLeader as error:
-            # This node lacks its state. Only a stale read is not prepared to wait for a quorum.
+            # This node is missing its state. Only a stale read does not wait for a quorum.
             if is_retry or exchange.query.get("consistency") == "stale":
                 raise
             self._retry_after_catch_up(exchange, error)

@@ -73,7 +73,7 @@ class Listener(socket.socket):
     _has_failed = False
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """Accept a connection, reporting a lack of file descriptors only once per attempt.
+        """Accept a connection, reporting a shortage of file descriptors only once per attempt.
 
         The call after such a failure raises BlockingIOError, so that asyncio stops calling `accept`
         for the rest of its backlog.

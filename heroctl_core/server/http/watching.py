@@ -195,7 +195,7 @@ class WatchHandler:
                     await request.write_chunk(chunk, _READ_TIMEOUT_S)
                 if not (timer.is_due or watch.wait(0)):
                     await changes_ready.wait(send_without_waiting)
-                # Many watchers may wake with a backlog at once, but other requests need a turn too.
+                # Many watchers may wake with backlogs together, but other requests need a turn too.
                 if watch.wait(0):
                     await self._wait_for_backlog_turn()
                     request.connection.check_client_connected()
