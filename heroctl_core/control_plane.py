@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
 from .base.blocks import OpenBlocks
@@ -115,14 +115,16 @@ class ControlPlane(NodeCoordination):
         # Storage comes first, because it locks the data directory against other processes. The
         # engine needs the keys to authenticate its peers, the services read and write through the
         # engine, and the background work calls the services. `_start` sets all of it running.
-        with self._open_storage(config):
+        with self._open_storage(config), ExitStack() as on_failure:
             old_backups = self._load_keys(config, clock, alone=alone, bootstrap=bootstrap)
             self._build_engine(config, clock, extensions, alone=alone, old_backups=old_backups)
-        self._build_catalogue(config, extensions)
-        # The shared configuration needs the catalog, and the later steps need its settings.
-        self.config = self._add_shared_config(config)
-        self._build_services(self.config, clock)
-        self._build_background_work(self.config, clock, extensions)
+            on_failure.callback(self._runtime.close)
+            self._build_catalogue(config, extensions)
+            # The shared configuration needs the catalog, and the later steps need its settings.
+            self.config = self._add_shared_config(config)
+            self._build_services(self.config, clock)
+            self._build_background_work(self.config, clock, extensions)
+            on_failure.pop_all()
         # This comes last, because it finds the services among the attributes.
         attach_services(self._catalogue, self)
         attach_services(self, self)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from cluster_fixture import DEADLINE_S
@@ -178,3 +179,15 @@ def test_rejected_write_does_not_affect_node(tmp_path: Path) -> None:
             plane.jobs.put("web", {}, expect=0)
         assert caught.value.reason == "conflict"
         assert plane.jobs.put("web", {}, expect=revision).revision > revision
+
+
+def test_node_opens_again_after_ctrl_c_while_it_was_built(tmp_path: Path) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(NodeBackups, "__init__", Mock(side_effect=KeyboardInterrupt))
+        # A notebook keeps the traceback, and with it the unfinished node.
+        with pytest.raises(KeyboardInterrupt) as interrupted:
+            ControlPlane.open(data_dir=tmp_path)
+    with ControlPlane.open(data_dir=tmp_path) as node:
+        node.settings.put("a", 1)
+        assert node.settings.get("a").value == 1
+    assert interrupted.traceback
