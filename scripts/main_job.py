@@ -34,13 +34,14 @@ from demo.state import CatalogState, compare
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.errors import HeroctlError
-from tests.harness.write_record import EVERY_S, PREFIX
+from tests.harness.write_record import PREFIX
 
 ROOT = Path(__file__).resolve().parents[1]
 CATALOGUE = ROOT / "examples" / "catalogue"
 MAKE_METRICS = ROOT / "scripts" / "make_metrics.py"
 HEROCTL = Path(sys.executable).with_name("heroctl")
 CLUSTER = "marigold"
+EVERY_S = 5  # The interval of continuous backup.
 CONFIRMED = ("--yes", "--confirm-cluster", CLUSTER)  # Skip the confirmation prompt.
 
 
@@ -252,7 +253,7 @@ class RecoveryDemo:
     def lose_everything(self, before: CatalogState) -> None:
         """Destroy all nodes during writes, then restore the latest recovery point."""
         print_heading("Destroy every node while clients are writing")
-        written = last_writes.write_until_killed(self.cluster)
+        written = last_writes.write_until_killed(self.cluster, EVERY_S)
         directories = [node.data_dir for node in self.cluster.nodes.values()]
         print_command(f"rm -rf {' '.join(map(shorten_path, directories))}")
         for name in self.cluster.nodes:

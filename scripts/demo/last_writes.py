@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from tests.harness.write_record import (
-    EVERY_S,
     UPLOAD_S,
     Write,
     Writers,
@@ -53,7 +52,7 @@ class LastWrites:
             )
 
 
-def write_until_killed(cluster: LocalCluster, every_s: int = EVERY_S) -> LastWrites:
+def write_until_killed(cluster: LocalCluster, every_s: int) -> LastWrites:
     """Write to every node for a while, then kill all nodes at once."""
     writing_s = WRITING_INTERVALS * every_s
     say(f"clients write to every node for {writing_s:.0f} s")

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core import Client, build_path
 
 from .clients import connect
@@ -75,10 +76,10 @@ def compare(
 
     Jobs whose names start with `ignored_prefix` are not compared, nor are `ignored_rows`.
     """
-    for node in cluster.nodes.values():
-        with connect(node) as client:
-            client.get("/v1/jobs", {"limit": 1})  # A linearizable read makes the node catch up.
-            after = capture(client, consistency="stale")
+    nodes = list(cluster.nodes.values())
+    with ThreadPoolExecutor() as pool:
+        states = list(pool.map(_capture_own_rows, nodes))
+    for node, after in zip(nodes, states, strict=True):
         after = {key: row for key, row in after.items() if key not in ignored_rows}
         if ignored_prefix is not None:
             after = {
@@ -90,6 +91,13 @@ def compare(
         if wrong:
             raise DemoFailed(f"{node.name} differs: {'; '.join(wrong[:20])}")
         say(f"{node.name}: all {len(after)} rows match")
+
+
+def _capture_own_rows(node: LocalNode) -> CatalogState:
+    """Read every row from the node's own replica."""
+    with connect(node) as client:
+        client.get("/v1/jobs", {"limit": 1})  # A linearizable read makes the node catch up.
+        return capture(client, consistency="stale")
 
 
 def _iter_items(client: Client, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:

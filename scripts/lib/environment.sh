@@ -2,7 +2,8 @@
 # it first on PATH.
 #
 # The first run takes up to a minute; later runs only compare a hash. The environment is rebuilt
-# when pyproject.toml, requirements.lock or the Python version changes.
+# when pyproject.toml, requirements.lock or the Python version changes. A script that uses only
+# HeroCtl sets needs_development_tools=no first.
 
 set -euo pipefail
 
@@ -16,14 +17,22 @@ hash_inputs() {
   { "$1" --version; cat "$root/pyproject.toml" "$constraints"; } | sha256sum
 }
 
+# Compiling every module of every package would take longer than installing them. Python compiles the
+# few that are used when it first imports them.
+install_pinned() { run_pip --no-compile --constraint "$constraints" "$@"; }
+
 make_environment() {
   local python=$1
-  say "creating $venv with $("$python" --version) (once; up to a minute)"
+  say "creating $venv with $("$python" --version) and installing heroctl (once)"
   rm -rf "$venv"
   "$python" -m venv "$venv"
-  run_pip --upgrade 'pip>=25.1' # the first version that supports --group
-  say "installing heroctl and its development tools"
-  HEROCTL_PURE=1 run_pip --constraint "$constraints" --group "$root/pyproject.toml:dev" --editable "$root"
+  HEROCTL_PURE=1 install_pinned --editable "$root"
+}
+
+install_development_tools() {
+  say "installing the development tools (once)"
+  run_pip --no-compile --upgrade 'pip>=25.1' # the first version that supports --group
+  install_pinned --group "$root/pyproject.toml:dev"
 }
 
 ensure_environment() {
@@ -36,6 +45,10 @@ ensure_environment() {
   if [ ! -x "$venv/bin/heroctl" ] || [ "$(cat "$venv/stamp" 2>/dev/null)" != "$wanted" ]; then
     make_environment "$python"
     printf '%s\n' "$wanted" >"$venv/stamp"
+  fi
+  if [ "${needs_development_tools:-yes}" = yes ] && [ ! -e "$venv/development-stamp" ]; then
+    install_development_tools
+    touch "$venv/development-stamp"
   fi
   exec 9<&-
   export PATH=$venv/bin:$PATH
@@ -50,7 +63,7 @@ use_wheel() {
   export PYTHONPATH=$venv/wheel PYTHONSAFEPATH=1 # otherwise -m heroctl_cli runs the checkout
 }
 
-ensure_environment
-
 # With this variable set, every process recompiles HeroCtl's modules, which is half of a node's startup time.
 unset PYTHONDONTWRITEBYTECODE
+
+ensure_environment
