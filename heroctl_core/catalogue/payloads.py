@@ -62,7 +62,7 @@ def _check_document_is_canonical_json(
     kind: int, body: list[Any], checked_document: bytes | None
 ) -> None:
     noun, must_be_map = _JSON_DOCUMENTS[kind]
-    data = body[1]
+    data: bytes = body[1]
     # In a transaction, the value of a setting, which may be a list, could be reused as a job spec.
     if data is checked_document and (data[0] in _MAP_HEADERS or not must_be_map):
         return
