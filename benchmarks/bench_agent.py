@@ -101,9 +101,11 @@ def _time_start(client: Client, job: str) -> float:
 def _measure_idle(pid: int) -> tuple[float, float]:
     """Return a process's CPU use as a percentage of one core, and its wake-ups per second."""
     time.sleep(1.0)  # Keep the end of the previous step out of the measurement.
-    started_s, (cpu_s, wakeups) = time.monotonic(), _read_usage(pid)
+    started_s = time.monotonic()
+    (cpu_s, wakeups) = _read_usage(pid)
     time.sleep(IDLE_S)
-    elapsed_s, (later_cpu_s, later_wakeups) = time.monotonic() - started_s, _read_usage(pid)
+    elapsed_s = time.monotonic() - started_s
+    (later_cpu_s, later_wakeups) = _read_usage(pid)
     return 100 * (later_cpu_s - cpu_s) / elapsed_s, (later_wakeups - wakeups) / elapsed_s
 
 

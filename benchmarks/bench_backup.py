@@ -52,7 +52,8 @@ def main(as_json: bool) -> int:
     notes = []
     for prefix, (jobs, secrets, series) in SIZES.items():
         with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
-            folder, key = Path(name), Path(name, "key")
+            folder = Path(name)
+            key = Path(name, "key")
             generate_key_file(key)
             run_in_new_process(_fill, folder, key, jobs, secrets, series)
             found, taken = run_in_new_process(_measure, folder, key, jobs)
@@ -98,7 +99,8 @@ def _measure(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], list
 
 def _format_histogram(taken: list[float]) -> str:
     """Format iteration times as counts, such as `1 ms: 5310, 2 ms: 12, longer: 1`."""
-    counts, below = [], 0
+    counts = []
+    below = 0
     for step in STEPS_MS:
         count = sum(turn * 1000 <= step for turn in taken)
         counts.append(f"{step} ms: {count - below}")

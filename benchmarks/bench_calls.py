@@ -71,7 +71,8 @@ def _run_node(config: Config, number: int, barrier: Any, seconds: float) -> dict
     ):
 
         def call_repeatedly(key: bytes) -> list[Sample]:
-            samples, until_s = [], time.monotonic() + seconds
+            samples = []
+            until_s = time.monotonic() + seconds
             while (started_s := time.monotonic()) < until_s:
                 result = plane.extensions["counters"].call(key).result
                 samples.append((int(result or 0), time.monotonic() - started_s))

@@ -45,7 +45,8 @@ def main(as_json: bool) -> int:
     notes: set[str] = set()
     with serving(1, tls=True) as nodes, tempfile.TemporaryDirectory() as directory:
         [name] = nodes.names
-        token_file, ca_file = Path(directory, "token"), nodes.folder / CA_CERTIFICATE
+        token_file = Path(directory, "token")
+        ca_file = nodes.folder / CA_CERTIFICATE
         with Client(f"unix:{nodes.socket(name)}", fail_fast=True) as client:
             made = client.request("POST", "/v1/acl/bootstrap", body={}).body
             client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:2"}})

@@ -81,14 +81,18 @@ def main(as_json: bool, *, volume: bool = False) -> int:
 
 def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
     """Measure lag, CPU and storage use in the leader, which sends all S3 requests."""
-    requests, figures = _count_requests(), dict[str, float]()
+    requests = _count_requests()
+    figures = dict[str, float]()
     numbers = _fill_histories(plane)
     while _read_lag_s(plane) or not _list_segment_sizes(bucket):  # Wait for the first snapshot.
         plane.jobs.put("first", {"at": time.time()})
         time.sleep(day.EVERY_S + 1)
-    first, requested, started = _list_segment_sizes(bucket), next(requests), time.monotonic()
+    first = _list_segment_sizes(bucket)
+    requested = next(requests)
+    started = time.monotonic()
     for rate in RATES:
-        before, lost = _list_segment_sizes(bucket), list[float]()
+        before = _list_segment_sizes(bucket)
+        lost = list[float]()
         figures[f"cpu_{rate}"] = _write_at_rate(
             plane, rate, numbers, lambda lost=lost: lost.append(_read_lag_s(plane))
         )
@@ -133,7 +137,9 @@ def _write_at_rate(
 
     `poll` is called ten times per second.
     """
-    started, cpu_s, written = time.monotonic(), time.process_time(), 0
+    started = time.monotonic()
+    cpu_s = time.process_time()
+    written = 0
     while (past_s := time.monotonic() - started) < SEGMENTS * day.EVERY_S:
         while written < past_s * rate:
             _submit_job(plane, next(numbers))
@@ -155,7 +161,8 @@ def _list_segment_sizes(bucket: Path) -> dict[str, int]:
 
 def _count_requests() -> Any:
     """Return a counter that advances with each later HTTP request of this process."""
-    numbers, send = count(), urllib3.HTTPConnectionPool.urlopen
+    numbers = count()
+    send = urllib3.HTTPConnectionPool.urlopen
 
     def urlopen(*arguments: Any, **named: Any) -> Any:
         next(numbers)
@@ -172,7 +179,8 @@ def _measure_apply() -> dict[str, float]:
     best = {"write_us": float("inf"), "noted_us": float("inf")}
     for _ in range(ROUNDS):
         for name in best:
-            machine, now_ms = StateMachine(), time.time_ns() // 1_000_000
+            machine = StateMachine()
+            now_ms = time.time_ns() // 1_000_000
             if name == "noted_us":
                 machine.ensure_journal()
             envelopes = [
@@ -199,8 +207,10 @@ def _measure_restore(folder: Path) -> dict[str, float]:
     )
     command = ["env", f"HEROCTL_CONFIG={config}", sys.executable, "-m", "heroctl_cli"]
     command += ["snapshot", "restore", "--latest", "--yes", "--confirm-cluster", CLUSTER]
-    started, before = time.monotonic(), os.times()
+    started = time.monotonic()
+    before = os.times()
     restore_mb = measure_peak_mb(command)
-    taken_s, after = time.monotonic() - started, os.times()
+    taken_s = time.monotonic() - started
+    after = os.times()
     cpu_s = sum(after[2:4]) - sum(before[2:4])  # Child processes only.
     return {"restore_s": taken_s, "restore_cpu_s": cpu_s, "restore_mb": restore_mb}

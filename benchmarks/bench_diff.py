@@ -29,7 +29,9 @@ from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
 
-JOBS, SECRETS, CHANGED = 80_000, 20_000, 1000
+JOBS = 80_000
+SECRETS = 20_000
+CHANGED = 1000
 ROUNDS: Final = 3
 LINES: Final = (
     Line("diff_s", "a thousand jobs changed, median", "s", at_most=2),
@@ -78,7 +80,8 @@ def _apply(machine: StateMachine, command: Command) -> None:
 
 
 def _save(machine: StateMachine, target: Path, key: BackupKey) -> None:
-    view, now_ms = machine.view(), time.time_ns() // 1_000_000
+    view = machine.view()
+    now_ms = time.time_ns() // 1_000_000
     head = ManifestHeader(
         *(CLUSTER, "0" * 32, ((1, "0" * 16),), view.epoch, view.revision),
         *(1, 1, now_ms, view.time_ms, "node"),

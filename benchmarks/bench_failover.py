@@ -125,7 +125,8 @@ def _time_transfer(nodes: Serving) -> float:
 
 
 def _time_etcd_failover(others: etcd.Etcd) -> float:
-    old, addresses = others.leader_name(), list(others.followers().values())
+    old = others.leader_name()
+    addresses = list(others.followers().values())
     others.kill(old)
     took_s = _time_until_written(lambda number: _put(addresses[number % 2]))
     others.start(old)

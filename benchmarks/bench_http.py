@@ -94,7 +94,8 @@ def main(as_json: bool) -> int:
     with ExitStack() as stack:
         nodes = stack.enter_context(serving(3, limits=LIMITS))
         ours = _HeroctlWriters(nodes)
-        our_clients, their_clients = HeroctlClients(nodes, ours.token, stack), None
+        our_clients = HeroctlClients(nodes, ours.token, stack)
+        their_clients = None
         sides: dict[str, tuple[Callable[[], Put], Callable[[], Put]]] = {
             "": (ours.single, ours.transaction)
         }
@@ -102,7 +103,8 @@ def main(as_json: bool) -> int:
             notes.append(etcd.MISSING)
         else:
             cluster = stack.enter_context(etcd.running(3))
-            theirs, their_clients = _EtcdWriters(cluster), EtcdClients(cluster, stack)
+            theirs = _EtcdWriters(cluster)
+            their_clients = EtcdClients(cluster, stack)
             notes += [] if etcd_grpc.is_installed() else [etcd_grpc.MISSING]
             sides["etcd"] = (theirs.single, theirs.transaction)
         rounds = [

@@ -83,9 +83,11 @@ def _measure_single_node(folder: Path) -> dict[str, Any]:
 
 def _measure_idle(_plane: ControlPlane) -> dict[str, Any]:
     time.sleep(_SETTLE_S)
-    before, began_s = resource.getrusage(resource.RUSAGE_SELF), time.perf_counter()
+    before = resource.getrusage(resource.RUSAGE_SELF)
+    began_s = time.perf_counter()
     time.sleep(_IDLE_S)
-    after, taken_s = resource.getrusage(resource.RUSAGE_SELF), time.perf_counter() - began_s
+    after = resource.getrusage(resource.RUSAGE_SELF)
+    taken_s = time.perf_counter() - began_s
     cpu_s = after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime
     return {
         "cpu_percent": 100 * cpu_s / taken_s,

@@ -91,7 +91,8 @@ def _ours(plane: ControlPlane) -> dict[str, Any]:
 
 def _cpu_percent(every_three_s: Callable[[], None]) -> float:
     """Return this process's CPU use over IDLE_S, as a percentage of one core."""
-    began_s, cpu_s = time.monotonic(), time.process_time()
+    began_s = time.monotonic()
+    cpu_s = time.process_time()
     while time.monotonic() < began_s + IDLE_S:
         every_three_s()
         time.sleep(3.0)
@@ -134,7 +135,8 @@ def measure_handoff(
                 waiters.append(pool.submit(acquire, take))
                 time.sleep(ARRIVAL_INTERVAL_S)
             time.sleep(QUEUE_UP_S)
-            cpu, released_s = measuring.enter_context(measure_cpu()), time.monotonic()
+            cpu = measuring.enter_context(measure_cpu())
+            released_s = time.monotonic()
         taken_s = max(waiter.result() for waiter in waiters) - released_s
     return {"value": 1000 * taken_s / WAITING, **cpu}
 
@@ -161,7 +163,8 @@ def _together(
 
 
 def _our_dead(plane: ControlPlane) -> float:
-    lease, request_id = os.urandom(16), plane.leases.new_request_id()
+    lease = os.urandom(16)
+    request_id = plane.leases.new_request_id()
     plane.leases.take("dead", lease, "bench", TTL_S, "", request_id)
     began_s = time.monotonic()  # nobody renews it
     with plane.lock("dead", wait_s=60):
@@ -184,7 +187,8 @@ def connect_gateway(address: str) -> Take:
 
 
 def _their_dead(address: str) -> float:
-    connection, key = etcd.Connection(address), base64.b64encode(b"dead").decode()
+    connection = etcd.Connection(address)
+    key = base64.b64encode(b"dead").decode()
     lease = connection.grant_lease(TTL_S)
     connection.post("/v3/lock/lock", {"name": key, "lease": lease})
     began_s = time.monotonic()

@@ -100,7 +100,8 @@ def _measure_servers() -> dict[str, float]:
 
 def _measure_server_mb(directory: Path, storage: str) -> float:
     directory.mkdir()
-    config_file, key_file = directory / "server.yaml", directory / "key"
+    config_file = directory / "server.yaml"
+    key_file = directory / "key"
     text = _SERVER_YAML.format(directory=directory, ports=find_free_ports(2))
     if storage:
         generate_key_file(key_file)

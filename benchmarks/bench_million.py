@@ -45,7 +45,8 @@ LINES: Final = (
 def main(as_json: bool) -> int:
     """Print the figures: medians of ROUNDS fresh processes."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
-        folder, key = Path(name), Path(name, "key")
+        folder = Path(name)
+        key = Path(name, "key")
         generate_key_file(key)
         run_in_new_process(_fill, folder, key)
         rounds = [run_in_new_process(_measure, folder / "node", key) for _ in range(ROUNDS)]

@@ -177,7 +177,8 @@ def _try_write(target: Target, node: str, value: str, timeout_s: float) -> bool:
 @contextmanager
 def _keep_writing(target: Target, nodes: Sequence[str]) -> Iterator[threading.Event]:
     """Write through each of `nodes` during the block. The first success sets the event."""
-    succeeded, stopped = threading.Event(), threading.Event()
+    succeeded = threading.Event()
+    stopped = threading.Event()
 
     def write_repeatedly(node: str) -> None:
         while not stopped.wait(0.1):

@@ -93,7 +93,8 @@ def main(as_json: bool, *, seconds: float, only: Sequence[str], without_etcd: bo
 
 
 def _measure(target: Target, loads: Sequence[str], seconds: float) -> dict[str, float]:
-    before, figures = target.count_incidents(), dict[str, float]()
+    before = target.count_incidents()
+    figures = dict[str, float]()
     for load in loads:
         if load == "idle":  # The waiters start over one period of their requests.
             rates = _run(target, target.idle_waiters, PARK_S, PARK_S)
@@ -104,7 +105,8 @@ def _measure(target: Target, loads: Sequence[str], seconds: float) -> dict[str, 
 
 
 def _measure_overload(target: Target, load: str, seconds: float) -> dict[str, float]:
-    requests, watchers = target.requests[load], [target.watchers] * (load == "watches")
+    requests = target.requests[load]
+    watchers = [target.watchers] * (load == "watches")
     useful = "events" if watchers else "served"
     delay_s = 3.0 if watchers else 0.0  # The watchers connect first.
     crowd = Crowd(requests, LOADS[load][1], ramp_s=0.0, delay_s=delay_s)
@@ -115,7 +117,8 @@ def _measure_overload(target: Target, load: str, seconds: float) -> dict[str, fl
     size = min(CLIENTS_MAX, round(FACTOR * peak_per_s))
     crowd = Crowd(requests, size, interval_s=size / (FACTOR * peak_per_s), delay_s=delay_s)
     rates = _run(target, [crowd, *watchers], delay_s + 1, seconds)
-    share, sent = rates[useful] / peak[useful], rates["sent"] or 1.0
+    share = rates[useful] / peak[useful]
+    sent = rates["sent"] or 1.0
     return {
         "peak_per_s": peak_per_s,
         "clients": size,

@@ -61,7 +61,8 @@ def _measure_heroctl(plane: ControlPlane) -> dict[str, float]:
 
 def _measure_pysyncobj(side: str) -> dict[str, float]:
     context = multiprocessing.get_context("spawn")
-    results, addresses = context.Queue(), free_addresses(3)
+    results = context.Queue()
+    addresses = free_addresses(3)
     with tempfile.TemporaryDirectory(prefix="pysyncobj-bench-") as directory:
         nodes = [
             context.Process(target=_run_node, args=(side, own, addresses, Path(directory), results))
@@ -86,7 +87,8 @@ def _run_node(side: str, own: str, addresses: list[str], directory: Path, result
     from pysyncobj.batteries import ReplDict
 
     journal = directory / f"{addresses.index(own)}.journal"
-    settings, rows = SyncObjConf(journalFile=str(journal), **SETTINGS[side]), ReplDict()
+    settings = SyncObjConf(journalFile=str(journal), **SETTINGS[side])
+    rows = ReplDict()
     node = SyncObj(own, [other for other in addresses if other != own], settings, consumers=[rows])
     while not (node.isReady() and node.getStatus()["leader"] == node.selfNode):
         time.sleep(0.1)
@@ -101,7 +103,8 @@ def _run_node(side: str, own: str, addresses: list[str], directory: Path, result
 
 def _measure_pipelined(write: Callable[..., object]) -> float:
     """Return the writes per second with WINDOW callbacks outstanding."""
-    window, errors = threading.Semaphore(WINDOW), set()
+    window = threading.Semaphore(WINDOW)
+    errors = set()
 
     def record_result(_: object, error: int) -> None:
         errors.add(error)

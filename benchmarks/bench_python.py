@@ -63,7 +63,8 @@ def _measure_round(plane: ControlPlane) -> dict[str, float]:
     rate, cpu_us = _measure_pipelined(plane)
     figures = {"pipelined_per_s": rate, "pipelined_cpu_us": cpu_us}
     threads, item = WRITERS
-    cpu_s, switches = time.process_time(), _count_context_switches()
+    cpu_s = time.process_time()
+    switches = _count_context_switches()
     figures["writers_per_s"] = blocking(connect, threads, item)[f"clients{threads}_per_s"]
     figures["writers_cpu_us"] = (time.process_time() - cpu_s) / (threads * item) * 1e6
     figures["writers_switches"] = (_count_context_switches() - switches) / (threads * item)

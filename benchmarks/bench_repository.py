@@ -137,7 +137,8 @@ def _write_jobs(socket: Path, acknowledged_s: list[float]) -> None:
     with Client(f"unix:{socket}", fail_fast=True).within(5.0) as client:
         while True:
             number = len(acknowledged_s)
-            path, body = f"/v1/jobs/{job_name(number)}", {"spec": job_spec(number)}
+            path = f"/v1/jobs/{job_name(number)}"
+            body = {"spec": job_spec(number)}
             try:
                 client.request("PUT", path, body=body)
             except HeroctlError:
@@ -149,7 +150,8 @@ def _write_jobs(socket: Path, acknowledged_s: list[float]) -> None:
 def _measure_week(directory: Path, bucket: S3Server) -> dict[str, float]:
     directory.mkdir()
     generate_key_file(directory / "key")
-    config, changes = write_config(directory, bucket), open_segment_storage(bucket.storage())
+    config = write_config(directory, bucket)
+    changes = open_segment_storage(bucket.storage())
     placeholders, segments = generate_history(directory)
     store_placeholders(bucket, placeholders)
     with ThreadPoolExecutor(8) as pool:
@@ -173,17 +175,23 @@ def generate_history(directory: Path) -> tuple[list[str], dict[str, bytes]]:
 
     Segments before the last daily snapshot are only names; later ones map names to content.
     """
-    placeholders, segments = list[str](), dict[str, bytes]()
-    key, machine = load_key_file(directory / "key"), StateMachine()
-    replicator, journal = InMemoryReplicator(machine=machine), machine.ensure_journal()
+    placeholders = list[str]()
+    segments = dict[str, bytes]()
+    key = load_key_file(directory / "key")
+    machine = StateMachine()
+    replicator = InMemoryReplicator(machine=machine)
+    journal = machine.ensure_journal()
     start_ms = time.time_ns() // 1_000_000 - SEGMENTS * EVERY_S * 1000
-    cluster_id, lineage = "0" * 32, ((1, "0" * 16),)
+    cluster_id = "0" * 32
+    lineage = ((1, "0" * 16),)
     for number in range(SEGMENTS):
-        before, now_ms = machine.revision, start_ms + number * EVERY_S * 1000
+        before = machine.revision
+        now_ms = start_ms + number * EVERY_S * 1000
         if number % SEGMENTS_PER_DAY == 0 or number == SEGMENTS - SHORT_TAIL:
             position = machine.epoch, before, 1, 1, now_ms, machine.time_ms or now_ms
             header = ManifestHeader(CLUSTER, cluster_id, lineage, *position, "node-1")
-            path, audit_head = directory / f"{number:06}.snapshot", machine.audit.copy().head()
+            path = directory / f"{number:06}.snapshot"
+            audit_head = machine.audit.copy().head()
             write_view(path, machine.view(), header, [key], None, directory, audit_head)
         put = PutJob(job_name(number % 500), pack_canonical(job_spec(number)), {}, None)
         envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
@@ -214,7 +222,8 @@ def store_placeholders(bucket: S3Server, names: list[str]) -> None:
 
 def write_config(directory: Path, bucket: S3Server) -> Path:
     """Write the server.yaml of a new machine that has the key and can reach the bucket."""
-    path, (raft, api) = directory / "server.yaml", free_addresses(2)
+    path = directory / "server.yaml"
+    (raft, api) = free_addresses(2)
     path.touch(0o600)
     path.write_text(
         f"cluster: {{name: {CLUSTER}}}\n"
@@ -228,7 +237,8 @@ def write_config(directory: Path, bucket: S3Server) -> Path:
 
 def _measure_command(key: str, config: Path, *words: str, expect: str = "") -> dict[str, float]:
     """Return a command's time and CPU, including Python's start, and its pages of segments."""
-    times_s, before = [], os.times()
+    times_s = []
+    before = os.times()
     for _ in range(COMMAND_ROUNDS):
         started = time.monotonic()
         output = _run_command(config, *words)

@@ -171,7 +171,8 @@ def _build_arguments(archive: Path, data_dir: Path, key: Path) -> list[str | Pat
 
 def _measure_memory(folder: Path) -> dict[str, float]:
     """Measure the command's peak memory above what a node needs for the same state."""
-    data_dir, key = folder / "million", folder / "key"
+    data_dir = folder / "million"
+    key = folder / "key"
     run_in_new_process(make_archive, folder)
     command = [sys.executable, *_build_arguments(folder / "archive", data_dir, key)]
     first_mb = measure_peak_mb(command)

@@ -36,7 +36,8 @@ class SimulatedMachines:
     """Agents whose replicas are ready as soon as they are ordered."""
 
     def __init__(self, client: Client) -> None:
-        self._client, self._lock = client, threading.Lock()
+        self._client = client
+        self._lock = threading.Lock()
         self._heartbeats_s = dict.fromkeys(MACHINES, -HEARTBEAT_S)
         self.replicas: dict[str, dict[str, ReplicaReport]] = {name: {} for name in MACHINES}
         for name in MACHINES:

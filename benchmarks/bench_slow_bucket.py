@@ -92,7 +92,8 @@ def _store_week(directory: Path, bucket: S3Server) -> list[str]:
     generate_key_file(directory / "key")
     placeholders, segments = generate_history(directory)
     store_placeholders(bucket, [*placeholders, *list(segments)[:-SHORT_TAIL]])
-    changes, snapshots = open_segment_storage(bucket.storage()), open_storage(bucket.storage())
+    changes = open_segment_storage(bucket.storage())
+    snapshots = open_storage(bucket.storage())
     for name in list(segments)[-SHORT_TAIL:]:
         changes.put_bytes(name, segments[name])
     names = []
@@ -117,7 +118,8 @@ def _time_command(config: Path, words: tuple[str, ...], exit_code: int) -> tuple
     ) as process:
         for line in process.stdout or ():
             sys.stderr.write(line)
-            quiet_s, printed_s = max(quiet_s, time.monotonic() - printed_s), time.monotonic()
+            quiet_s = max(quiet_s, time.monotonic() - printed_s)
+            printed_s = time.monotonic()
     if process.returncode != exit_code:
         raise RuntimeError(f"heroctl {' '.join(words)} exited with {process.returncode}")
     return time.monotonic() - started_s, quiet_s

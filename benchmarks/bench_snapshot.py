@@ -24,7 +24,8 @@ from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 
-JOBS, SECRETS = 100_000, 20_000
+JOBS = 100_000
+SECRETS = 20_000
 PROCESSES: Final = 3
 SAVES: Final = 3  # in each process
 LINES: Final = (

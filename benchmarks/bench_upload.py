@@ -60,14 +60,16 @@ def main(as_json: bool) -> int:
 
 def _compare(server: S3Server, source: Path) -> tuple[float, float, float]:
     """Return the median seconds of both uploads, and HeroCtl's extra memory in megabytes."""
-    storage, plain = S3Storage(server.storage()), _create_boto3_client(server)
+    storage = S3Storage(server.storage())
+    plain = _create_boto3_client(server)
     list(storage.list())  # loads boto3 and connects
     idle = resident_mb()
     reset_peak()
     storage.put("warm", source, {})
     extra_mb = peak_mb() - idle
     plain.upload_file(str(source), server.bucket, "prod/warm")
-    ours, theirs = [], []
+    ours = []
+    theirs = []
     for number in range(ROUNDS):
         ours.append(_time_call(lambda n=number: storage.put(f"ours-{n}", source, {})))
         key = f"prod/theirs-{number}"

@@ -32,7 +32,9 @@ def measure_while_writing(
     is_over = False
 
     def write(number: int) -> tuple[array[float], array[float]]:
-        begun, took, row = array("d"), array("d"), number
+        begun = array("d")
+        took = array("d")
+        row = number
         while not is_over:
             row = (row + 7919 * threads) % jobs
             started = time.perf_counter()

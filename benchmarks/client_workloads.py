@@ -50,7 +50,8 @@ class Clusters:
         with Client(f"unix:{nodes.socket(leader)}", fail_fast=True) as client:
             self.token: str = client.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
         self.our_processes: Processes = nodes.process_ids(), leader
-        self.etcd_address, self.has_grpc = "", False
+        self.etcd_address = ""
+        self.has_grpc = False
         if with_etcd and etcd.program():
             cluster = stack.enter_context(etcd.running(3))
             self.etcd_follower = next(iter(cluster.followers().values()))
@@ -107,7 +108,8 @@ def prepare_stale_reads(stack: ExitStack) -> Measurements:
 
 
 def _prepare_reads(clusters: Clusters, threads: int, count: int, *, is_stale: bool) -> Measurements:
-    jobs, theirs = clusters.open_client().jobs, list[Connect]()
+    jobs = clusters.open_client().jobs
+    theirs = list[Connect]()
     blocking(lambda: lambda name: jobs.put(name, make_value()), threads, 20)
     if address := clusters.etcd_address:
         blocking(partial(etcd.connect_gateway, address), threads, 20)
@@ -141,7 +143,8 @@ def prepare_managed_job(stack: ExitStack) -> Measurements:
 
 def prepare_visibility(stack: ExitStack) -> Measurements:
     """Prepare isolated writes to the leader, timed until a watch on a follower has them."""
-    clusters, streams = Clusters(stack), list[Iterator[object]]()
+    clusters = Clusters(stack)
+    streams = list[Iterator[object]]()
     jobs = clusters.open_client().jobs
     watch = stack.enter_context(clusters.open_client(clusters.follower).watch("jobs/key"))
     ours = partial(_time_visibility, lambda name: jobs.put(name, make_value()), "key", iter(watch))
@@ -176,7 +179,8 @@ def prepare_writes(stack: ExitStack) -> Measurements:
 
 
 def _prepare_writes(clusters: Clusters, threads: int, count: int) -> Measurements:
-    jobs, theirs = clusters.open_client().jobs, clusters.list_etcd_writers()
+    jobs = clusters.open_client().jobs
+    theirs = clusters.list_etcd_writers()
     return clusters.plan(lambda: lambda name: jobs.put(name, make_value()), theirs, threads, count)
 
 

@@ -217,7 +217,8 @@ def _build_configs(
     if tls:
         pki.create_ca(directory, CLUSTER)
     addresses = free_addresses(2 * size)  # One call, so that no port is repeated.
-    raft, api = addresses[:size], addresses[size:]
+    raft = addresses[:size]
+    api = addresses[size:]
     names = [f"node-{i + 1}" for i in range(size)]
     return [
         Config(
@@ -238,7 +239,8 @@ def _build_configs(
 
 def _render_config(config: Config) -> str:
     """Return a server.yaml that leaves out the defaults, as an operator's file does."""
-    tree, defaults = to_json_tree(config), to_json_tree(Config())
+    tree = to_json_tree(config)
+    defaults = to_json_tree(Config())
     defaults["node"] = {}  # In a file, the default name is the host name.
     changed = {
         block: {
@@ -303,7 +305,8 @@ def measure_cpu(
         leader_s = nodes.pop(leader)
         return {"client": time.process_time(), "leader": leader_s, "followers": sum(nodes.values())}
 
-    before, figures = read_cpu_s(), dict[str, float]()
+    before = read_cpu_s()
+    figures = dict[str, float]()
     yield figures
     figures |= {f"{key}_cpu_us": (s - before[key]) / count * 1e6 for key, s in read_cpu_s().items()}
 

@@ -143,14 +143,16 @@ def _store_samples(address: str) -> None:
 def _add_old_copies(folder: Path) -> None:
     """Add intact, empty backups of the same cluster, dated hourly and ending a year ago."""
     newest = max(folder.glob("*.tar.gz"))  # The names sort by time.
-    parsed, metadata_dir = parse_archive_name(newest.name), folder / "metadata"
+    parsed = parse_archive_name(newest.name)
+    metadata_dir = folder / "metadata"
     assert parsed is not None
     facts = json.loads((metadata_dir / f"{newest.name}.json").read_text())
     header = peek_manifest(lambda size: newest.read_bytes()[:size], newest.name).header
     sections = [Section(name, 1, []) for name in SECTIONS if name != "digests"]
     for hours in range(COPIES):
         created_ms = parsed.created_ms - 365 * DAY_MS - hours * DAY_MS // 24
-        data, dated = io.BytesIO(), replace(header, created_ms=created_ms)
+        data = io.BytesIO()
+        dated = replace(header, created_ms=created_ms)
         saved = write_archive(data, sections, dated, [], folder.parent, unencrypted=True)
         where = parsed.cluster, parsed.cluster_id, parsed.generation, parsed.revision
         name = build_archive_name(*where, created_ms, saved.sha256)

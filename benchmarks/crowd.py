@@ -51,7 +51,9 @@ class _Caller(asyncio.Protocol):
     """One client. It uses callbacks, because a task would double the cost of a request."""
 
     def __init__(self, address: str, crowd: Crowd, number: int, counts: Counter[str]) -> None:
-        self._address, self._crowd, self._counts = address, crowd, counts
+        self._address = address
+        self._crowd = crowd
+        self._counts = counts
         self._requests = cycle(crowd.requests[number % len(crowd.requests) :: crowd.size])
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -99,7 +101,8 @@ class _Caller(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         """Count the response, and schedule the next request."""
-        status, sent_s = self._parser.get_status_code(), self._sent_s or 0.0
+        status = self._parser.get_status_code()
+        sent_s = self._sent_s or 0.0
         if status == 200:
             self._finish("served", sent_s + self._crowd.interval_s - self._loop.time())
         else:

@@ -40,12 +40,15 @@ def fill(folder: Path, storage: Storage, per_s: int) -> int:
     open_storage(storage).put(
         build_archive_record(found).name, folder / "archive", build_metadata(found)
     )
-    replicator, journal = InMemoryReplicator(machine=machine), machine.ensure_journal()
-    changes, start_ms = open_segment_storage(storage), time.time_ns() // 1_000_000 - DAY_S * 1000
+    replicator = InMemoryReplicator(machine=machine)
+    journal = machine.ensure_journal()
+    changes = open_segment_storage(storage)
+    start_ms = time.time_ns() // 1_000_000 - DAY_S * 1000
     for number in range(DAY_S // EVERY_S):
         before = machine.revision
         for row in range(number * EVERY_S * per_s, (number + 1) * EVERY_S * per_s):
-            name, now_ms = job_name(row * 7919 % NEARLY_FULL), start_ms + row * 1000 // per_s
+            name = job_name(row * 7919 % NEARLY_FULL)
+            now_ms = start_ms + row * 1000 // per_s
             put = PutJob(name, pack_canonical(job_spec(row)), {}, None)
             envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
             outcome = machine.apply(encode(envelope), Stamp(1, now_ms))

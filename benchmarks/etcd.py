@@ -206,7 +206,8 @@ class Etcd:
             )
 
     def _certificates(self, name: str) -> list[object]:
-        certificate, key = self._folder / f"{name}.crt", self._folder / f"{name}.key"
+        certificate = self._folder / f"{name}.crt"
+        key = self._folder / f"{name}.key"
         for_clients = ("--cert-file", certificate, "--key-file", key)
         return [
             *("--peer-cert-file", certificate, "--peer-key-file", key),

@@ -92,7 +92,8 @@ def build_filled_machine(
 
 def _generate_gauge_hours(number: int) -> Iterator[list[list[float]]]:
     """Yield seven days of a slowly changing value, one hour of samples at a time."""
-    rng, level = random.Random(number), 400
+    rng = random.Random(number)
+    level = 400
     end_ms = (time.time_ns() // 1_000_000 // _HOUR_MS - 25) * _HOUR_MS  # A day ago, like all rows.
     for start_ms in range(end_ms - 167 * _HOUR_MS, end_ms, _HOUR_MS):
         hour: list[list[float]] = []

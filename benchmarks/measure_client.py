@@ -33,7 +33,8 @@ def connect_http_client(address, token, ca):
     import threading
 
     own = threading.local()
-    context, host = ssl.create_default_context(cafile=ca), address.removeprefix("https://")
+    context = ssl.create_default_context(cafile=ca)
+    host = address.removeprefix("https://")
 
     def get(path):
         if not hasattr(own, "connection"):
@@ -91,7 +92,8 @@ def connect_aiohttp(address, token, ca):
 
     import aiohttp
 
-    context, sessions = ssl.create_default_context(cafile=ca), []
+    context = ssl.create_default_context(cafile=ca)
+    sessions = []
 
     async def get(path):
         if not sessions:
@@ -116,7 +118,8 @@ def measure_threads(get, what, count):
         return done
 
     with ThreadPoolExecutor(count) as pool:
-        cpu, until = read_cpu_and_memory()[0], time.perf_counter() + SECONDS
+        cpu = read_cpu_and_memory()[0]
+        until = time.perf_counter() + SECONDS
         done = sum(pool.map(work, range(count)))
     return done / SECONDS, (read_cpu_and_memory()[0] - cpu) / done * 1e6
 
@@ -124,7 +127,8 @@ def measure_threads(get, what, count):
 def main(kind, address, token_file, ca):
     with open(token_file) as file:
         token = file.read().strip()
-    (cpu, memory), begun = read_cpu_and_memory(), time.perf_counter()
+    (cpu, memory) = read_cpu_and_memory()
+    begun = time.perf_counter()
     get, what = KINDS[kind](address, token, ca)
     if kind not in ASYNC:
         get(what)
@@ -141,7 +145,8 @@ def main(kind, address, token_file, ca):
         figures = {"first_ms": (time.perf_counter() - begun) * 1000}
         figures["first_cpu_ms"] = (read_cpu_and_memory()[0] - cpu) * 1000
         figures["mib"] = read_cpu_and_memory()[1] - memory
-        used, until = read_cpu_and_memory()[0], time.perf_counter() + SECONDS
+        used = read_cpu_and_memory()[0]
+        until = time.perf_counter() + SECONDS
 
         async def work():
             done = 0

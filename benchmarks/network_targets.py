@@ -87,7 +87,8 @@ class HeroctlServers:
         self._cluster.disks.set(node, sync_s)
 
     def _connect(self, *nodes: str, fail_fast: bool = False) -> Client:
-        urls, ca_file = self._cluster.urls(*nodes), self._cluster.ca_file
+        urls = self._cluster.urls(*nodes)
+        ca_file = self._cluster.ca_file
         return Client(urls, token=self._token, ca_file=ca_file, fail_fast=fail_fast)
 
 

@@ -60,7 +60,8 @@ class _Monitor:
     """Calls `is_healthy` in a thread every `interval_s`, and counts the times that it fails."""
 
     def __init__(self, stack: ExitStack, is_healthy: Callable[[], bool], interval_s: float) -> None:
-        self.losses, stopped = 0, threading.Event()
+        self.losses = 0
+        stopped = threading.Event()
 
         def run() -> None:
             was_healthy = False
@@ -126,10 +127,8 @@ def run_heroctl() -> Iterator[Target]:
                 locks.append(client.lock(f"held-{len(locks)}", ttl_s=LOCK_TTL_S))
             return is_held
 
-        holder, machine = (
-            _Monitor(stack, is_lock_held, 0.25),
-            _Monitor(stack, is_machine_ready, 0.5),
-        )
+        holder = _Monitor(stack, is_lock_held, 0.25)
+        machine = _Monitor(stack, is_machine_ready, 0.5)
         request = partial(build_request, token=token)
         sessions = [number.to_bytes(8) for number in range(WAITERS)]
         waiters = [
@@ -184,7 +183,8 @@ def _keep_lease(stack: ExitStack, address: str, ttl_s: int, interval_s: float) -
 
     def renew() -> bool:
         nonlocal until_s
-        sent_s, valid_until_s = time.monotonic(), until_s
+        sent_s = time.monotonic()
+        valid_until_s = until_s
         with suppress(OSError, RuntimeError, http.client.HTTPException):
             connection = etcd.Connection(address, ttl_s)
             if "TTL" in connection.post("/v3/lease/keepalive", {"ID": lease}).get("result", {}):
@@ -202,7 +202,8 @@ def run_etcd() -> Iterator[Target]:
     """Start three etcd nodes. Leases stand for the lock holder, the machine and the waiters."""
     with ExitStack() as stack:
         cluster = stack.enter_context(etcd.running(3))
-        address, value = cluster.leader, str(make_value())
+        address = cluster.leader
+        value = str(make_value())
         connection = etcd.Connection(address)
         connection.put_all((f"row-{number}", value.encode()) for number in range(ROWS))
         leases = [{"ID": number + 1} for number in range(WAITERS + 1)]

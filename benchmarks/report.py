@@ -46,7 +46,8 @@ def show(
 
 def format_line(line: Line, value: float) -> str:
     """Return one figure with its label, unit and goal."""
-    number, goal = _format_number(value), _format_goal(line, value)
+    number = _format_number(value)
+    goal = _format_goal(line, value)
     return f"  {line.text:<52} {number:>10} {line.unit:<9} {goal}"
 
 
@@ -84,9 +85,11 @@ def _format_number(value: float) -> str:
 
 def _format_goal(line: Line, value: float) -> str:
     if line.at_most is not None:
-        is_reached, arguments = value <= line.at_most, f"at most {line.at_most:g}"
+        is_reached = value <= line.at_most
+        arguments = f"at most {line.at_most:g}"
     elif line.at_least is not None:
-        is_reached, arguments = value >= line.at_least, f"at least {line.at_least:,g}"
+        is_reached = value >= line.at_least
+        arguments = f"at least {line.at_least:,g}"
     else:
         return ""
     return f"goal {arguments}: {'reached' if is_reached else 'missed'}"

@@ -28,14 +28,17 @@ class HeroctlClients:
 
     def __init__(self, nodes: Serving, token: str, stack: ExitStack) -> None:
         leader = nodes.leader()
-        self._address, self._token = nodes.api(leader), token
+        self._address = nodes.api(leader)
+        self._token = token
         self._shared = stack.enter_context(Client(self._address, token=token))
         self._local = stack.enter_context(Client(f"unix:{nodes.socket(leader)}"))
-        self._leader, self._process_ids = leader, nodes.process_ids()
+        self._leader = leader
+        self._process_ids = nodes.process_ids()
 
     def measure(self) -> Figures:
         """Run each workload once."""
-        shared, local = self._shared.jobs, self._local.jobs
+        shared = self._shared.jobs
+        local = self._local.jobs
         workloads: dict[str, tuple[int, Callable[[], Figures]]] = {
             "threads": _plan_threads(lambda: lambda name: shared.put(name, make_value())),
             "tasks": (WRITERS * WRITES_EACH, lambda: asyncio.run(self._run_tasks())),
@@ -49,7 +52,8 @@ class HeroctlClients:
             return await _run_tasks(lambda name: client.jobs.put(name, make_value()))
 
     def _submit(self) -> Figures:
-        client, started = self._shared, time.perf_counter()
+        client = self._shared
+        started = time.perf_counter()
         build = client.jobs.put_command
         commands = (build(f"job-{n % 1280}", make_value()) for n in range(SUBMITTED))
         for future in list(map(client.submit, commands)):
@@ -61,14 +65,16 @@ class EtcdClients:
     """Clients of etcd's leader: a gateway connection for each thread, or one gRPC channel."""
 
     def __init__(self, cluster: etcd.Etcd, stack: ExitStack) -> None:
-        self._cluster, self._put = cluster, None
+        self._cluster = cluster
+        self._put = None
         if etcd_grpc.is_installed():
             channel = stack.enter_context(etcd_grpc.open_channel(cluster.leader))
             self._put = channel.unary_unary(etcd_grpc.PUT_METHOD)
 
     def measure(self) -> Figures:
         """Run each workload once."""
-        cluster, put = self._cluster, self._put
+        cluster = self._cluster
+        put = self._put
         workloads = {
             "gateway_threads": _plan_threads(lambda: etcd.connect_gateway(cluster.leader)),
             "gateway_lone": _plan_lone(lambda: etcd.connect_gateway(cluster.leader)),

@@ -114,7 +114,8 @@ def measure_follower(
     cluster: SizedCluster, per_s: float = _STEADY_PER_S, value_bytes: int = _STEADY_BYTES
 ) -> Figures:
     """Start the empty node under steady writes, until it votes and has caught up."""
-    nodes, newcomer = cluster.nodes, cluster.newcomer
+    nodes = cluster.nodes
+    newcomer = cluster.newcomer
     figures: Figures = {}
 
     def has_caught_up() -> bool:
@@ -272,7 +273,8 @@ class _Rewriter:
             self.rows += write_pipelined(client, commands)
 
     def rewrite_until_compacted(self) -> None:
-        state, dumps = self._cluster.state, self._list_dumps()
+        state = self._cluster.state
+        dumps = self._list_dumps()
         most_bytes = max(_REWRITTEN_STATES_MAX * state.size_bytes, _REWRITTEN_MB_MIN * MB)
         for _ in range(0, most_bytes // state.row_bytes, _REWRITE_STEP_ROWS):
             self.rewrite(_REWRITE_STEP_ROWS)

@@ -28,7 +28,8 @@ OpenWatch = Callable[[Clusters, AsyncExitStack], Awaitable[Receive]]
 
 def prepare_watchers(stack: ExitStack) -> Measurements:
     """Start new clusters, which end with `stack`, and connect the watchers."""
-    clusters, runner = Clusters(stack), stack.enter_context(asyncio.Runner())
+    clusters = Clusters(stack)
+    runner = stack.enter_context(asyncio.Runner())
     streams = AsyncExitStack()
     stack.callback(lambda: runner.run(streams.aclose()))
 

@@ -254,7 +254,8 @@ def convert_click_error(error: click.ClickException) -> UsageError:
         message = message.replace(f"option: {name}", f"option {name!r}.", 1)
     if context is None:
         return UsageError(_normalize_click_message(message))
-    path, command = context.command_path, context.command
+    path = context.command_path
+    command = context.command
     hint = f"see: {path} --help"
     # No subcommand was given.
     if isinstance(command, click.Group) and message == context.get_help():

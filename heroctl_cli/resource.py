@@ -417,7 +417,8 @@ def _stream_watch_events(
             with connection.connect(addr) as client:
                 query = {"prefix": prefix, "since": cursor}
                 for number, event in enumerate(client.stream_events("/v1/watch", query)):
-                    has_started, cursor = True, event.cursor
+                    has_started = True
+                    cursor = event.cursor
                     if number:  # The first event only reports where the watch starts.
                         disconnected_at_s = None
                     yield event

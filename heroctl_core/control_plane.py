@@ -584,7 +584,8 @@ class ControlPlane(NodeCoordination):
         # This import loads the archive and storage code.
         from .node.destinations import open_stored_backups
 
-        backups, keys = self._catalogue.backups, self._keys.all_keys
+        backups = self._catalogue.backups
+        keys = self._keys.all_keys
         stored = open_stored_backups(self.config, self._runtime, backups, self._data_dir, keys)
         return attach_service(stored, self)
 

@@ -78,7 +78,9 @@ class HeroctlError(Exception):
 class ConfigError(HeroctlError):
     """The configuration is invalid. The message names the file, line and key."""
 
-    reason, exit_code, http_status = "config", 2, 422
+    reason = "config"
+    exit_code = 2
+    http_status = 422
     _key = ""  # The dotted path of the key, if the message does not have its line yet.
 
     @classmethod
@@ -91,7 +93,9 @@ class ConfigError(HeroctlError):
 class UsageError(HeroctlError):
     """A call or command line is invalid. Nothing was changed."""
 
-    reason, exit_code, http_status = "usage", 2, 400
+    reason = "usage"
+    exit_code = 2
+    http_status = 400
 
 
 class CommandRejected(HeroctlError):
@@ -172,7 +176,9 @@ class NotApplied(HeroctlError):
         retry_after_s: The minimum number of seconds to wait before retrying.
     """
 
-    reason, exit_code, http_status = "not_applied", 4, 503
+    reason = "not_applied"
+    exit_code = 4
+    http_status = 503
     retry_after_s = 0
 
 
@@ -199,7 +205,8 @@ class ReadOnly(NotApplied):
 class Overloaded(NotApplied):
     """The queue of pending proposals is full."""
 
-    reason, http_status = "overloaded", 429
+    reason = "overloaded"
+    http_status = 429
     default_hint = "slow down and retry"
     _is_shed = False  # The node refused the request because its caller has too many waiting.
 
@@ -213,7 +220,9 @@ class OutcomeUnknown(HeroctlError):
         request_id: The id of the request, or None if it is not known.
     """
 
-    reason, exit_code, http_status = "outcome_unknown", 15, 504
+    reason = "outcome_unknown"
+    exit_code = 15
+    http_status = 504
     default_hint = "retry with the same request id, which prevents it from being applied twice"
 
     def __init__(
@@ -246,7 +255,8 @@ class LogFault(NodeFault):
 class LogFull(NodeFault):
     """There is no disk space for the Raft log. The call had no effect and can be retried."""
 
-    reason, http_status = "log_full", 507
+    reason = "log_full"
+    http_status = 507
     default_hint = "free up space on the file system of the data directory"
 
 
@@ -263,7 +273,9 @@ class FileLost(NodeFault):
 class ArchiveError(HeroctlError):
     """A backup archive, Raft snapshot or Raft log cannot be used."""
 
-    reason, exit_code, http_status = "archive", 7, 422
+    reason = "archive"
+    exit_code = 7
+    http_status = 422
 
 
 class NotAnArchive(ArchiveError):
@@ -296,32 +308,39 @@ class Damaged(ArchiveError):
 class WrongKey(ArchiveError):
     """The archive is intact, but none of the configured keys decrypts it."""
 
-    reason, exit_code = "wrong_key", 8
+    reason = "wrong_key"
+    exit_code = 8
 
 
 class NoKey(ArchiveError):
     """No key was given, or the key file is missing, readable by others or malformed."""
 
-    reason, exit_code = "no_key", 8
+    reason = "no_key"
+    exit_code = 8
     default_hint = "provide the cluster's existing key: a new key cannot decrypt existing data"
 
 
 class StorageError(HeroctlError):
     """A backup destination failed."""
 
-    reason, exit_code, http_status = "storage", 10, 502
+    reason = "storage"
+    exit_code = 10
+    http_status = 502
 
 
 class ObjectMissing(StorageError):
     """The object does not exist at the backup destination."""
 
-    reason, exit_code, http_status = "object_missing", 6, 404
+    reason = "object_missing"
+    exit_code = 6
+    http_status = 404
 
 
 class StorageDenied(StorageError):
     """The backup destination rejected the credentials or denied permission."""
 
-    reason, exit_code = "storage_denied", 5
+    reason = "storage_denied"
+    exit_code = 5
 
 
 class PermissionMissing(StorageDenied):
@@ -351,7 +370,8 @@ class ChannelError(HeroctlError):
         retry_after_s: The number of seconds before the channel accepts another alert.
     """
 
-    reason, http_status = "channel", 502
+    reason = "channel"
+    http_status = 502
     retry_after_s = 0
     _is_refusal = False  # The service refused this message, and may accept a shorter or other one.
 
@@ -362,44 +382,56 @@ class RecoveryError(HeroctlError):
     The message names the check, and the hint explains how to proceed.
     """
 
-    reason, exit_code, http_status = "refused", 9, 409
+    reason = "refused"
+    exit_code = 9
+    http_status = 409
 
 
 class DrillFailed(RecoveryError):
     """A restore test found that the backup is bad."""
 
-    reason, exit_code = "drill_failed", 11
+    reason = "drill_failed"
+    exit_code = 11
 
 
 class DrillNoVerdict(RecoveryError):
     """A restore test was inconclusive."""
 
-    reason, exit_code = "drill_no_verdict", 12
+    reason = "drill_no_verdict"
+    exit_code = 12
 
 
 class Unreachable(HeroctlError):
     """No node responded at the given address."""
 
-    reason, exit_code, http_status = "unreachable", 3, 503
+    reason = "unreachable"
+    exit_code = 3
+    http_status = 503
 
 
 class Busy(HeroctlError):
     """Another process holds the lock."""
 
-    reason, exit_code, http_status = "busy", 13, 423
+    reason = "busy"
+    exit_code = 13
+    http_status = 423
 
 
 class LockLost(HeroctlError):
     """This process no longer holds the lock, and another process may have acquired it."""
 
-    reason, exit_code, http_status = "lock_lost", 16, 409
+    reason = "lock_lost"
+    exit_code = 16
+    http_status = 409
     default_hint = "stop the work that the lock protects, then acquire the lock again"
 
 
 class WatchEnded(HeroctlError):
     """A watch cannot continue from its position. The state itself is not affected."""
 
-    reason, exit_code, http_status = "watch_ended", 14, 410
+    reason = "watch_ended"
+    exit_code = 14
+    http_status = 410
 
 
 class Compacted(WatchEnded):
@@ -436,10 +468,12 @@ class SlowConsumer(WatchEnded):
 class FileFault(HeroctlError):
     """A file could not be read or written. The message names the file and the OS error."""
 
-    reason, http_status = "file", 507
+    reason = "file"
+    http_status = 507
 
 
 class Interrupted(HeroctlError):
     """The operator pressed Ctrl-C."""
 
-    reason, exit_code = "interrupted", 130
+    reason = "interrupted"
+    exit_code = 130

@@ -103,7 +103,8 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
         module_count = len(sys.modules)
         directory.write_outcome(NodeOutcome(request.fingerprint, time.time()))
         log.info("the node has started, pid %d", os.getpid())
-        used_s, reason = time.monotonic(), None
+        used_s = time.monotonic()
+        reason = None
         empty_s = -math.inf
         while reason is None:
             time.sleep(_POLL_S)

@@ -52,7 +52,8 @@ class HeroctlSettingsSource(EnvSettingsSource):
         super().__init__(
             settings_cls, case_sensitive=False, env_prefix="", env_nested_delimiter="/"
         )
-        self._prefix, self._client = check_prefix(prefix), client
+        self._prefix = check_prefix(prefix)
+        self._client = client
         self._selection = {"setting_prefixes": [prefix], "secret_prefixes": [prefix] * secrets}
 
     def __call__(self) -> dict[str, Any]:

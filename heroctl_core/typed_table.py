@@ -24,7 +24,8 @@ else:
 
 class _BoundTable(Generic[C, R, T]):
     def __init__(self, extension: Any, table: Any) -> None:
-        self._extension, self._table = extension, table
+        self._extension = extension
+        self._table = table
         self._encode: Callable[[C], bytes] = extension.encode_command
         self._decode: Callable[[bytes], R] = extension.decode_row
 

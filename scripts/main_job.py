@@ -49,7 +49,8 @@ class RecoveryDemo:
     """The steps of the demo, run on the nodes of `cluster`."""
 
     def __init__(self, cluster: LocalCluster, web: service.WebService) -> None:
-        self.cluster, self.web = cluster, web
+        self.cluster = cluster
+        self.web = web
         self.archive = cluster.directory / "backups" / "snap.tar.gz"
         self.watch = Stopwatch()
 

@@ -313,7 +313,8 @@ def parse_arguments() -> argparse.Namespace:
 
 def main(*, check: bool, publish: list[str]) -> int:
     """Return 1 if a public name was removed, or a file is outdated and `check` is set."""
-    listed, offered = read_list(), surface()
+    listed = read_list()
+    offered = surface()
     if removed := lost(listed, offered):
         print("programs rely on these names; keep each, at least as an alias:", file=sys.stderr)
         print(*removed, sep="\n", file=sys.stderr)

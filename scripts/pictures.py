@@ -38,7 +38,8 @@ PICTURES: dict[str, tuple[str, Any, int]] = {  # name: page, colours, height
     "console-job": ("/jobs/pay-api", "dark", 800),
 }
 WIDTH = 1360
-HOUR_S, DAY_S = 3600, 86_400
+HOUR_S = 3600
+DAY_S = 86_400
 IMAGE = "registry.marigold-tea.example/pay/api"
 CHANGES: tuple[dict[str, object], ...] = (
     {"replicas": 2},
@@ -62,7 +63,8 @@ def main() -> None:
             cluster.stop("node-3")
             with ControlPlane.open(cluster.nodes["node-3"].config_file) as plane:
                 _seed_history(plane)
-                address, token = cluster.nodes["node-1"].api, cluster.token_file.read_text().strip()
+                address = cluster.nodes["node-1"].api
+                token = cluster.token_file.read_text().strip()
                 with web.serve_console(
                     lambda: Client(address, token=token, fail_fast=True)
                 ) as link:

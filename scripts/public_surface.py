@@ -143,7 +143,8 @@ def reachable_lines() -> list[str]:
 
 def reachable_names(root: object) -> Iterator[Name]:
     """Walk the public attributes of `root` breadth first, visiting each HeroCtl object once."""
-    pending, visited = deque([(type(root).__name__, root)]), {id(root): root}
+    pending = deque([(type(root).__name__, root)])
+    visited = {id(root): root}
     while pending:
         path, owner = pending.popleft()
         for name in list_public_attributes(owner):
@@ -326,7 +327,8 @@ def _strip_arguments(line: str) -> str:
 
 def _accepts_calls(function: str, *, all_of: str) -> bool:
     """Check whether `function` accepts every call that the signature `all_of` accepts."""
-    (now, now_named), (old, old_named) = _split_arguments(function), _split_arguments(all_of)
+    (now, now_named) = _split_arguments(function)
+    (old, old_named) = _split_arguments(all_of)
     by_name = {name.rstrip("="): name for name in (*now, *now_named)}
     if not function or any(by_name.get(n.rstrip("=")) not in (n, f"{n}=") for n in old + old_named):
         return False

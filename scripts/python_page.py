@@ -253,7 +253,8 @@ def is_internal(name: Name) -> bool:
 
 def entry(name: Name) -> str:
     """Describe a method or property, or return "" if it is internal or deprecated."""
-    value, last = name.value, name.path.rpartition(".")[2]
+    value = name.value
+    last = name.path.rpartition(".")[2]
     if is_internal(name):
         return ""
     function = getattr(value, "fget", getattr(value, "func", value))
@@ -303,7 +304,8 @@ def doc(value: Any) -> str:
 
 def _render_section(match: re.Match[str]) -> str:
     """Render a Google-style section, such as `Args:`, as a Markdown list."""
-    title, body = match[1], textwrap.dedent(match[2])
+    title = match[1]
+    body = textwrap.dedent(match[2])
     if title in ("Returns", "Yields"):
         return f"{title}:\n\n- {' '.join(body.split())}\n"
     items = []

@@ -57,8 +57,11 @@ class RebuildDemo:
     """The steps of the demo. Both sites and the operator's vault are in `directory`."""
 
     def __init__(self, directory: Path, bucket: S3Server, network: Namespaces | None) -> None:
-        self.directory, self.bucket, self.network = directory, bucket, network
-        self.kit, self.credentials = directory / "kit.txt", directory / "s3.env"
+        self.directory = directory
+        self.bucket = bucket
+        self.network = network
+        self.kit = directory / "kit.txt"
+        self.credentials = directory / "s3.env"
         self.ca_file = directory / "ca.crt"
         self.watch = Stopwatch()
         lines = f"AWS_ACCESS_KEY_ID={bucket.access_key_id}\n"
@@ -102,7 +105,8 @@ class RebuildDemo:
     def set_up(self, site: Site) -> None:
         """Create a cluster with TLS and continuous backup, with one command per machine."""
         print_heading("Set up three machines with three commands")
-        first, bucket = site.machines[0], self.bucket
+        first = site.machines[0]
+        bucket = self.bucket
         with self.watch.time_step("set up a new cluster of three voters"):
             run_heroctl(
                 first,
@@ -148,7 +152,8 @@ class RebuildDemo:
     def fill(self, site: Site, jobs: int) -> str:
         """Load and back up a catalog, save the CA for a client, and return that client's token."""
         print_heading("Load a catalog, and give a client a token and the CA certificate")
-        first, file = site.machines[0], site.directory / "generated.json"
+        first = site.machines[0]
+        file = site.directory / "generated.json"
         documents: list[dict[str, Any]] = [
             *({"kind": "job", "name": job_name(n), "spec": job_spec(n)} for n in range(jobs)),
             *({"kind": "secret", "name": secret_name(n), "value": str(n)} for n in range(SECRETS)),

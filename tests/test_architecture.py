@@ -257,7 +257,8 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
     if LAYERS.index(other) > LAYERS.index(layer):
         yield f"imports {target}: {layer} is below {other}"
     elif layer == other and layer in INNER_LAYERS:
-        own, imported = get_inner_layer(module), get_inner_layer(target)
+        own = get_inner_layer(module)
+        imported = get_inner_layer(target)
         if INNER_LAYERS.index(imported) > INNER_LAYERS.index(own):
             yield f"imports {target}: {own} is below {imported}"
     elif (

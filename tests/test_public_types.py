@@ -114,7 +114,8 @@ def test_docstrings_state_timeout_and_errors(tmp_path: Path) -> None:
         calls += [cp.transaction, cp.view]
     checked = 0
     for call in filter(inspect.ismethod, calls):
-        arguments, text = inspect.signature(call).parameters, inspect.getdoc(call) or ""
+        arguments = inspect.signature(call).parameters
+        text = inspect.getdoc(call) or ""
         if call.__name__.startswith("_"):
             continue
         if {"request_id", "consistency"} & {*arguments}:

@@ -67,7 +67,8 @@ def test_jedi_completes_the_names_of_dir(
     objects: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(jedi.settings, "cache_directory", str(tmp_path))
-    project, environment = jedi.Project(ROOT), jedi.InterpreterEnvironment()
+    project = jedi.Project(ROOT)
+    environment = jedi.InterpreterEnvironment()
     differences = {}
     for path, value in objects.items():
         script = jedi.Script(f"{PROGRAM}{path}.", project=project, environment=environment)

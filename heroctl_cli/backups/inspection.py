@@ -187,7 +187,8 @@ def _print_backup_verification_results(destinations: Sequence[VerifiedDestinatio
         changes = " and later changes" if destination["segments"] else ""
         output.print_line(f"{destination['name']}: {result}; intact: {snapshots}{changes}{reach}")
         for problem in problems[:_MAX_PROBLEMS_SHOWN]:
-            name, text = problem["name"], problem["text"]
+            name = problem["name"]
+            text = problem["text"]
             subject = "" if name is None or name in text else f"{name}: "
             output.print_line(f"  {problem['kind']}: {subject}{text}")
         if len(problems) > _MAX_PROBLEMS_SHOWN:

@@ -36,10 +36,8 @@ def build_upload_requester(
         with wrap_os_errors(archive), archive.open("rb") as source:
             size = archive.stat().st_size
             with progress.track_progress("upload", size) as bar:
-                path, stream = (
-                    build_path("snapshot" if online else "restore"),
-                    bar.wrap_stream(source),
-                )
+                path = build_path("snapshot" if online else "restore")
+                stream = bar.wrap_stream(source)
                 try:
                     body: PlanJson = client.upload(path, query, stream, size, key_headers).body
                 except WrongKey as error:

@@ -171,7 +171,8 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
         is_valid_confirmation,
     )
 
-    name, foreign = plan["cluster"], plan.get("foreign", False)
+    name = plan["cluster"]
+    foreign = plan.get("foreign", False)
     cluster_id = plan["archive_cluster_id"]
     expected = cluster_id[:ID_CHARACTERS_MIN] if foreign else name
     description = (
@@ -336,7 +337,8 @@ def _describe_age(report: RestoreReportJson) -> str:
 def _print_pre_restore_backup_location(report: RestoreReportJson) -> None:
     from heroctl_core.recovery.applying.execution import WAS_EMPTY
 
-    copy, omission_reason = report["safety_copy"], report["no_safety_copy"]
+    copy = report["safety_copy"]
+    omission_reason = report["no_safety_copy"]
     if copy:
         output.print_line(f"safety copy of the previous state: {copy}")
     if copy and is_verbose():
@@ -382,7 +384,8 @@ def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:
 
     Unless `brief` is set, also list the data that archives never contain.
     """
-    lines, undo = [], plan["undo"]
+    lines = []
+    undo = plan["undo"]
     source = "previous state" if undo else "snapshot"
     for loss in plan["lost"]:
         phrases = [

@@ -130,7 +130,8 @@ def download_backed_up_state(
 
 def _download_export(client: Client, query: Mapping[str, object], file: Path) -> ExportSummaryJson:
     with wrap_os_errors(file), file.open("xb") as sink, progress.track_progress("download") as bar:
-        path, stream = build_path("backup", "export"), bar.wrap_stream(sink)
+        path = build_path("backup", "export")
+        stream = bar.wrap_stream(sink)
         try:
             received = client.download(path, query, stream, bar.set_total)
         except UsageError as error:

@@ -227,7 +227,8 @@ def update_upload_progress(backup_run: BackupRunJson, bar: progress.ProgressCoun
 
     Only the uploading node knows how far an upload in progress has got.
     """
-    size, all_copies = backup_run["size_bytes"], backup_run["copies"].items()
+    size = backup_run["size_bytes"]
+    all_copies = backup_run["copies"].items()
     copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL_PREFIX)]
     uploading = filter(procedures.is_copy_uploading, copies)
     if size is None or any(copy["sent_bytes"] is None for copy in uploading):

@@ -195,7 +195,8 @@ def build_recovery_request(
     from heroctl_core.recovery.source.request import RecoveryRequest  # This import is slow.
     from heroctl_core.recovery.source.target_time import is_relative_time, parse_target_time
 
-    until_ms, now_ms = None, SystemClock().time_ms()
+    until_ms = None
+    now_ms = SystemClock().time_ms()
     if selection.at is not None:
         until_ms = parse_target_time(selection.at, now_ms)
         if is_relative_time(selection.at):

@@ -71,7 +71,8 @@ def list_backups(
         [item["name"], item["created_at"], format_size(item["size_bytes"]), item["copies"]]
         for item in listing["items"]
     ]
-    columns, is_complete = ["NAME", "CREATED", "SIZE", "COPIES"], not listing["warnings"]
+    columns = ["NAME", "CREATED", "SIZE", "COPIES"]
+    is_complete = not listing["warnings"]
     empty_message = _NO_BACKUPS if is_complete else "no backups at the destinations that responded"
     output.print_result(
         listing["items"],
@@ -203,7 +204,8 @@ def _prune_snapshots(client: Client, destination: str, plan: RetentionPlanJson) 
             ),
             _DELETE_BATCH_SIZE,
         )
-        batch, pending = pending[:count], pending[count:]
+        batch = pending[:count]
+        pending = pending[count:]
         for archive in batch:
             output.print_notice(f"{destination}: delete {archive['name']}: {archive['reason']}")
         names = [archive["name"] for archive in batch]
@@ -220,11 +222,13 @@ def _prune_destination(
     client: Client, destination: str, plan: RetentionPlanJson, *, versions: bool
 ) -> DeletionJson:
     """Delete the snapshots and then the change segments that a plan selects."""
-    results, changes = _prune_snapshots(client, destination, plan), plan.get("changes")
+    results = _prune_snapshots(client, destination, plan)
+    changes = plan.get("changes")
     if not changes or not changes["delete"]:
         return results
     output.print_notice(f"{destination}: {_describe_segment_retention_plan(changes)}")
-    base, deleted = changes["base"], 0
+    base = changes["base"]
+    deleted = 0
     while True:
         response = wait_for_node(
             client, lambda api: api.prune_backups(destination, [], changes=base, versions=versions)
@@ -321,7 +325,8 @@ def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
     """Check whether the 3-2-1 rule is not met although nothing has failed."""
     if report["holds"] or not report["snapshots"]:
         return False
-    copies, run = report["snapshots"][0]["copies"], report["last_run"]
+    copies = report["snapshots"][0]["copies"]
+    run = report["last_run"]
     has_local_copy = any(name.startswith(_LOCAL_PREFIX) for name in copies)
     has_failed = any(report.get("damage", {}).values()) or bool(run and run["error"])
     return has_local_copy and set(copies.values()) == {"ok"} and not has_failed

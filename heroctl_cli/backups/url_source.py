@@ -49,7 +49,8 @@ class UrlSource:
         from heroctl_core.recovery.source.discovery import follow_moved_backups
         from heroctl_core.recovery.source.repository import BackupRepository
 
-        config, keys = self.build_config(), read_keys(key_files)
+        config = self.build_config()
+        keys = read_keys(key_files)
         if keys:
             config = follow_moved_backups(config, keys)
         for storage in config.backup.storage[1:]:

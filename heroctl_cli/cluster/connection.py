@@ -173,12 +173,17 @@ def build_service_client(addr: str | None) -> Client:
     context = _resolve_cluster_context(addr)
     _warn_if_environment_conflicts()
     if context is not None:
-        addr, token, token_file, tls = context.addr, None, context.token_file, context.tls
+        addr = context.addr
+        token = None
+        token_file = context.token_file
+        tls = context.tls
     elif addr:
-        token, tls = discovery.read_env_token(), discovery.read_env_tls()
+        token = discovery.read_env_token()
+        tls = discovery.read_env_tls()
         token_file = None
         if token is not None and not os.environ.get("HEROCTL_TOKEN"):
-            token, token_file = None, Path(os.environ["HEROCTL_TOKEN_FILE"])
+            token = None
+            token_file = Path(os.environ["HEROCTL_TOKEN_FILE"])
     else:
         return Client()
     return Client(

@@ -32,13 +32,16 @@ class HeartbeatDetector:
     def observe(self, seen_ms: int | None, now_s: float) -> bool:
         """Record the time of the last heartbeat, and return whether it is newer than the first."""
         if seen_ms is not None and self._first_ms is not None:
-            advance_ms, previous_ms = seen_ms - self._first_ms, self._previous_advance_ms
+            advance_ms = seen_ms - self._first_ms
+            previous_ms = self._previous_advance_ms
             if 0 <= advance_ms / 1000 <= now_s - self._first_read_s + MAX_HEARTBEAT_GAP_S:
                 self._previous_advance_ms = advance_ms
                 # A delayed read makes a heartbeat look newer, so two reads must agree.
                 return min(advance_ms, previous_ms) > _JITTER_MS
         # This is the first read, the leader is new, or the cluster's clock has jumped.
-        self._first_ms, self._first_read_s, self._previous_advance_ms = seen_ms, now_s, 0
+        self._first_ms = seen_ms
+        self._first_read_s = now_s
+        self._previous_advance_ms = 0
         return False
 
 

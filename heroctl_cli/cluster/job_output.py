@@ -36,16 +36,20 @@ class OutputReader:
     """One request for output. `options` are further fields of POST /v1/job-logs."""
 
     def __init__(self, client: Client, job: str, machine: str, **options: object) -> None:
-        self.machine, self._client, self._job = machine, client, job
+        self.machine = machine
+        self._client = client
+        self._job = job
         self._request = {"machine": machine, "id": secrets.token_hex(16), **options}
-        self._offset, self._partial_line = 0, b""
+        self._offset = 0
+        self._partial_line = b""
         self._answered_s: float | None = None
         self.is_idle = False  # whether the last poll brought nothing
         self.ending: OutputEndingJson | None = None
 
     def read_lines(self) -> list[str]:
         """Poll once and return the new lines, or raise HeroctlError if the output is unknown."""
-        self.is_idle, request = True, self._request | {"offset": self._offset}
+        self.is_idle = True
+        request = self._request | {"offset": self._offset}
         try:
             chunk = TypedApi(self._client).poll_job_logs(self._job, request)
         except NotFound as error:
@@ -59,7 +63,8 @@ class OutputReader:
             if time.monotonic() - self._answered_s > limits.OUTPUT_EXPIRY_S:
                 raise
             return []  # A poll is safe to repeat, so a failover does not end the request.
-        data, self.ending = b64decode(chunk["data"]), chunk["ending"]
+        data = b64decode(chunk["data"])
+        self.ending = chunk["ending"]
         self._offset = self._offset + len(data)
         self._answered_s = time.monotonic()
         self.is_idle = not data and self.ending is None
@@ -68,7 +73,8 @@ class OutputReader:
             raise HeroctlError(f"its agent has not answered for {_SILENCE_S:g} s", hint=hint)
         *lines, rest = (self._partial_line + data).split(b"\n")
         if rest and (self.ending is not None or len(rest) >= limits.OUTPUT_BYTES):
-            lines, rest = [*lines, rest], b""
+            lines = [*lines, rest]
+            rest = b""
         self._partial_line = rest
         return [line.removesuffix(b"\r").decode(errors="backslashreplace") for line in lines]
 
@@ -90,8 +96,10 @@ def fetch_failure_output(
     client: Client, job: str, version: str | None, machine: str
 ) -> FailureOutput:
     """Return the last output of a failed version, or why it is unavailable after a short wait."""
-    subject, lines = f"output of version {version} on {machine}", []
-    client, deadline_s = client.within(_EXCERPT_TIMEOUT_S), time.monotonic() + _EXCERPT_TIMEOUT_S
+    subject = f"output of version {version} on {machine}"
+    lines = []
+    client = client.within(_EXCERPT_TIMEOUT_S)
+    deadline_s = time.monotonic() + _EXCERPT_TIMEOUT_S
     reader = OutputReader(client, job, machine, version=version, tail_bytes=_EXCERPT_BYTES)
     try:
         with closing(reader):

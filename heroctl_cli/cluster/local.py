@@ -161,7 +161,8 @@ class LocalMachine:
         from heroctl_core.base.clock import SystemClock
         from heroctl_core.node.probing import probe_peers
 
-        name, keys = stopped.find_cluster_name(), stopped.load_all_keys()
+        name = stopped.find_cluster_name()
+        keys = stopped.load_all_keys()
         return lambda peers: probe_peers(
             peers, name, keys, self.config, SystemClock(), with_empty=True
         )

@@ -31,7 +31,8 @@ def wait_for_node(client: Client, request: Callable[[TypedApi], T]) -> T:
     Raises:
         Unreachable: The node has stopped responding.
     """
-    started_s, pool = time.monotonic(), DaemonThreadPool(1, "heroctl-request")
+    started_s = time.monotonic()
+    pool = DaemonThreadPool(1, "heroctl-request")
     response = pool.submit(request, TypedApi(client.within(_LONGEST_TIMEOUT_S)))
     pool.shutdown(wait=False)
     while not wait([response], _PROGRESS_EVERY_S).done:

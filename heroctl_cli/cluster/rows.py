@@ -43,7 +43,8 @@ def read_rows(
 ) -> BatchReadResult:
     """Read the resources identified by `keys` at a committed revision."""
     rows = BatchReadResult()
-    offset, batch_size = 0, _BATCH_SIZE
+    offset = 0
+    batch_size = _BATCH_SIZE
     while offset < len(keys):
         batch = keys[offset : offset + batch_size]
         try:

@@ -57,7 +57,8 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> TokenWrittenJson:
     from heroctl_core import ControlPlane  # This import is slow.
     from heroctl_core.server.http.auth import authenticate_local_user as operator
 
-    config, directory = machine.config, machine.data_dir
+    config = machine.config
+    directory = machine.data_dir
     if config is not None and config.node.data_dir != directory:
         config = None
     if config is not None:

@@ -175,7 +175,8 @@ def _abandon_restore_and_join(
     with connection.connect(addr) as client:
         status = TypedApi(client).get_status()
         _reject_target_in_same_generation(status, node)
-        cluster, number = status["cluster"], status["generation"]
+        cluster = status["cluster"]
+        number = status["generation"]
         question = (
             f"this puts generation {number} of node {status['node']} into quarantine: type the "
             f"cluster's name ({cluster}) to yield"

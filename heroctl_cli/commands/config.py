@@ -145,7 +145,8 @@ def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bo
 def _load_effective_config(path: Path) -> LoadedConfig:
     """Load server.yaml and add the values, and their origin, of the shared configuration."""
     loaded = load_with_origins(path, allow_unset=True)
-    config, own = local.add_shared_config(loaded.config), dict(flatten_config(loaded.config))
+    config = local.add_shared_config(loaded.config)
+    own = dict(flatten_config(loaded.config))
     shared = {
         key: "shared configuration"
         for key, value in flatten_config(config)

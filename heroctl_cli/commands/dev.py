@@ -115,7 +115,8 @@ def _build_backup_config_section(directory: Path) -> dict[str, object]:
 def _connect_to_cluster(cluster: LocalCluster) -> Client:
     """Return a client with all permissions for the first reachable node."""
     addresses = [f"https://{node.api}" for node in cluster.nodes.values()]
-    token, ca_file = read_secret(cluster.token_file), cluster.tls_dir / CA_CERTIFICATE
+    token = read_secret(cluster.token_file)
+    ca_file = cluster.tls_dir / CA_CERTIFICATE
     return connect_to_first_reachable(addresses, token=token, ca_file=ca_file)
 
 

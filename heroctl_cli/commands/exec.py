@@ -80,7 +80,8 @@ def command(
     from ..values.changes import ChangeMonitor
     from ..values.restarting import RestartingCommand
 
-    later, monitor = reader.follow(), ChangeMonitor(reader.open_client)
+    later = reader.follow()
+    monitor = ChangeMonitor(reader.open_client)
     monitor.select(selectors)
     restarting = RestartingCommand(arguments, environment)
     return restarting.run(monitor, lambda: build_environment(later.read(selectors)))

@@ -175,7 +175,8 @@ def _describe_location(storage: model.Storage) -> str:
 
 def _check_kit_path(kit: Path, content: bytes, node: NodeOptions) -> None:
     """Raise an error unless the kit can be written, or an earlier attempt has written it."""
-    files, path = node.files, kit.resolve()
+    files = node.files
+    path = kit.resolve()
     own_paths = (files.config_file, files.key_file, files.data_dir)
     is_taken = str(kit) == "-" or any(path.is_relative_to(own.resolve()) for own in own_paths)
     if is_taken or (kit.exists() and kit.read_bytes() != content):

@@ -69,7 +69,8 @@ def _list_machines(client: Client, name: str) -> list[str]:
 
 def _print_output(readers: list[OutputReader], *, has_prefix: bool) -> list[HeroctlError]:
     """Print the readers' lines until all have ended, and return the errors that ended some."""
-    errors, active = [], list(readers)
+    errors = []
+    active = list(readers)
     with ExitStack() as stack:
         for reader in readers:
             stack.enter_context(closing(reader))

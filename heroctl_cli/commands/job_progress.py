@@ -144,7 +144,8 @@ def _poll_jobs(
 
     `specs` has the spec that each job must run, or None to accept any.
     """
-    deadline_s, heartbeats = time.monotonic() + timeout_s, HeartbeatCheck(client)
+    deadline_s = time.monotonic() + timeout_s
+    heartbeats = HeartbeatCheck(client)
     printed: dict[str, _Obstacle] = {}
     while True:
         try:

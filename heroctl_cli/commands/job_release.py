@@ -78,7 +78,8 @@ def _resume_matching_jobs(client: Client) -> None:
 
     jobs = [job for job in client.jobs.list() if is_run_by_heroctl(job.spec)]
     inventory = Inventory(client)
-    resumed, held = [], {}
+    resumed = []
+    held = {}
     for job in [job for job in jobs if job.revision <= inventory.restored_revision]:
         if difference := inventory.find_difference(job):
             held[job.name] = difference

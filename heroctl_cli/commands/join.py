@@ -38,7 +38,8 @@ _PROBE_ATTEMPTS_MAX: Final = 5  # A busy member can be silent for longer than on
 @add_node_options
 @output.add_output_option
 def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
-    files, member = node.files, add_default_port(member)
+    files = node.files
+    member = add_default_port(member)
     if if_needed and (present := existing.load_existing_config(node)):
         _check_same_cluster(member, present)
         existing.report_unchanged(node, present)
@@ -47,7 +48,8 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
         return
     files.check_usable(offline.DataDirStage.EMPTY)
     claims = identify_member(member)
-    cluster, key_id = claims.cluster_name, claims.key_id
+    cluster = claims.cluster_name
+    key_id = claims.key_id
     config = files.check_config(node.build_config(cluster, node.choose_address([member])))
     key = files.load_key(node.read_keys()[-1:])
     if key_id not in list_key_ids([key]):

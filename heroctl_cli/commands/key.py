@@ -111,7 +111,8 @@ def _print_public_key(file: Path) -> None:
 def _write_recovery_kit(file: str) -> None:
     config = load_node_config()
     keys = load_keys_for_kit(config)
-    key, path = combine_keys(keys[0], keys), config.secrets.key_file
+    key = combine_keys(keys[0], keys)
+    path = config.secrets.key_file
     write_kit(file, key, config)
     if path is not None and not (path.exists() and load_key_file(path) in expand_keys(keys)):
         output.warn(f"the kit does not contain the key in {path}: keep a copy of that file too")

@@ -146,8 +146,10 @@ def _list_steps(kit: str, ca_file: str | None, config: Config) -> list[str]:
 @click.argument("kit", type=click.Path(allow_dash=True), default="-")
 @output.add_output_option
 def install_kit(kit: str) -> None:
-    config, key = _load_changeable_config(), read_backup_key(kit)
-    is_loaded, path = install_key(config, key), config.backup.encryption_key_file[0]
+    config = _load_changeable_config()
+    key = read_backup_key(kit)
+    is_loaded = install_key(config, key)
+    path = config.backup.encryption_key_file[0]
     text = f"node {config.node.name} runs with key {key.key_id} installed"
     if not is_loaded:
         text = f"{path} has key {key.key_id}; restart the node to load it, while the others run"
@@ -197,7 +199,8 @@ def _refuse_replaced_copy(key_id: str) -> None:
 def _advance_until_done(
     api: TypedApi, key_ids: list[str], *, cut_off_clients: bool
 ) -> KeyChangeJson:
-    last, since_s = None, time.monotonic()
+    last = None
+    since_s = time.monotonic()
     has_advanced = False
     while True:
         try:
@@ -214,7 +217,8 @@ def _advance_until_done(
                         "and finish with that kit. To write one: heroctl key change KIT"
                     )
                 return change
-            stage, reason = change["stage"], change.get("waiting_for")
+            stage = change["stage"]
+            reason = change.get("waiting_for")
             has_advanced = has_advanced or stage != "done"
             if has_advanced and (last is None or stage != last[0]):
                 output.print_notice(KeyStage(stage).describe())
@@ -227,7 +231,8 @@ def _advance_until_done(
 
 
 def _build_wait_error(change: KeyChangeJson) -> Busy:
-    stage, reason = KeyStage(change["stage"]), change.get("waiting_for")
+    stage = KeyStage(change["stage"])
+    reason = change.get("waiting_for")
     names = f": {', '.join(change['missing'])}" if "missing" in change else ""
     again = "then run heroctl key finish KIT again"
     if stage is KeyStage.DONE and reason == "members":

@@ -220,7 +220,8 @@ def _parse_unix_seconds(timestamp: str) -> int:
 
 def _draw_sparkline(values: dict[int, float]) -> str:
     """Draw a sparkline with one character per step, and a space for a step without data."""
-    low, high = min(values.values()), max(values.values())
+    low = min(values.values())
+    high = max(values.values())
     # The values are halved because the difference of two floats can overflow.
     span = high / 2 - low / 2
     top = len(_BARS) - 1

@@ -196,7 +196,8 @@ def reload_config(path: Path, plane: ControlPlane) -> None:
 
 
 def _apply_config_file(path: Path, plane: ControlPlane) -> None:
-    running, loaded = plane.local_config, load_with_origins(path)
+    running = plane.local_config
+    loaded = load_with_origins(path)
     config = merge_reloadable(running, loaded.config)
     plane.reload(config)
     logs.apply_log_config(config.log, node=config.node.name)
@@ -256,7 +257,8 @@ class Watchdog:
 
         If the event loop hangs, the keep-alives stop and systemd restarts the node.
         """
-        interval_s, now_s = self._interval_s, self._clock.monotonic_s()
+        interval_s = self._interval_s
+        now_s = self._clock.monotonic_s()
         if interval_s is None or now_s < self._next_keepalive_s or tick_age_s > interval_s / 2:
             return
         notify_systemd("WATCHDOG=1")

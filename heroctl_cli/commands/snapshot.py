@@ -129,7 +129,8 @@ def _verify_archive(file: str, key_files: tuple[Path, ...], *, unencrypted: bool
         metadata = archives.serialize_archive_metadata(archive.outline, keys)
 
     def print_verified_record_count() -> None:
-        counts, name = metadata["sections"].values(), "stdin" if file == "-" else file
+        counts = metadata["sections"].values()
+        name = "stdin" if file == "-" else file
         output.print_line(f"{name}: ok, {sum(counts)} records in {len(counts)} sections")
 
     output.print_result({**metadata, "verified": True}, text=print_verified_record_count)

@@ -100,7 +100,8 @@ def serve_task(
     # With --every or --at, the word after the name starts the command, unless it is a schedule.
     has_option = every is not None or at is not None
     if has_option and cron and not cron.startswith("@") and find_cron_error(cron):
-        command, cron = (cron, *command), None
+        command = (cron, *command)
+        cron = None
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     portable.require_posix("running a command as a task")
@@ -154,7 +155,8 @@ def _check_permissions(client: Client, name: str) -> None:
 
     Neither request changes anything, because no holder has this lease or this fencing token.
     """
-    api, runner = TypedApi(client), portable.describe_process()
+    api = TypedApi(client)
+    runner = portable.describe_process()
     api.renew_locks({_NO_LEASE: f"task/{name}"})
     api.claim_task(
         name, cron="0 0 1 1 *", zone="UTC", on_lost="leave", runner=runner, fence=_NO_FENCE

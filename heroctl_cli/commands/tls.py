@@ -53,9 +53,11 @@ def _print_derived_ca(key_file: str | None, cluster: str | None) -> None:
     if path is None:
         raise UsageError(_CA_NEEDS, hint="pass --key-file and --cluster, or run this on a node")
     kit = read_kit(str(path))
-    key, state = kit.key, None
+    key = kit.key
+    state = None
     if config is not None and key_file is None and any(configured):
-        cluster, state = cluster or config.cluster.name, read_key_cache(config.node.data_dir)
+        cluster = cluster or config.cluster.name
+        state = read_key_cache(config.node.data_dir)
     cluster = cluster or _choose_cluster(kit, config)
     try:
         check_name(cluster)

@@ -16,7 +16,8 @@ from .formatting import format_number
 Points = Mapping[int, float]  # Values by time in milliseconds.
 WINDOW_MS: Final = 7 * 24 * 3_600_000
 STEP_S: Final = 3600
-_WIDTH, _HEIGHT = 700, 48
+_WIDTH = 700
+_HEIGHT = 48
 
 
 @dataclass(frozen=True, slots=True)

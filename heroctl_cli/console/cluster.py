@@ -45,7 +45,8 @@ class ClusterApi(TypedApi):
     def __init__(self, client: Client) -> None:
         super().__init__(client, self._read_with_stale_fallback)
         self.status = self.get_status()
-        has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
+        has_quorum = self.status["has_quorum"]
+        age_s = self.status["age_s"]
         self.age_s: float | None = None if has_quorum else _treat_unknown_age_as_infinite(age_s)
 
     def _read_with_stale_fallback(

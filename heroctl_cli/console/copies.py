@@ -80,7 +80,8 @@ def list_nodes_with_copy(snapshot: RedundancyJson) -> list[str]:
 
 
 def _build_backup_row(snapshot: RedundancyJson, destinations: list[str]) -> BackupRow:
-    copies, unread = snapshot["copies"], snapshot.get("unread", ())
+    copies = snapshot["copies"]
+    unread = snapshot.get("unread", ())
     local = min(
         (state for name, state in copies.items() if _is_node_disk_location(name)),
         key=_STATES_BEST_FIRST.index,
@@ -94,7 +95,8 @@ def _build_backup_row(snapshot: RedundancyJson, destinations: list[str]) -> Back
     )
     verified = [name for name, state in copies.items() if state == _OK]
     source = min(verified, key=_is_node_disk_location, default="")
-    created_at, size_bytes = snapshot["created_at"], snapshot["size_bytes"]
+    created_at = snapshot["created_at"]
+    size_bytes = snapshot["size_bytes"]
     cells = (_STATES[local], *remote)
     return BackupRow(snapshot["name"], created_at, size_bytes, cells, bool(verified), source)
 

@@ -55,7 +55,8 @@ def summarize_nodes(status: StatusJson) -> SummaryTile:
     members = list_voters(status)
     online = sum(member["is_connected"] for member in members)
     needed = len(members) // 2 + 1
-    spare, value = count_spare_voters(status), f"{online} of {len(members)} online"
+    spare = count_spare_voters(status)
+    value = f"{online} of {len(members)} online"
     if spare < 0:
         return SummaryTile("Nodes", value, f"Writes have stopped until {needed} are online.", "bad")
     if not status["has_quorum"]:
@@ -111,7 +112,8 @@ def summarize_newest_backup(
     ]
     is_late = any(alert["name"] in _BACKUP_ALERTS for alert in filter_alerts(status, "critical"))
     tone: Tone = "bad" if is_late else "ok"
-    newest, name = snapshots[0], "Newest backup"
+    newest = snapshots[0]
+    name = "Newest backup"
     if offsite and not _is_stored_at_any_destination(newest, offsite):
         newest_offsite = next(
             (
@@ -123,7 +125,9 @@ def summarize_newest_backup(
         )
         if newest_offsite is None:
             return SummaryTile("Newest backup offsite", "None yet", note, "bad")
-        newest, name, tone = newest_offsite, "Newest backup offsite", "bad" if is_late else "warn"
+        newest = newest_offsite
+        name = "Newest backup offsite"
+        tone = "bad" if is_late else "warn"
     at = newest["created_at"]
     return SummaryTile(
         name, f"{format_time_ago(at, now_ms).removesuffix(' ago')} old", note, tone, at
@@ -140,19 +144,16 @@ def summarize_copies(backups: BackupStatusJson) -> SummaryTile:
         return SummaryTile(
             "Copies", "None", "Keep three copies on two media, with one offsite.", "bad"
         )
-    newest, shortfalls = backups["snapshots"][0], backups["lacks"]
-    node_names, icons = (
-        list_nodes_with_copy(newest),
-        _build_backup_location_icons(newest, backups.get("destinations", {})),
-    )
+    newest = backups["snapshots"][0]
+    shortfalls = backups["lacks"]
+    node_names = list_nodes_with_copy(newest)
+    icons = _build_backup_location_icons(newest, backups.get("destinations", {}))
     if not shortfalls:
         note = "Three copies, two media, one offsite."
         return SummaryTile("Copies", "3-2-1 rule met", note, copies=icons)
     states = list(newest["copies"].values())
-    verified_count, is_uploading = (
-        states.count("ok"),
-        "pending" in states and "failed" not in states,
-    )
+    verified_count = states.count("ok")
+    is_uploading = "pending" in states and "failed" not in states
     summary = f"Below the 3-2-1 rule: {', '.join(shortfalls)}."
     if verified_count == len(node_names) == 1:
         summary = f"The newest backup is on {node_names[0]} only."

@@ -26,10 +26,8 @@ def format_time(text: str, now_ms: int) -> str:
 
     The year is included if it is not the current one.
     """
-    at, now = (
-        datetime.fromisoformat(text).astimezone(UTC),
-        datetime.fromtimestamp(now_ms / 1e3, UTC),
-    )
+    at = datetime.fromisoformat(text).astimezone(UTC)
+    now = datetime.fromtimestamp(now_ms / 1e3, UTC)
     days = (now.date() - at.date()).days
     relative_day = {-1: "Tomorrow", 0: "Today", 1: "Yesterday"}.get(days)
     year = "" if at.year == now.year else f" {at.year}"
@@ -105,8 +103,6 @@ def format_due_time(text: str, now_ms: int) -> str:
 
 def format_date(text: str, now_ms: int) -> str:
     """Format the date of a time as `14 Nov`, adding the year if it is not the current one."""
-    at, now = (
-        datetime.fromisoformat(text).astimezone(UTC),
-        datetime.fromtimestamp(now_ms / 1e3, UTC),
-    )
+    at = datetime.fromisoformat(text).astimezone(UTC)
+    now = datetime.fromtimestamp(now_ms / 1e3, UTC)
     return f"{at.day} {at:%b}" + ("" if at.year == now.year else f" {at.year}")

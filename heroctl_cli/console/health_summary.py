@@ -173,10 +173,8 @@ def _describe_restore_duration(recovery_s: int | None) -> Sentence:
 
 
 def _describe_lost_quorum(status: StatusJson, now_ms: int) -> Sentence:
-    members, at = (
-        list_voters(status),
-        SentencePart(format_since_time(status["mode_since"], now_ms), is_bold=True),
-    )
+    members = list_voters(status)
+    at = SentencePart(format_since_time(status["mode_since"], now_ms), is_bold=True)
     unreachable_count = sum(not member["is_connected"] for member in members)
     missing = -count_spare_voters(status)
     if missing <= 0:

@@ -84,7 +84,8 @@ def _may_open(page: _MenuPage, status: StatusJson) -> bool:
 
 def build_sidebar(status: StatusJson, now_ms: int) -> Sidebar:
     """Build the sidebar from the response of /v1/status."""
-    rows, alerts = status["rows"], status.get("alerts", ())
+    rows = status["rows"]
+    alerts = status.get("alerts", ())
     alarm = format_count(len(alerts), "alert") if alerts else ""
     links: list[MenuEntry] = []
     for group in _PAGE_GROUPS:

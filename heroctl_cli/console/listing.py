@@ -125,7 +125,8 @@ def fetch_list_page(
     `filters` are the API query parameters of the filter that the user selected. If a web page shows
     several lists, `list_id` distinguishes them, so that each has its own pagination.
     """
-    search, parameters = request.query.get("q", "").strip(), request.query
+    search = request.query.get("q", "").strip()
+    parameters = request.query
     is_selector = has_labels and not _SELECTOR_CHARACTERS.isdisjoint(search)
     api_query = {"selector" if is_selector else "contains": search or None, **(filters or {})}
     is_this_list = parameters.get("of", "") == list_id

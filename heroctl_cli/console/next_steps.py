@@ -58,11 +58,9 @@ def build_alert_items(status: StatusJson, now_ms: int) -> tuple[AlertItem, ...]:
 
 
 def _build_alert_item(alert: ActiveAlertJson, now_ms: int) -> AlertItem:
-    ack, started_at, subject = (
-        alert.get("acknowledged"),
-        alert.get("since"),
-        alert["subject"],
-    )
+    ack = alert.get("acknowledged")
+    started_at = alert.get("since")
+    subject = alert["subject"]
     cause = alert.get("cause", "").removeprefix(f"{subject}: ")
     parts = (cause, alert.get("advice", alert["action"]))
     return AlertItem(

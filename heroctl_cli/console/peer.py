@@ -21,7 +21,8 @@ def find_peer_uid(peer: Address, server: Address) -> int | None:
     Return None if the kernel does not list the connection, for example if it comes through a port
     forwarded from a virtual machine.
     """
-    peer_hex, server_hex = _format_proc_address(*peer), _format_proc_address(*server)
+    peer_hex = _format_proc_address(*peer)
+    server_hex = _format_proc_address(*server)
     for _, local, remote, state, _, _, _, user, *_ in _read_socket_tables():
         if local.endswith(peer_hex) and remote.endswith(server_hex) and state == _ESTABLISHED:
             return int(user)

@@ -120,5 +120,6 @@ def _build_recovery_chart_svg_paths(months: Sequence[RecoveryMonth]) -> tuple[st
 
 
 def _format_svg_point(number: int, share: float) -> str:
-    x, y = number * _COLUMN_WIDTH + _COLUMN_WIDTH // 2, _HEIGHT - (_HEIGHT - _TOP) * share
+    x = number * _COLUMN_WIDTH + _COLUMN_WIDTH // 2
+    y = _HEIGHT - (_HEIGHT - _TOP) * share
     return f"{x} {y:.1f}"

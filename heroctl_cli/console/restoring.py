@@ -98,7 +98,8 @@ class RestorePreviewCache:
 
 def build_restore_preview(response: PlanJson, now_ms: int) -> RestorePreview:
     """Summarize the response of a restore dry run for display."""
-    counts, refusals = response["counts"], response["refusals"]
+    counts = response["counts"]
+    refusals = response["refusals"]
     restored = [_format_resource_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
     lost = [
         _describe_restore_data_loss(loss) for loss in response["lost"] if loss["kind"] in _KINDS

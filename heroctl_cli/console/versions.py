@@ -108,7 +108,8 @@ def _diff_lines(path: str, old: Any, new: Any) -> Iterator[FieldDiff]:
     if not (isinstance(old, str) and isinstance(new, str) and "\n" in old + new):
         yield diff_field(path, old, new)
         return
-    before, after = old.split("\n"), new.split("\n")
+    before = old.split("\n")
+    after = new.split("\n")
     for index, blocks in _find_changed_blocks(before, after):
         texts = ("\n".join(lines) if lines else None for lines in blocks)
         yield FieldDiff(f"{path.removeprefix('spec.')}, line {index + 1}", "", *texts)
@@ -120,7 +121,8 @@ def _find_changed_blocks(
     """Yield the index of each changed block in `after`, with its old and new lines."""
     head = _count_equal_start(before, after)
     tail = _count_equal_start(before[head:][::-1], after[head:][::-1])
-    before, after = before[head : len(before) - tail], after[head : len(after) - tail]
+    before = before[head : len(before) - tail]
+    after = after[head : len(after) - tail]
     if max(len(before), len(after)) > _MAX_MATCHED_LINES:
         yield head, (before, after)
         return
@@ -135,11 +137,9 @@ def _count_equal_start(old: Sequence[str], new: Sequence[str]) -> int:
 
 def diff_field(path: str, old_value: Any, new_value: Any) -> FieldDiff:
     """Return the difference between two values of a field, separating their common prefix."""
-    path, old, new = (
-        path.removeprefix("spec."),
-        _format_field_value(old_value),
-        _format_field_value(new_value),
-    )
+    path = path.removeprefix("spec.")
+    old = _format_field_value(old_value)
+    new = _format_field_value(new_value)
     if old == new and type(old_value) is not type(new_value):  # For example, 1 became "1".
         return FieldDiff(path, "", json.dumps(old_value), json.dumps(new_value))
     if old is None or new is None or old == new:

@@ -86,7 +86,8 @@ class _ConsoleServer(ThreadingHTTPServer):
 
 class _ConsoleRequestHandler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    server_version, sys_version = "HeroCtl", ""
+    server_version = "HeroCtl"
+    sys_version = ""
     timeout = _IDLE_TIMEOUT_S
 
     def do_GET(self) -> None:

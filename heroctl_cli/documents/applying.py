@@ -109,7 +109,8 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
 def _has_failed_rollout(row: Mapping[str, Any]) -> bool:
     if row["kind"] != "job" or not is_run_by_heroctl(row["spec"]):
         return False
-    status, revision = JobStatus.from_json(row["meta"].get("status")), row["meta"]["revision"]
+    status = JobStatus.from_json(row["meta"].get("status"))
+    revision = row["meta"]["revision"]
     return status is not None and (status.state, status.job_revision) == ("failed", revision)
 
 

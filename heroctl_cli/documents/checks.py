@@ -87,7 +87,8 @@ def _split_steps_into_batches(steps: Sequence[PlanStep]) -> Iterator[Sequence[Pl
     for number, step_bytes in enumerate(sizes):
         if size + step_bytes > max_bytes and number > start:
             yield steps[start:number]
-            start, size = number, 0
+            start = number
+            size = 0
         size += step_bytes
     yield steps[start:]
 
@@ -149,7 +150,8 @@ def write_document(
     client: Client, document: reading.ResourceDocument, *, expect: int | None
 ) -> dict[str, Any]:
     """Write a document and return its kind, name, revision and, for a new token, secret."""
-    api, subject = TypedApi(client), {"kind": document.kind, "name": document.name}
+    api = TypedApi(client)
+    subject = {"kind": document.kind, "name": document.name}
     if document.kind == "metrics":
         return {**subject, **api.append_metrics(document.body, expect)}
     written = api.select_kind(document.kind).put(document.name, document.body, expect)

@@ -34,7 +34,8 @@ class EditorDraft:
     """A temporary file that holds a document while the user edits it."""
 
     def __init__(self, resource: dict[str, Any]) -> None:
-        self._kind, self._name = resource["kind"], resource["name"]
+        self._kind = resource["kind"]
+        self._name = resource["name"]
         self._revision = resource["meta"]["revision"]
         self._directory = Path(tempfile.mkdtemp(prefix="heroctl-"))  # The directory has mode 700.
         self._path = self._directory / f"{self._kind}.yaml"

@@ -81,7 +81,8 @@ def plan_step(document: ResourceDocument, current: Mapping[str, Any] | None) -> 
     key = document.kind, document.name
     if current is None:
         return PlanStep("create", *key, 0, document)
-    before, after = normalize_document(current), normalize_document(document.body)
+    before = normalize_document(current)
+    after = normalize_document(document.body)
     revision = current["meta"]["revision"]
     is_same = (before == after and _has_same_types(before, after)) or is_same_json(before, after)
     if is_same and "problem" not in current["meta"]:

@@ -149,7 +149,8 @@ class SetRecordUpdater:
         self._revisions = record.rows
         self._part_by_row = {row: n for n, part in enumerate(record.parts) for row in part.rows}
         self._rows: list[list[RowKey]] = [[] for _ in record.parts]  # The plan's rows, by part.
-        row_counts, free_part = Counter(self._part_by_row.values()), 0
+        row_counts = Counter(self._part_by_row.values())
+        free_part = 0
         for row in (_get_row_key(step) for step in plan if step.kind != "metrics"):
             if row not in self._part_by_row:
                 while free_part < len(self._parts) - 1 and row_counts[free_part] >= _ROWS_PER_PART:

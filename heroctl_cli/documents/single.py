@@ -74,7 +74,8 @@ def build_inline_document(
         for source in sources if is_secret else ():
             _check_secret_argument_is_path(source)
         return None
-    name, value = arguments["name"], arguments["from_file" if is_secret else "value"]
+    name = arguments["name"]
+    value = arguments["from_file" if is_secret else "value"]
     value_usage = "--from-file FILE" if is_secret else "VALUE"
     if name is None or value is None or sources:
         raise UsageError(

@@ -98,7 +98,8 @@ def _summarize(
     conversion: Conversion, imported: Mapping[str, ServiceConverter], reasons: Mapping[str, str]
 ) -> None:
     """Report each reason and each difference once, with the services to which it applies."""
-    left_out, notes = defaultdict(list), defaultdict(list)
+    left_out = defaultdict(list)
+    notes = defaultdict(list)
     for name, reason in reasons.items():
         left_out[reason].append(name)
     for name, converter in imported.items():

@@ -71,7 +71,9 @@ class ServiceConverter:
     def __init__(
         self, name: str, service: dict[str, Any], prefix: str, variables: ComposeVariables
     ) -> None:
-        self._name, self._variables, self._subject = name, variables, f"service {name}"
+        self._name = name
+        self._variables = variables
+        self._subject = f"service {name}"
         self._service = {k: v for k, v in service.items() if v is not None and k[:2] != "x-"}
         self._job = prefix.replace("/", "-") + name
         self._spec: dict[str, Any] = {"run_by": "heroctl"}
@@ -120,10 +122,12 @@ class ServiceConverter:
         known = (*_CONVERTED_KEYS, *_IGNORED_KEYS, "environment", "profiles")
         if others := [key for key in self._service if key not in known]:
             raise UnsupportedService(f"jobs do not support {', '.join(others)}")
-        command, subject = self._read("command"), f"{self._subject}: command"
+        command = self._read("command")
+        subject = f"{self._subject}: command"
         if isinstance(command, str):
             try:
-                text, command = command, shlex.split(command)
+                text = command
+                command = shlex.split(command)
             except ValueError:
                 raise MalformedInput(f"{subject} has a quote that is never closed") from None
             if not _PLAIN_COMMAND.fullmatch(text):
@@ -141,7 +145,8 @@ class ServiceConverter:
             self.notes.append("the empty command is replaced by the default command of the image")
 
     def _convert_environment(self) -> None:
-        entries, subject = self._service.get("environment"), f"{self._subject}: environment"
+        entries = self._service.get("environment")
+        subject = f"{self._subject}: environment"
         if isinstance(entries, list):
             parts = [require_text(entry, f"{subject} entry").partition("=") for entry in entries]
             entries = {}
@@ -285,7 +290,8 @@ class ServiceConverter:
 
 def _shorten_volume(entry: dict[str, Any]) -> str:
     """Return the short syntax of a volume, which begins with its type unless it is a named one."""
-    source, options = entry.get("source", ""), entry.get("volume")
+    source = entry.get("source", "")
+    options = entry.get("volume")
     if isinstance(options, dict) and options.get("subpath"):
         source = f"{source}/{options['subpath']}"
     if entry.get("type") != "volume":

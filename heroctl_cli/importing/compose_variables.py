@@ -69,7 +69,8 @@ class ComposeVariables:
 
     def interpolate(self, text: str, unset: set[str], depth: int = 0) -> str:
         """Return `text` with its variables replaced, and add the missing ones to `unset`."""
-        parts, position = [], 0
+        parts = []
+        position = 0
         while match := _REFERENCE.search(text, position):
             parts.append(text[position : match.start()])
             position = match.end()

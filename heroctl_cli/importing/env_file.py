@@ -109,7 +109,8 @@ def _find_name_differences(kind: str, variable: str, name: str) -> Iterator[str]
 
 def _find_value_surprises(binding: Binding) -> Iterator[str]:
     """Yield the ways in which another .env reader, or the author, may understand a value."""
-    value, source = binding.value or "", binding.original.string
+    value = binding.value or ""
+    source = binding.original.string
     quote, raw_text = _get_raw_value(binding)
     # python-dotenv expands ${NAME} even in single quotes.
     if "${" in value or (quote != "'" and _REFERENCE.search(value)):

@@ -170,7 +170,8 @@ def choose_cluster(storage: Storage, requested: str | None, *, with_deleted: boo
         adapt_hint_to_options(error)
         adapt_hint_to_recovery(error, storage)
         raise
-    url, deleted = format_destination(storage), set[str]()
+    url = format_destination(storage)
+    deleted = set[str]()
     if not current or requested not in (None, *current):
         deleted = _list_deleted_clusters(storage)
     clusters = sorted(current | deleted if with_deleted else current)

@@ -120,7 +120,8 @@ def _restart_service(kit: BackupKey, *, had_quorum: bool) -> None:
 
 def _check_no_key_is_lost(config: Config, installed: list[str], kit: list[str]) -> None:
     """Refuse a kit that drops a used key. A key that is only installed so far may be dropped."""
-    state, needed = read_key_cache(config.node.data_dir), installed
+    state = read_key_cache(config.node.data_dir)
+    needed = installed
     if state is None and read_cluster_id(config.node.data_dir) is not None:
         raise NotApplied("this node has not run this release yet", hint=_UPGRADE_HINT)
     if state is not None:

@@ -192,7 +192,8 @@ def _prompt_for_kit() -> str:
         return _read_pasted_lines(lambda: click.prompt(_PROMPT, hide_input=True, err=True))
     import termios  # Windows has no such module.
 
-    before, hidden = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
+    before = termios.tcgetattr(sys.stdin)
+    hidden = termios.tcgetattr(sys.stdin)
     hidden[3] &= ~termios.ECHO
     # A prompt for each line would discard the rest of a pasted kit.
     termios.tcsetattr(sys.stdin, termios.TCSADRAIN, hidden)
@@ -303,7 +304,8 @@ def _build_kit_destination(url: str, options: Mapping[str, str], given: Storage 
     storage = replace(parse_destination(url), name=url)
     if storage.type == "local":
         return storage
-    endpoint, ca_file = options.get("--endpoint"), options.get("--s3-ca-file")
+    endpoint = options.get("--endpoint")
+    ca_file = options.get("--s3-ca-file")
     if given is not None and given.type == "s3" and given.endpoint_url == endpoint:
         storage = replace(given, name=url, bucket=storage.bucket, prefix=storage.prefix)
     return replace(

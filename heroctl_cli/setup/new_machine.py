@@ -105,7 +105,8 @@ def recognize_new_machine(
         keys = tuple(map(load_key_file, installed or machine.key_files))
         with open_archive(source.path, keys, allow_unencrypted=not options.encrypted) as archive:
             shared = read_archived_shared_config(archive, keys)
-            cluster, key_ids = archive.manifest.header.cluster_name, archive.outline.key_ids
+            cluster = archive.manifest.header.cluster_name
+            key_ids = archive.outline.key_ids
     except (ArchiveError, ConfigError):
         return None  # The ordinary restore reports what prevents it.
     if shared is None or options.confirm_cluster not in (None, cluster):

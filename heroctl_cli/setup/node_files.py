@@ -116,7 +116,8 @@ class NodeFiles:
         if not self.key_file.exists():
             return merge_kits(given or [read_key_option("-")], newest_ids)
         installed = load_key_file(self.key_file)
-        present, offered = set(list_key_ids([installed])), set(list_key_ids(given))
+        present = set(list_key_ids([installed]))
+        offered = set(list_key_ids(given))
         if offered > present:
             return merge_kits(given, newest_ids)
         if missing := offered - present:
@@ -211,7 +212,8 @@ def _find_peer_addresses(documents: list[Any]) -> list[str]:
 
 
 def _format_config(config: model.Config, peers: list[str]) -> str:
-    cluster, raft = config.cluster, config.raft
+    cluster = config.cluster
+    raft = config.raft
     advertise = {"advertise": raft.advertise} if raft.advertise else {}
     blocks: dict[str, Any] = {
         "cluster": {"name": cluster.name, "bootstrap_expect": 0, "shared": cluster.shared},

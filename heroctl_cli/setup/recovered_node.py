@@ -73,7 +73,8 @@ def adopt_surviving_config(node: NodeOptions) -> NodeOptions:
     if not (config.cluster.shared and has_one_key) or config.backup.storage:
         return node
     files = NodeFiles(node.files.config_file, config.node.data_dir, config)
-    listen, advertised = config.raft.listen, config.raft.advertised
+    listen = config.raft.listen
+    advertised = config.raft.advertised
     is_same_node = (
         (node.address is None or node.choose_address() == listen)
         and node.choose_advertised(listen) in (None, advertised)
@@ -99,7 +100,8 @@ def plan_setup(
     `backup_key_ids` are the keys of the newest known snapshot. The credentials of `kept` replace
     those that the old cluster had for that destination.
     """
-    shared, problem = None, "the backups have no shared configuration"
+    shared = None
+    problem = "the backups have no shared configuration"
     with open_archive(source.path, [key], allow_unencrypted=not options.encrypted) as archive:
         head = archive.manifest.header
         cluster = head.cluster_name
@@ -159,7 +161,9 @@ def set_up_and_restore(
     yes: bool,
 ) -> PlanJson:
     """Write the node's files and restore `source` after confirmation, unless this is a dry run."""
-    files, config, key = setup.node.files, setup.config, setup.key
+    files = setup.node.files
+    config = setup.config
+    key = setup.key
     local = files.describe_node(config, key)
     if (ends := source.stored_ends) is not None:
         local = replace(local, find_ends=lambda: ends)

@@ -64,7 +64,8 @@ class _JsonLogFormatter(logging.Formatter):
 
     def __init__(self, node: str, *, journal: bool) -> None:
         super().__init__()
-        self._node, self._journal = node, journal
+        self._node = node
+        self._journal = journal
 
     def format(self, record: logging.LogRecord) -> str:
         second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
@@ -98,7 +99,8 @@ def server_logging() -> Iterator[None]:
     log_to_stderr()
     # By default, warnings and the exceptions of threads are written directly to stderr.
     logging.captureWarnings(True)
-    previous_hook, threading.excepthook = threading.excepthook, _log_thread_exception
+    previous_hook = threading.excepthook
+    threading.excepthook = _log_thread_exception
     try:
         yield
     finally:
@@ -133,7 +135,8 @@ def apply_log_config(log: Log, *, node: str) -> None:
         if log.format == "json"
         else _TextLogFormatter(journal=journal)
     )
-    root, level = logging.getLogger(), logging.getLevelNamesMapping()[log.level.upper()]
+    root = logging.getLogger()
+    level = logging.getLevelNamesMapping()[log.level.upper()]
     for handler in root.handlers:
         handler.setFormatter(formatter)
     root.setLevel(max(level, logging.INFO))

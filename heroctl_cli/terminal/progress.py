@@ -180,7 +180,8 @@ def format_progress_line(progress: ProgressCounter) -> str:
 
     For example: `download  [######------]  50%  13.6 MB of 27.1 MB  8.1 MB/s`.
     """
-    done, total = progress.done, progress.total
+    done = progress.done
+    total = progress.total
     if not done:
         return f"{progress.label} ..."
     format_amount = size_in_bytes if progress.unit == "bytes" else "{:,}".format

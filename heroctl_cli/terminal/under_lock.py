@@ -56,7 +56,8 @@ def supervise_command(
     """
     guard = _start_guard_process(child)
     # SIGTERM is sent this long before the lease expires.
-    terminate_margin_s, is_terminating = lock.renewal_interval_s, False
+    terminate_margin_s = lock.renewal_interval_s
+    is_terminating = False
     while (code := child.poll()) is None:
         remaining_s = lock.until_s - seconds_since_boot()
         if remaining_s <= _KILL_MARGIN_S:

@@ -37,7 +37,8 @@ class ChangeMonitor:
 
     def select(self, selectors: Iterable[Selector]) -> None:
         """Replace the selection, and start watching any kind that is new."""
-        previous, self._selectors = self._selectors, frozenset(selectors)
+        previous = self._selectors
+        self._selectors = frozenset(selectors)
         if self._selectors - previous:
             self._changed.set()  # Changes to these values have been ignored so far.
         for kind in {selector.kind for selector in self._selectors} - self._watched_kinds:
@@ -49,14 +50,16 @@ class ChangeMonitor:
 
         Each new error is printed once as a warning, after the text `fallback`.
         """
-        reported, retry_s = None, None
+        reported = None
+        retry_s = None
         while True:
             self._changed.wait(retry_s)
             time.sleep(_SETTLE_S)
             self._changed.clear()
             try:
                 refresh()
-                reported, retry_s = None, None
+                reported = None
+                retry_s = None
             except HeroctlError as error:
                 if error.message != reported:
                     with self._context.scope(cleanup=False):

@@ -33,7 +33,8 @@ class FirstReader:
 
     def __init__(self, addr: str | None, wait_s: float | None, *, allow_stale: bool) -> None:
         self.open_client: Callable[[], Client] = connection.build_client_factory(addr)
-        self._allow_stale, self._is_stale = allow_stale, False
+        self._allow_stale = allow_stale
+        self._is_stale = False
         # A wrong address fails immediately, unless the user has asked to wait.
         self._waits_for_node = wait_s is not None
         self._values: list[StoredValue] = []
@@ -75,7 +76,8 @@ class FirstReader:
             return values
 
     def _wait_for_quorum(self, selectors: Collection[Selector]) -> list[StoredValue]:
-        deadline_s, has_reported = time.monotonic() + self._wait_s, False
+        deadline_s = time.monotonic() + self._wait_s
+        has_reported = False
         while True:
             try:
                 with self.open_client() as client:
@@ -110,7 +112,8 @@ class LaterReader:
     def read(self, selectors: Collection[Selector]) -> list[StoredValue]:
         """Return the selected values from one revision, or raise NotApplied if some were lost."""
         with self._open_client() as client:
-            cluster_id, is_restored = _read_cluster_id(client), client.restored_revision() > 0
+            cluster_id = _read_cluster_id(client)
+            is_restored = client.restored_revision() > 0
             values = read_values(client, selectors)
             if _read_cluster_id(client) != cluster_id:
                 raise NotApplied("the node became a new cluster while the values were being read")

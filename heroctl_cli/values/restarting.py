@@ -60,7 +60,9 @@ class RestartingCommand:
     def _run_once(self, environment: Environment) -> int | None:
         """Run the command and return its exit status, or None if it was stopped for a restart."""
         child = self._start(environment)
-        kill_at_s, is_stopping, latest = None, False, environment
+        kill_at_s = None
+        is_stopping = False
+        latest = environment
         while (code := child.poll()) is None:
             number = signals.wait_for_signal(self._events, _POLL_INTERVAL_S)
             signals.reap_orphans([child.pid])
@@ -69,7 +71,8 @@ class RestartingCommand:
                 is_stopping |= received.name in _STOP_SIGNALS
                 self._forward_signal(child, received)
             if kill_at_s is None and self._environment != latest:
-                previous, latest = latest, self._environment
+                previous = latest
+                latest = self._environment
                 if is_stopping:
                     output.warn("values changed, but a stopping command is not restarted")
                     continue

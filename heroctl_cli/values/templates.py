@@ -55,7 +55,8 @@ class ValueTemplate:
     """
 
     def __init__(self, text: str, file: str) -> None:
-        self._text, self._file = text, file
+        self._text = text
+        self._file = file
         self.selectors: set[Selector] = set()
         self.matched: set[Selector] = set()
         self._sensitive_texts: set[str] = set()

@@ -51,7 +51,8 @@ class LogChannel:
     def send(self, message: AlertMessage) -> None:
         """Log each notice at the level of its severity, and a critical one with its remedy."""
         for notice in message.notices:
-            alert, is_over = notice.alert, notice.event is Event.ENDED
+            alert = notice.alert
+            is_over = notice.event is Event.ENDED
             is_critical = alert.severity is Severity.CRITICAL
             level = logging.INFO if is_over else logging.ERROR if is_critical else logging.WARNING
             line = (
@@ -185,7 +186,8 @@ class Alerts(Service):
     def _evaluate_rules(self) -> None:
         from .rules import evaluate_rules  # The rules are slow to import, and a start needs none.
 
-        status, now_s = self._replicator.status(), self._clock.monotonic_s()
+        status = self._replicator.status()
+        now_s = self._clock.monotonic_s()
         if status.leader_id is not None:
             self._leader_seen_s = now_s
         if not math.isfinite(status.last_contact_s) and now_s - self._started_s < STARTUP_GRACE_S:
@@ -197,7 +199,8 @@ class Alerts(Service):
         # The cluster is paused after a restore that may be unintended.
         if self._replicator.machine.is_paused:
             active = tuple(alert for alert in active if alert.is_local)
-        own_id, others = status.member_id, (m.member_id for m in status.members if m.connected)
+        own_id = status.member_id
+        others = (m.member_id for m in status.members if m.connected)
         sender_id = choose_notification_sender(status, now_s - self._leader_seen_s)
         self._log_notifier.notify(Evaluation(facts.now_ms, active, own_id, own_id))
         active = self._acknowledgements.attach_to_alerts(
@@ -247,10 +250,8 @@ class Alerts(Service):
                 hint="see heroctl alert list",
             )
         acknowledgement = self._acknowledgements.put(alert, actor, self._replicator.clock_ms())
-        acknowledged_alert, newest = (
-            replace(alert, acknowledged=acknowledgement),
-            self._last_evaluation,
-        )
+        acknowledged_alert = replace(alert, acknowledged=acknowledgement)
+        newest = self._last_evaluation
         alerts = tuple(
             acknowledged_alert if other.key == alert.key else other for other in newest.alerts
         )
@@ -263,10 +264,8 @@ class Alerts(Service):
         """End the acknowledgements of resolved alerts, after a delay that covers flapping."""
         newest = self._last_evaluation
         if newest.now_ms:
-            is_leader, before_ms = (
-                self._replicator.status().role == "leader",
-                newest.now_ms - QUIET_MS,
-            )
+            is_leader = self._replicator.status().role == "leader"
+            before_ms = newest.now_ms - QUIET_MS
             self._acknowledgements.end_resolved(
                 self._log_notifier.recent_alert_keys, before_ms, is_leader=is_leader
             )

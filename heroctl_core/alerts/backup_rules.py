@@ -154,7 +154,8 @@ def check_undecryptable_secrets(facts: AlertFacts) -> ProblemsBySubject:
 
 def find_failed_uploads(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations that failed to store the newest snapshot or got none for too long."""
-    backups, problems = facts.backups, {}
+    backups = facts.backups
+    problems = {}
     if backups is None or not backups.archives:
         return {}
     for name in backups.destinations:

@@ -90,7 +90,8 @@ class CapacityReader:
 
     def _measure_series(self) -> LimitUsage:
         """Return the usage of all metric series, or of one token's share if that is fuller."""
-        keys, command = self._replicator.machine.metric_series_keys, "heroctl metrics list"
+        keys = self._replicator.machine.metric_series_keys
+        command = "heroctl metrics list"
         total = LimitUsage("series", len(keys), limits.METRIC_SERIES, "metric series", command)
         if total.fraction < WARNING_FRACTION / 2:  # No share can be nearly used up yet.
             return total

@@ -284,7 +284,8 @@ class Apprise:
             raise ChannelError(
                 "Apprise is not installed", hint="pip install 'heroctl[alerts]'"
             ) from error
-        url, service = self.url(), apprise.Apprise()
+        url = self.url()
+        service = apprise.Apprise()
         with _disable_logger(apprise.LOGGER_NAME):
             try:
                 is_known = service.add(url)
@@ -306,7 +307,8 @@ class Apprise:
 def _disable_logger(logger: str) -> Iterator[None]:
     """Disable a logger inside the block, because Apprise logs URLs that it cannot parse."""
     log = logging.getLogger(logger)
-    was_disabled, log.disabled = log.disabled, True
+    was_disabled = log.disabled
+    log.disabled = True
     try:
         yield
     finally:

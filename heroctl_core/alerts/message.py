@@ -115,7 +115,9 @@ def _mark_episode_inactive(episode: Episode, now_ms: int) -> Episode:
 
 
 def _find_due_notice(episode: Episode, now_ms: int) -> Notice | None:
-    alert, since_ms, gone_ms = episode.alert, episode.since_ms, episode.gone_ms
+    alert = episode.alert
+    since_ms = episode.since_ms
+    gone_ms = episode.gone_ms
     if episode.notified_ms is None:
         return Notice(Event.BEGINS, alert, since_ms)
     if gone_ms is not None:

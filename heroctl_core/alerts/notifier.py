@@ -300,5 +300,6 @@ def _parse_episode(value: dict[str, Any]) -> Episode:
     """Parse an episode (one alert occurrence) from the delivery state file."""
     fields = value["alert"]
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
-    since_ms, notified_ms = int(value["since_ms"]), int(value["told_ms"])
+    since_ms = int(value["since_ms"])
+    notified_ms = int(value["told_ms"])
     return Episode(alert, since_ms, notified_ms=notified_ms, notified_by=str(value["teller"]))

@@ -86,7 +86,8 @@ class Observer:
         since_ms = self.since_ms()
         if since_ms is None:
             return None
-        status, now_ms = self.replicator.status(), self.replicator.clock_ms()
+        status = self.replicator.status()
+        now_ms = self.replicator.clock_ms()
         if not status.lineage:  # The engine has yet to publish the cluster that it just stored.
             return None
         token_time_ms = self.token_time_ms()
@@ -102,7 +103,8 @@ class Observer:
 
         jobs: Mapping[str, JobStatus] = read_fact_or_last_value("jobs", self.job_statuses, {})
         short = [n for n, job in jobs.items() if job.running < job.desired and job.state != "held"]
-        members, slow = MEMBERS.read(self.records), status._slow_parts
+        members = MEMBERS.read(self.records)
+        slow = status._slow_parts
         joined = members.get("joined_ms", {}) if members else {}
         return AlertFacts(
             now_ms=now_ms,
@@ -167,7 +169,8 @@ class Observer:
 
     def _measure_task_seconds_without_holder(self) -> Mapping[str, float]:
         """Return, by scheduled task, how many seconds no process has held the task's lock."""
-        now_s, machine = self.uptime_s(), self.replicator.machine
+        now_s = self.uptime_s()
+        machine = self.replicator.machine
         names = [task.name for task in self.scheduled._list_local()]
         unheld_names = [
             name for name in names if machine.get(LOCKS, TASK_LOCK_PREFIX + name) is None
@@ -179,8 +182,10 @@ class Observer:
     def _gather_backup_facts(self) -> BackupFacts | None:
         if self.replicator.machine.is_rehearsal:  # A rehearsal cluster makes no backups.
             return None
-        config, records = self.plan(), self.records
-        hours, archives = config.max_age_hours, tuple(records.archives())
+        config = self.plan()
+        records = self.records
+        hours = config.max_age_hours
+        archives = tuple(records.archives())
         # A cluster that once had backups is still monitored.
         if not config.enabled and not archives:
             return None
@@ -193,7 +198,8 @@ class Observer:
             return BackupFacts(max_age_ms=max_age_ms, are_off=True, archives=archives)
         destinations = tuple(storage.name for storage in config.storage)
         status = self.replicator.status()
-        members, evidence = status.members, read_evidence(records, status.lineage[-1].number)
+        members = status.members
+        evidence = read_evidence(records, status.lineage[-1].number)
         locations = list_active_locations(destinations, (member.name for member in members))
         pruned = {name: last for name, last in records.pruned().items() if name in locations}
         conflict = CONFLICT.read(records)
@@ -230,13 +236,15 @@ class Observer:
         if self.replicator.status().fencing != "unconfirmed":
             return None
         now_ms = self.replicator.clock_ms()
-        started_ms, began_ms = now_ms - int(self.uptime_s() * 1000), self.since_ms() or 0
+        started_ms = now_ms - int(self.uptime_s() * 1000)
+        began_ms = self.since_ms() or 0
         return max(started_ms, began_ms) if began_ms <= now_ms else started_ms
 
     def _gather_restore_test_facts(self) -> RestoreTestFacts | None:
         if self.replicator.machine.is_rehearsal:
             return None
-        plan, ended = self.plan().test_restore, tuple(self.records.restore_tests())
+        plan = self.plan().test_restore
+        ended = tuple(self.records.restore_tests())
         destinations = [storage.name for storage in self.plan().storage]
         archives = self.records.archives()
         readable = filter_readable_destinations(destinations, archives)
@@ -272,7 +280,8 @@ class Observer:
         """
         from ..base.schedule import Schedule  # Load croniter only if it is needed.
 
-        schedule, now_ms = Schedule(cron, self.plan().timezone), self.replicator.clock_ms()
+        schedule = Schedule(cron, self.plan().timezone)
+        now_ms = self.replicator.clock_ms()
         max_age_ms = INTERVALS_MAX * _get_longest_schedule_gap_ms(schedule)
         return max_age_ms + schedule.compute_clock_setback_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
 

@@ -81,7 +81,8 @@ def evaluate_rules(facts: AlertFacts, previous: Collection[Alert] = ()) -> tuple
     A rule that fails is reported by `evaluation_failed`. It keeps its `previous` alerts, because
     nothing shows that they have ended.
     """
-    isolation, alerts = Isolation(), list[Alert]()
+    isolation = Isolation()
+    alerts = list[Alert]()
     for rule in RULES:
         previous_alerts = [alert for alert in previous if alert.name == rule.name]
         current_facts = replace(facts, failures={**facts.failures, **isolation.failures})
@@ -101,7 +102,8 @@ def _evaluate_rule(rule: AlertRule, facts: AlertFacts) -> list[Alert]:
     ]
 
 
-_CRITICAL, _WARNING = Severity.CRITICAL, Severity.WARNING
+_CRITICAL = Severity.CRITICAL
+_WARNING = Severity.WARNING
 _START_WITH_SYSTEMD: Final = "systemctl start heroctl-server"
 _START_MANUALLY: Final = "heroctl server --config FILE"
 _EXTEND_TOKEN: Final = "heroctl acl token extend --expires 90d {}"  # noqa: S105 - a command

@@ -116,7 +116,8 @@ def check_destination(
         is_ours: Whether a snapshot belongs to this cluster. Other clusters may share the location.
         versions_rule: The advice to give if the destination keeps versions of deleted objects.
     """
-    destination, name = storage.name, PROBE + secrets.token_hex(8)
+    destination = storage.name
+    name = PROBE + secrets.token_hex(8)
     data = os.urandom(PROBE_BYTES)
     findings: list[Finding] = []
     try:
@@ -192,8 +193,10 @@ def _check_probe_object_downloads_intact(
     storage: BackupStorage, name: str, data: bytes, put_s: float, clock: Clock, versions_rule: str
 ) -> list[Finding]:
     """Download the probe, and report throughput, clock skew, versioning and object locks."""
-    destination, sink = storage.name, io.BytesIO()
-    head, now_ms = storage.head(name), clock.time_ms()
+    destination = storage.name
+    sink = io.BytesIO()
+    head = storage.head(name)
+    now_ms = clock.time_ms()
     has_versions = head.version is not None or storage.has_versions()
     started_s = time.monotonic()
     storage.get(name, sink)
@@ -412,7 +415,9 @@ def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
     Write-only credentials are treated as deliberate, but the bucket's lifecycle rule must then not
     delete segments too early.
     """
-    destination, name, missing = storage.name, PROBE + secrets.token_hex(8), ""
+    destination = storage.name
+    name = PROBE + secrets.token_hex(8)
+    missing = ""
     try:
         storage.put_bytes(name, b"probe")
         try:

@@ -129,7 +129,8 @@ class BackupOverview:
 
     def to_json(self) -> BackupOverviewJson:
         """Serialize the backup status for the API and the command line."""
-        run, test = self.last_run, self.last_test
+        run = self.last_run
+        test = self.last_test
         return {
             "holds": not self.lacks,
             "lacks": list(self.lacks),

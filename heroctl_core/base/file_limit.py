@@ -42,7 +42,8 @@ class AcceptFailures:
 
     def record(self, listener: str, cause: str) -> None:
         """Record that `listener` could not accept a connection."""
-        now_s, limit = time.monotonic(), portable.get_open_file_limit()
+        now_s = time.monotonic()
+        limit = portable.get_open_file_limit()
         message = (
             f"{listener} cannot accept connections: {cause}; the limit is {limit} open files, "
             "raise it with LimitNOFILE or ulimit -n"

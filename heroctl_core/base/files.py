@@ -313,7 +313,8 @@ class DirLock:
 
     def __init__(self, path: Path, fd: int) -> None:
         self.path = path
-        self._fd, self._directory = fd, path.resolve()
+        self._fd = fd
+        self._directory = path.resolve()
         register_fork_cleanup(self)
         _locked_directories.add(self._directory)
 

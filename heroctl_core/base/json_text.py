@@ -111,11 +111,9 @@ class _PositionScanner:
             return self._scan_scalar(offset)[1]
         if len(path) >= limits.NESTING:
             raise self._build_parse_error(f"nested deeper than {limits.NESTING} levels", offset)
-        is_map, index, offset = (
-            self._text[offset] == "{",
-            0,
-            skip_whitespace(self._text, offset + 1),
-        )
+        is_map = self._text[offset] == "{"
+        index = 0
+        offset = skip_whitespace(self._text, offset + 1)
         while self._text[offset] not in "]}":
             child_path = (*path, index)
             if is_map:
@@ -171,16 +169,16 @@ def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> TextParseEr
     if error.msg.startswith("Unterminated"):
         problem = "this string has no closing quote"
     elif error.msg.startswith("Invalid control"):
-        offset, problem = error.pos, "a string contains a line break or tab; write \\n or \\t"
+        offset = error.pos
+        problem = "a string contains a line break or tab; write \\n or \\t"
     elif error.msg.startswith("Invalid \\"):
-        offset, problem = (
-            error.pos,
-            "unknown escape sequence; double the backslash, as in C:\\\\data",
-        )
+        offset = error.pos
+        problem = "unknown escape sequence; double the backslash, as in C:\\\\data"
     elif character == "," and text[skip_whitespace(text, offset + 1) :][:1] in ("}", "]"):
         problem = "trailing comma after the last item: remove it"
     elif before.endswith(",") and character in ("}", "]"):
-        offset, problem = len(before) - 1, "trailing comma after the last item: remove it"
+        offset = len(before) - 1
+        problem = "trailing comma after the last item: remove it"
     elif character == "":
         problem = "the text ends unexpectedly" if before else "the text is empty"
     elif character in ("/", "#"):

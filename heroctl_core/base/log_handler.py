@@ -148,7 +148,8 @@ class NonBlockingLogHandler(logging.Handler):
         while not self._is_closed:
             with self._changed:
                 self._changed.wait_for(lambda: self._queue or self._is_closed, _REPORT_EVERY_S)
-                lines, self._queue = self._queue, []
+                lines = self._queue
+                self._queue = []
             failed = sum(
                 len(batch) for batch in _batch_lines(lines) if not self._write(b"".join(batch))
             )
@@ -164,7 +165,8 @@ class NonBlockingLogHandler(logging.Handler):
     def _report_lost_log_lines(self) -> None:
         """Log what was dropped or suppressed since the last report."""
         with self._changed:
-            dropped, reports = self.dropped_lines, self._repeats.advance(time.monotonic())
+            dropped = self.dropped_lines
+            reports = self._repeats.advance(time.monotonic())
         for report in reports:
             self._write_warning(report)
         unreported = dropped - self._reported_lines
@@ -194,7 +196,8 @@ def _batch_lines(lines: list[bytes]) -> Iterator[list[bytes]]:
     for line in lines:
         if batch and size_bytes + len(line) > portable.PIPE_BUF:
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
         batch.append(line)
         size_bytes += len(line)
     if batch:

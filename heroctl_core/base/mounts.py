@@ -42,7 +42,8 @@ def is_accessible_to_others(path: Path | str, status: os.stat_result) -> bool:
 
 def find_mounted_file_system(path: Path, mounts: str) -> str:
     """Look up the file system type of an absolute path in a mount table, or return "unknown"."""
-    deepest, kind = 0, "unknown"
+    deepest = 0
+    kind = "unknown"
     for line in mounts.splitlines():
         fields = line.split(" ")
         if len(fields) < 3:
@@ -50,7 +51,8 @@ def find_mounted_file_system(path: Path, mounts: str) -> str:
         mount_point = Path(_unescape_mount_point(fields[1]))
         # A later mount on the same mount point hides the earlier one.
         if path.is_relative_to(mount_point) and len(mount_point.parts) >= deepest:
-            deepest, kind = len(mount_point.parts), fields[2]
+            deepest = len(mount_point.parts)
+            kind = fields[2]
     return kind
 
 

@@ -73,7 +73,8 @@ class PeriodicRunner:
 
     def _record_task_failure(self, task: PeriodicTask, error: Exception) -> bool:
         """Record a failure, and return whether it differs from that of the previous call."""
-        previous, self._failures[task] = self._failures.get(task), error
+        previous = self._failures.get(task)
+        self._failures[task] = error
         return repr(previous) != repr(error)
 
     def _run_until_stopped(self) -> None:

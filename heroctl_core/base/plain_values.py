@@ -91,7 +91,8 @@ def build_converter(
     build = partial(
         build_converter, is_init_only=is_init_only, on_unknown=on_unknown, is_basic=is_basic
     )
-    kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    kind = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
     if kind is Any:
         return Converter(lambda value: value, lambda value: value)
     if kind is Literal:

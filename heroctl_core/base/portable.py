@@ -334,9 +334,13 @@ def bind_private_socket(listener: socket.socket, path: Path) -> None:
 def get_peer_uid(connection: socket.socket) -> int:
     """Return the user id of a Unix socket's peer, as the kernel recorded it at connect(2)."""
     if sys.platform == "linux":
-        layout, level, option = struct.Struct("3i"), socket.SOL_SOCKET, socket.SO_PEERCRED
+        layout = struct.Struct("3i")
+        level = socket.SOL_SOCKET
+        option = socket.SO_PEERCRED
     else:
-        layout, level, option = _XUCRED, _SOL_LOCAL, _LOCAL_PEERCRED
+        layout = _XUCRED
+        level = _SOL_LOCAL
+        option = _LOCAL_PEERCRED
     return int(layout.unpack(connection.getsockopt(level, option, layout.size))[1])
 
 

@@ -17,7 +17,8 @@ class RefusalCounter:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._by_route: Counter[str] = Counter()
-        self._recent_count, self._last_s = 0, -math.inf
+        self._recent_count = 0
+        self._last_s = -math.inf
 
     def record(self, route: str) -> None:
         """Count a refused request to `route`."""

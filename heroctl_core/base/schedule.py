@@ -150,7 +150,8 @@ class Schedule:
 
     def _iter_wall_clock_matches(self, time_ms: int, hour: str) -> Iterator[int]:
         """Yield every time after `time_ms` at which the wall clock matches, including repeats."""
-        zone, last_s = ZoneInfo(self.timezone), time_ms // 1000
+        zone = ZoneInfo(self.timezone)
+        last_s = time_ms // 1000
         while True:
             offset_s = _utc_offset_s(last_s + 1, zone)
             times = _build_croniter(self.line, last_s + offset_s)
@@ -186,7 +187,8 @@ class Schedule:
     def describe(self) -> str:
         """Describe the schedule in English, such as `every day at 03:00 (UTC)`."""
         minute, hour, day, month, weekday = self.line.split()
-        days, times = _describe_days(day, month, weekday), _describe_times_of_day(minute, hour)
+        days = _describe_days(day, month, weekday)
+        times = _describe_times_of_day(minute, hour)
         if (day, month, weekday) == ("*", "*", "*") and times.startswith("every"):
             return f"{times} ({self.timezone})"
         return f"{days} {times} ({self.timezone})"
@@ -283,7 +285,8 @@ def _find_utc_offset_change(before_s: int, after_s: int, zone: ZoneInfo) -> date
 
 def _describe_times_of_day(minute: str, hour: str) -> str:
     """Describe the times of day, such as `at 03:00` or `every 6 hours at minute 0`."""
-    minute, hour = _expand_uneven_cron_step(minute, 60), _expand_uneven_cron_step(hour, 24)
+    minute = _expand_uneven_cron_step(minute, 60)
+    hour = _expand_uneven_cron_step(hour, 24)
     if minute.isdigit() and all(part.isdigit() for part in hour.split(",")):
         return "at " + _join_with_and(
             f"{int(part):02d}:{int(minute):02d}" for part in hour.split(",")

@@ -45,7 +45,9 @@ class TextParseError(ValueError):
 
     def __init__(self, problem: str, line: int = 1, column: int = 1) -> None:
         super().__init__(f"line {line}, column {column}: {problem}")
-        self.problem, self.line, self.column = problem, line, column
+        self.problem = problem
+        self.line = line
+        self.column = column
 
 
 def decode(data: bytes) -> str:

@@ -27,7 +27,8 @@ class DaemonThreadPool(Executor):
     """
 
     def __init__(self, size: int, name: str = "heroctl-pool") -> None:
-        self._size, self._name = size, name
+        self._size = size
+        self._name = name
         # None tells the threads to exit. gevent may replace the class after this module's import.
         self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._idle: deque[None] = deque()  # It has one item for each idle thread.
@@ -67,7 +68,8 @@ class DaemonThreadPool(Executor):
             thread.join()
 
     def _try_start_thread(self) -> None:
-        name, arguments = f"{self._name}_{len(self._threads)}", (self._jobs, self._idle)
+        name = f"{self._name}_{len(self._threads)}"
+        arguments = (self._jobs, self._idle)
         thread = create_library_thread(_run_jobs, args=arguments, name=name)
         with suppress(RuntimeError):  # Python 3.12 starts no thread in an `atexit` handler.
             thread.start()

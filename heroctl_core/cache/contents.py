@@ -65,7 +65,9 @@ class CacheContents(Generic[T]):
         The rows are not cleared, because a concurrent reader that has already checked for the error
         would wrongly see an empty cache.
         """
-        self.refused, self.cursor, self._as_of_s = error, None, -math.inf
+        self.refused = error
+        self.cursor = None
+        self._as_of_s = -math.inf
 
     def begin_stream(self) -> None:
         """Prepare for a new stream from `cursor`, discarding any partially received data."""
@@ -99,8 +101,11 @@ class CacheContents(Generic[T]):
         unknown, for example while more changes are on their way.
         """
         if self._reloading is not None:
-            old, new = self.rows, self._reloading
-            self.rows, self._reloading, self.refused = new, None, None
+            old = self.rows
+            new = self._reloading
+            self.rows = new
+            self._reloading = None
+            self.refused = None
             if self._is_loaded and self._on_change is not None:
                 names = sorted(name for name in old | new if old.get(name) != new.get(name))
                 self._call_on_change_callback((name, new.get(name)) for name in names)

@@ -165,7 +165,8 @@ class CacheUpdater(Generic[T]):
         self._ended = threading.Event()
 
     def _poll_until(self, is_ready: Callable[[], object], timeout_s: float) -> Iterator[float]:
-        until_s, delay_s = seconds_since_boot() + timeout_s, _POLL_INTERVALS_S[0]
+        until_s = seconds_since_boot() + timeout_s
+        delay_s = _POLL_INTERVALS_S[0]
         while not is_ready() and (left_s := until_s - seconds_since_boot()) > 0:
             self._updated.clear()
             self._source.wake()
@@ -178,7 +179,8 @@ class CacheUpdater(Generic[T]):
 
     def _stream_changes_with_retries(self) -> None:
         self._this_thread.is_streaming = True
-        pause_s, fork_count = _RETRY_DELAYS_S[0], detect_fork()
+        pause_s = _RETRY_DELAYS_S[0]
+        fork_count = detect_fork()
         # Under gevent this thread survives a fork, and then leaves the work to its successor.
         while self._fatal_error is None and detect_fork() == fork_count:
             cursor = self._contents.cursor

@@ -27,7 +27,8 @@ class CatalogueParts(HidesNames, ResourceServices):
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
         # These are for the API server, and are not public.
-        self._command_writer, self._state_reader = catalogue.writer, catalogue.reader
+        self._command_writer = catalogue.writer
+        self._state_reader = catalogue.reader
         self._refusals = catalogue.refusals
         for kind in KINDS.values():
             setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))

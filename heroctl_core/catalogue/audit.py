@@ -137,7 +137,8 @@ class AuditLog(Service):
             empty if `actor` may not read the log.
         """
         check_actor_type(actor)
-        wanted, authors = set(revisions), dict[int, str]()
+        wanted = set(revisions)
+        authors = dict[int, str]()
         if not wanted or not actor.may("read", "operator", "audit"):
             return authors
         oldest = min(wanted)

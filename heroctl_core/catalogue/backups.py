@@ -95,7 +95,8 @@ class Backups(BackupActions):
 
         Reading them requires the engine, but a status request must not wait if the engine hangs.
         """
-        archives, tests = self._cache.get(ARCHIVES.prefix), self._cache.get(RESTORE_TESTS.prefix)
+        archives = self._cache.get(ARCHIVES.prefix)
+        tests = self._cache.get(RESTORE_TESTS.prefix)
         if archives is None or tests is None:
             return None
         return self._sort_archives(archives[1]), [*reversed(tests[1].values())]
@@ -205,15 +206,18 @@ class Backups(BackupActions):
     def _parse_backup_records(self, family: RecordFamily[T]) -> dict[str, T]:
         """Parse a family, oldest first. An old cluster has hundreds of unchanged rows to reuse."""
         prefix = family.prefix
-        known, parsed = self._parsed_rows.get(prefix, {}), {}
-        rows, unreadable = {}, []
+        known = self._parsed_rows.get(prefix, {})
+        parsed = {}
+        rows = {}
+        unreadable = []
         for name, row in self._reader.view(LOCAL).by_name(BACKUPS, prefix):
             try:
                 parsed[row] = known.get(row) or _parse_row(family, row)
                 rows[name.removeprefix(prefix)] = row
             except (AttributeError, KeyError, TypeError, ValueError):
                 unreadable.append(name)
-        self._parsed_rows[prefix], self._unreadable_names[prefix] = parsed, tuple(unreadable)
+        self._parsed_rows[prefix] = parsed
+        self._unreadable_names[prefix] = tuple(unreadable)
         keys = sorted(rows, key=lambda key: parsed[rows[key]][0])
         return {key: parsed[rows[key]][1] for key in keys}
 

@@ -59,7 +59,9 @@ class CallQueue:
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._extensions = {extension.name: extension for extension in extensions}
-        self._replicator, self._writer, self._reader = replicator, writer, reader
+        self._replicator = replicator
+        self._writer = writer
+        self._reader = reader
         self._clock_s = clock_s
         self._origin = b""
         # Callers take no lock, because a signal handler may make a call on the same thread.
@@ -142,7 +144,8 @@ class CallQueue:
 
     def close(self) -> None:
         """Let the queued calls finish and end the thread. Call this before closing the engine."""
-        self._is_closed, thread = True, self._thread
+        self._is_closed = True
+        thread = self._thread
         self._wakeups.put(None)
         if thread is not None and thread is not threading.current_thread():
             thread.join(WRITE_TIMEOUT_S)
@@ -176,7 +179,8 @@ class CallQueue:
 
     def fail_expired(self) -> None:
         """Fail the writes that have waited too long. Another thread does this if `apply` hangs."""
-        now_s, expired = self._clock_s(), []
+        now_s = self._clock_s()
+        expired = []
         with self._lock:
             while self._queue and not (head := self._queue[0]).is_proposed:
                 if not head.future.done() and head.deadline_s > now_s:
@@ -204,7 +208,8 @@ class CallQueue:
             is_expired = bool(writes) and writes[0][0].deadline_s <= self._clock_s()
             if not writes or is_expired:
                 return 0.0
-            self._proposed, self._outcomes = [queued for queued, _ in writes], None
+            self._proposed = [queued for queued, _ in writes]
+            self._outcomes = None
             for queued in self._proposed:
                 queued.is_proposed = True
         self._writer.submit_together([write for _, write in writes], self._receive_outcomes)
@@ -269,13 +274,15 @@ class CallQueue:
         self._wakeups.put(None)
 
     def _finish_round(self, outcomes: list[Future[Outcome]]) -> None:
-        proposed, self._proposed = self._proposed, []
+        proposed = self._proposed
+        self._proposed = []
         self._round_s = self._clock_s() - self._started_s
         for queued, future in zip(proposed, outcomes, strict=True):
             if (error := future.exception()) is not None:
                 _fail(queued, error)
             elif isinstance(future.result(), Stale):
-                queued.was_stale, queued.is_proposed = True, False
+                queued.was_stale = True
+                queued.is_proposed = False
             else:
                 # A thread's writes may need a round each, so their timeouts run one after another.
                 if queued.successor is not None:

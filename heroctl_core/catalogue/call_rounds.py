@@ -74,9 +74,13 @@ class Round:
         check_growth: Callable[[Callable[[], int]], None],
     ) -> None:
         self._check_growth = check_growth
-        self._extensions, self._view, self._time_ms = extensions, view, time_ms
-        self._origin, self._old_members = origin, old_members
-        self._is_upgraded, self._compute_turn_ms = is_upgraded, compute_turn_ms
+        self._extensions = extensions
+        self._view = view
+        self._time_ms = time_ms
+        self._origin = origin
+        self._old_members = old_members
+        self._is_upgraded = is_upgraded
+        self._compute_turn_ms = compute_turn_ms
         self._tables: dict[str, Table] = {}
         self._has_effects = False
         self.writes: list[tuple[QueuedWrite, PreparedWrite]] = []
@@ -102,7 +106,8 @@ class Round:
 
     def _encode(self, queued: QueuedWrite) -> tuple[bytes, bool]:
         """Return the command to propose, and whether it carries effects."""
-        submitted, call = queued.write.envelope, queued.call
+        submitted = queued.write.envelope
+        call = queued.call
         if call is None:
             return submitted, False
         table = self._get_table(self._extensions[call.name])

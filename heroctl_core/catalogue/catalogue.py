@@ -118,7 +118,8 @@ class Catalogue(ResourceServices):
             for extension in extensions
         }
         for table in self.extensions.values():
-            table._calls, self.writer.defer = self.calls, self.calls.defer
+            table._calls = self.calls
+            self.writer.defer = self.calls.defer
         kinds: list[CacheableResource] = [
             *(self.jobs, self.secrets, self.settings, self.ingress, self.nodes),
             *(self.acl.policies, self.acl.roles, self.acl.tokens, self.locks, self.tasks),

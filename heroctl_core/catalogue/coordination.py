@@ -268,7 +268,8 @@ class CoordinationMixin:
         from .declarations import Declaration
 
         call = adapt_blocking_work(f"election {quote(name)}", work)
-        session, get_lock = self._get_lock_session(), self._get_held_lock
+        session = self._get_lock_session()
+        get_lock = self._get_held_lock
         election = Election(session, name, call, ttl_s=ttl_s, note=note, get_lock=get_lock)
         self._register_election(election)
         declarations = self._get_declarations(f"election {name}")
@@ -339,7 +340,8 @@ class CoordinationMixin:
         def register_task_function(work: W) -> W:
             if self._get_lock_session().is_closed:
                 raise UsageError(f"task {name} cannot be registered: this control plane is closed")
-            call, service = adapt_blocking_work(f"task {name}", work), self._get_task_service()
+            call = adapt_blocking_work(f"task {name}", work)
+            service = self._get_task_service()
             runner = TaskRunner(name, call, plan, max_s, service, self._holder_name, grace_s)
             self._start_task(name, work, runner)
             return work

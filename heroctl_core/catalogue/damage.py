@@ -93,7 +93,8 @@ class Damage:
             if not any(known.includes(finding) for known in self.findings):
                 findings.append(finding)
         findings.sort(key=lambda finding: (finding.generation, finding.revision))
-        oldest, newest = findings[:-FINDINGS_MAX], findings[-FINDINGS_MAX:]
+        oldest = findings[:-FINDINGS_MAX]
+        newest = findings[-FINDINGS_MAX:]
         kinds = dict.fromkeys(finding.kind for finding in oldest)
         merged = (_merge([old for old in oldest if old.kind == kind]) for kind in kinds)
         return Damage((*merged, *newest))

@@ -186,7 +186,8 @@ class ExtensionTable(HidesNames):
 
     def _check_version(self, row: T) -> T:
         """Return a row that was just read, unless a newer version of the extension has written."""
-        name, version = self._extension.name, self._extension.version
+        name = self._extension.name
+        version = self._extension.version
         if (written := self._replicator.machine.get_extension_version(self._table)) > version:
             raise UnsupportedVersion(
                 f"version {written} of extension {name} wrote its rows, not {version}",

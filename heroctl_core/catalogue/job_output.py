@@ -35,7 +35,9 @@ class OutputRelay:
     """One node's part in reading a job's output. All methods are idempotent and thread-safe."""
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
-        self._writer, self._reader, self._replicator = writer, reader, replicator
+        self._writer = writer
+        self._reader = reader
+        self._replicator = replicator
 
     def poll(self, request: OutputRequest, offset: int, actor: Actor) -> OutputChunkJson:
         """Return the output from `offset` on, and ask the agent for it unless that was done."""

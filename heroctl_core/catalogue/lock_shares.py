@@ -110,7 +110,8 @@ class WaiterShares:
         """Count `ids` for the next `duration_s`, and return those within the actor's share."""
         if actor.operator:
             return set(ids)
-        now_s, admitted = time.monotonic(), set()
+        now_s = time.monotonic()
+        admitted = set()
         with self._mutex:
             if now_s >= self._next_cleanup_s:
                 self._next_cleanup_s = now_s + 1.0

@@ -128,7 +128,8 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
     def _renew_hold(self, name: str, holder: str, actor: Actor) -> HeldLock | None:
         """Renew and return the lock if `holder` has it and it is not broken."""
         self._authorize_hold(name, holder, actor)
-        row, renewed_lease = self._read_hold(name, holder, LOCAL), None
+        row = self._read_hold(name, holder, LOCAL)
+        renewed_lease = None
         for _ in range(2):  # The first row may be out of date.
             if row is not None and self._renew_at_leader([row["lease"]]).alive:
                 renewed_lease = row["lease"]
@@ -207,7 +208,8 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
 
     def _build_value(self, name: str, fields: Fields) -> HeldLock:
         """Build the lock called `name` from the decoded `fields` of its row."""
-        ttl_s, is_broken = fields["ttl_ms"] / 1000, "broken_ms" in fields
+        ttl_s = fields["ttl_ms"] / 1000
+        is_broken = "broken_ms" in fields
         return build_row_value(
             HeldLock, {**fields, "name": name, "ttl_s": ttl_s, "is_broken": is_broken}
         )
@@ -235,7 +237,8 @@ class Leases(Service):
         self._reader = reader
         self._replicator = replicator
         self.new_request_id = writer.new_request_id
-        self._waiter_shares, self._session_shares = WaiterShares(), WaiterShares()
+        self._waiter_shares = WaiterShares()
+        self._session_shares = WaiterShares()
 
     @staticmethod
     def take_command(name: str, lease: bytes, holder: str, ttl_s: float, note: str = "") -> Command:
@@ -341,7 +344,8 @@ class Leases(Service):
         Each lock's name is looked up in the state. The names that the caller sent cannot be
         trusted, because the leader renews by lease id alone.
         """
-        held, permitted = self._replicator.machine.leases, []
+        held = self._replicator.machine.leases
+        permitted = []
         for lease in leases:
             if (lock := held.get(lease)) is not None:
                 if not actor.may("write", "lock", lock[0]):
@@ -372,7 +376,8 @@ class Leases(Service):
         """Long-poll the leader like `await_turn`, and keep `parked` in line in the meantime."""
         for lock in sorted({name, *(waiter.lock for waiter in parked)}):
             check_permission(actor, "write", "lock", lock)
-        ids, wait_s = {waiter.waiter for waiter in parked}, PARK_S if parked else TURN_WAIT_S
+        ids = {waiter.waiter for waiter in parked}
+        wait_s = PARK_S if parked else TURN_WAIT_S
         has_place = self._session_shares.admit([session], actor, wait_s)
         if not has_place or self._waiter_shares.admit(ids, actor, wait_s) != ids:
             raise _make_too_many_waiters_error(actor)

@@ -174,7 +174,9 @@ class Metrics(Service):
         check_type("end_ms", end_ms, int | None)
         validate_downsampling(step_ms, aggregate)
         terms = parse_selector(labels)
-        view, results, count = self._reader.view(consistency), [], 0
+        view = self._reader.view(consistency)
+        results = []
+        count = 0
         for blocks in iter_cancellable(_find_series_by_prefix(view, f"{series}/")):
             series_labels = blocks.labels
             if not all(term.matches(series_labels) for term in terms):
@@ -184,7 +186,8 @@ class Metrics(Service):
                 continue
             values = [value for _, value in samples]
             points = tuple(samples if step_ms is None else downsample(samples, step_ms, aggregate))
-            (first_ms, _), (last_ms, last) = points[0], points[-1]
+            (first_ms, _) = points[0]
+            (last_ms, last) = points[-1]
             results.append(
                 MetricSeries(
                     series, series_labels, points, first_ms, last_ms, last, min(values), max(values)
@@ -220,7 +223,8 @@ class Metrics(Service):
         """
         check_list_permission(actor, "metrics")
         validate_page_arguments(prefix, after, limit)
-        view, summaries = self._reader.view(consistency), []
+        view = self._reader.view(consistency)
+        summaries = []
         for blocks in iter_cancellable(_find_series_by_prefix(view, prefix)):
             series = blocks.prefix.partition("/")[0]
             if (after is None or series > after) and actor.may_see("metrics", series):
@@ -398,7 +402,8 @@ def downsample(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Itera
 
     Steps are aligned to the Unix epoch. `samples` must be sorted by time.
     """
-    combine, begin = AGGREGATES[aggregate], 0
+    combine = AGGREGATES[aggregate]
+    begin = 0
     while begin < len(samples):
         step = samples[begin][0] // step_ms * step_ms
         end = bisect_left(samples, step + step_ms, begin, key=_get_sample_time_ms)

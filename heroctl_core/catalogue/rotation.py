@@ -257,7 +257,8 @@ class Rotation(Service):
 
     def _read_keyring(self, view: View) -> tuple[Keyring, Fields]:
         """Return the keyring in `view` and its decoded row."""
-        keyring, row = self._keyring.get_from_view(view), view.get("keyring", KEYRING_KEY)
+        keyring = self._keyring.get_from_view(view)
+        row = view.get("keyring", KEYRING_KEY)
         assert keyring is not None and row is not None
         return keyring, unpack(row)
 

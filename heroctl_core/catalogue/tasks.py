@@ -54,7 +54,8 @@ class Tasks(Resource[Task], kind="task"):
 
     _hidden_names = "claim list_local measure_idle record_end"
 
-    _deletion, _value = DeleteTask, Task
+    _deletion = DeleteTask
+    _value = Task
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
@@ -67,7 +68,8 @@ class Tasks(Resource[Task], kind="task"):
 
         Alerts and metrics call this every few seconds, so only changed rows are decoded again.
         """
-        fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self._table), self._cache
+        fingerprint = self._reader.fingerprint(self._table)
+        (known_fingerprint, tasks) = self._cache
         if fingerprint != known_fingerprint:
             rows = self._reader.view(LOCAL).by_name(self._table)
             tasks = {row: tasks.get(row) or self._decode_row(*row) for row in rows}
@@ -110,7 +112,8 @@ class Tasks(Resource[Task], kind="task"):
                 hint="after checking the restored state, run: heroctl cluster resume",
             )
         request_id = new_request_id() if request_id is None else parse_request_id(request_id)
-        now_ms, known_id = self._reader.clock_ms(), scope_request_id(request_id, actor)
+        now_ms = self._reader.clock_ms()
+        known_id = scope_request_id(request_id, actor)
         try:
             record = self._update_task_record(
                 name,
@@ -147,7 +150,8 @@ class Tasks(Resource[Task], kind="task"):
             Denied: The caller may not read and write the task.
             OutcomeUnknown: The run has not finished within `timeout_s`. It is not cancelled.
         """
-        waiter, requested = RunWaiter(timeout_s, monotonic()), None
+        waiter = RunWaiter(timeout_s, monotonic())
+        requested = None
         while requested is None:
             try:
                 requested = self.run(name, actor=actor)
@@ -246,7 +250,8 @@ class Tasks(Resource[Task], kind="task"):
         from ..tasks.scheduling import claim_next_run  # Loads croniter.
 
         self._authorize_and_validate_write("write", name, None, actor)
-        status, machine = self._replicator.status(), self._replicator.machine
+        status = self._replicator.status()
+        machine = self._replicator.machine
         if status.fencing != "serving" or machine.is_paused:
             return None
         row = self._reader.find(self._table, name, LOCAL)
@@ -293,10 +298,12 @@ class Tasks(Resource[Task], kind="task"):
         from ..tasks.scheduling import claim_next_run, compute_idle_s  # Loads croniter.
 
         self._authorize_and_validate_write("write", name, None, actor)
-        row, now_ms = self._reader.find(self._table, name, LOCAL), self._reader.clock_ms()
+        row = self._reader.find(self._table, name, LOCAL)
+        now_ms = self._reader.clock_ms()
         if row is None or not actor.may_see(self._right, name):
             return None
-        record, epoch = _decode_task_record(name, row), self._replicator.machine.epoch
+        record = _decode_task_record(name, row)
+        epoch = self._replicator.machine.epoch
         has_work = claim_next_run(record, plan, holder, now_ms, epoch) != record
         if has_work or record.find_active_run(holder.fence):
             return None
@@ -324,10 +331,8 @@ class Tasks(Resource[Task], kind="task"):
         """
         from ..tasks.scheduling import record_run_result  # Loads croniter.
 
-        now_ms, short_error = (
-            self._reader.clock_ms(),
-            error and error[:ERROR_CHARACTERS],
-        )
+        now_ms = self._reader.clock_ms()
+        short_error = error and error[:ERROR_CHARACTERS]
         finished = replace(run, state=state, ended_ms=now_ms, error=short_error)
         self._update_task_record(
             name, lambda record: record_run_result(record, finished), actor, NoteTask
@@ -384,7 +389,8 @@ class Tasks(Resource[Task], kind="task"):
         try:
             record = _decode_task_record(name, fields)
         except CommandRejected:
-            record, problem = TaskRecord("", "", 0, 0), _UNREADABLE
+            record = TaskRecord("", "", 0, 0)
+            problem = _UNREADABLE
         else:
             problem = find_stored_schedule_error(record)
         stored = {

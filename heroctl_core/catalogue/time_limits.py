@@ -30,7 +30,8 @@ class _TimeLimitedView:
     """A proxy without state of its own, so that it follows a reload or a restore of its node."""
 
     def __init__(self, target: Any, timeout_s: float) -> None:
-        self._target, self._timeout_s = target, timeout_s
+        self._target = target
+        self._timeout_s = timeout_s
 
     def __getattr__(self, name: str) -> Any:
         if name in _COMPOSITE:

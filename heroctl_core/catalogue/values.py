@@ -91,7 +91,8 @@ def decode_stored_field(fields: dict[str, Any], name: str, *, is_map: bool) -> N
     try:
         value = unpack(fields[name])
     except ValueError:
-        value, fields["problem"] = None, f"its {name} cannot be decoded and is left out"
+        value = None
+        fields["problem"] = f"its {name} cannot be decoded and is left out"
     if is_map and type(value) is not dict:
         fields.setdefault(
             "problem", f"its {name} is {describe_type(value)}, not a map, and is left out"

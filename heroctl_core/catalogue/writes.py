@@ -252,10 +252,8 @@ class CommandWriter:
         validate_payloads(kind, body, get_checked_document(command))
         now_ms = self._replicator.time_ms()
         if request_id is None:
-            request_id, stamp_ms = (
-                envelopes.new_request_id(now_ms, self._take_random_bytes()),
-                now_ms,
-            )
+            request_id = envelopes.new_request_id(now_ms, self._take_random_bytes())
+            stamp_ms = now_ms
         else:
             request_id = parse_request_id(request_id)
             stamp_ms = request_stamp_ms(request_id, now_ms)
@@ -334,7 +332,8 @@ class CommandWriter:
 
     def wait_for_outcome(self, write: PreparedWrite, queued: Future[Outcome] | None) -> Outcome:
         """Wait for a write that is `queued` on this node, or propose it if that is None."""
-        timeout_s, request_id = limit_wait(self._deadline_s + _GRACE_S), write.request_id
+        timeout_s = limit_wait(self._deadline_s + _GRACE_S)
+        request_id = write.request_id
         try:
             if queued is None:
                 return self._replicator.write(write.envelope, write.scoped_id, timeout_s)

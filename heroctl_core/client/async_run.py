@@ -46,5 +46,7 @@ class AsyncActiveRun(ActiveRun):
     lock: _TaskLock
 
     def __init__(self, run: ActiveRun) -> None:
-        self.due, self.fence, self.attempt = run.due, run.fence, run.attempt
+        self.due = run.due
+        self.fence = run.fence
+        self.attempt = run.attempt
         self.lock = _TaskLock(run.lock)

@@ -47,7 +47,9 @@ class Batch(Generic[W]):
     """
 
     def __init__(self, first: W, tolerance_s: float, max_writes: int) -> None:
-        self.writes, self._tolerance_s, self._max_writes = [first], tolerance_s, max_writes
+        self.writes = [first]
+        self._tolerance_s = tolerance_s
+        self._max_writes = max_writes
         self._until_s = first.tries.until_s
         self._size_bytes = _ITEM_OVERHEAD_BYTES + _estimate_size_bytes(first.call)
         self.is_full = False
@@ -78,7 +80,8 @@ def build_batch_call(calls: Sequence[ClientRequest]) -> ClientRequest:
 
 def _encode_write(call: ClientRequest) -> bytes:
     assert call.request_id is not None
-    path, key = encode_basestring_ascii(call.target), call.request_id.hex()
+    path = encode_basestring_ascii(call.target)
+    key = call.request_id.hex()
     expect = "" if call.expect is None else f',"expect":{call.expect}'
     head = f'{{"method":"{call.method}","path":{path},"key":"{key}"{expect}'.encode()
     return head + b"}" if call.body is None else b'%b,"body":%b}' % (head, call.body)

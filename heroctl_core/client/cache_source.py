@@ -39,7 +39,8 @@ class HttpCacheSource(Generic[T]):
     def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents`. The node decides whether to resume or send all rows."""
         stream = self._open_watch_stream(contents.cursor)
-        self._active_stream, self._has_new_changes = stream, True
+        self._active_stream = stream
+        self._has_new_changes = True
         try:
             while not self._is_closed:
                 for event in stream.read_events():

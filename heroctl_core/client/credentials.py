@@ -63,7 +63,8 @@ class ClientCredentials:
                 names = filter(str.isascii, list_derived_cas(context))
                 cas = ",".join(filter(str.isprintable, names))
                 self._trust_header = f"{TRUSTED_KEYS_HEADER}: {cas}\r\n" if cas else ""
-                self._ca_version, self._header_cache = version, {}
+                self._ca_version = version
+                self._header_cache = {}
 
     def refresh_token(self, token: str | None) -> bool:
         """Reload the token file after `token` was rejected, and return whether the token changed.
@@ -76,10 +77,8 @@ class ClientCredentials:
 
     def _reload_token(self) -> None:
         assert self._token_file is not None
-        self.token, self._header_cache = (
-            _parse_token(read_token_file(self._token_file, "token_file")),
-            {},
-        )
+        self.token = _parse_token(read_token_file(self._token_file, "token_file"))
+        self._header_cache = {}
 
     def get_tls_context(self, node: NodeAddress) -> SSLContext | None:
         """Return the TLS context for `node`, or None without TLS. May raise ConfigError."""

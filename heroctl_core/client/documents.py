@@ -167,7 +167,8 @@ def parse_run_document(document: Document) -> TaskRun:
 
 def parse_change(event: Document) -> Change:
     """Convert the body of a watch event to a Change."""
-    kind, header = event["kind"], (event["cursor"], event["revision"], event["action"])
+    kind = event["kind"]
+    header = (event["cursor"], event["revision"], event["action"])
     value = parse_value(_KINDS.get(kind, ExtensionRow), event["value"])
     return Change(*header, kind, event["name"], value)
 

@@ -31,7 +31,8 @@ class IdleTasks:
         self._changed: dict[str, int] = {}  # The latest revision that the watch has reported.
         self._watch: Watch | None = None
         self._thread: threading.Thread | None = None
-        self._lock, self._closed = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._closed = threading.Event()
 
     def is_idle(self, name: str) -> bool:
         """Return whether the task is known to have no run due, so that it need not be polled."""
@@ -70,5 +71,7 @@ class IdleTasks:
                 log.info("cannot watch tasks, so they are polled: %s", error)
             finally:
                 with self._lock:
-                    self._watch, self._idle, self._changed = None, {}, {}
+                    self._watch = None
+                    self._idle = {}
+                    self._changed = {}
             self._closed.wait(_REOPEN_DELAY_S)

@@ -37,7 +37,8 @@ class RemoteLocks:
     poll_interval_s = 1.0  # `count_changes` is constant, so frequent polling is pointless.
 
     def __init__(self, calls: ClientTransport) -> None:
-        self._calls, self._timeout_s = calls, REQUEST_TIMEOUT_S
+        self._calls = calls
+        self._timeout_s = REQUEST_TIMEOUT_S
         self.reset_after_fork()
         register_fork_cleanup(self)
 
@@ -83,10 +84,12 @@ class RemoteLocks:
         """
         waiting = {"waiting": _serialize_waiters(parked)} if parked else {}
         body = {"session": session.hex(), "lock": name, **waiting}
-        call, timeout_s = build_call("POST", "/v1/lock-turns", body=body), _POLL_TIMEOUT_S
+        call = build_call("POST", "/v1/lock-turns", body=body)
+        timeout_s = _POLL_TIMEOUT_S
         if parked:
             # Only a repeatable request reuses a connection, and only a bound one may take long.
-            call, timeout_s = replace(call, may_repeat=True, is_bound=True), timeout_s + PARK_S
+            call = replace(call, may_repeat=True, is_bound=True)
+            timeout_s = timeout_s + PARK_S
 
         def poll_for_lock_turn() -> LockTurn:
             response: LockTurnJson = self._calls.request(call, timeout_s).body
@@ -111,7 +114,8 @@ class RemoteLocks:
 
     def release(self, name: str, lease: bytes) -> Future[Any]:
         """Release a lock in the background, and return a future for the response."""
-        path, query = build_path("lock-leases", name), {"lease": lease.hex()}
+        path = build_path("lock-leases", name)
+        query = {"lease": lease.hex()}
         return self._submit_to_thread_pool(self._send_write, "DELETE", path, query=query)
 
     def _submit_to_thread_pool(

@@ -112,9 +112,12 @@ class RetryState:
 
         Each part of a list that arrives leaves the request at least `renewal_s`.
         """
-        self._renewal_s, self._started_lists = renewal_s, 0
+        self._renewal_s = renewal_s
+        self._started_lists = 0
         self._overload_retries = overload_retries
-        self._call, self._nodes, self.until_s = call, nodes, until_s
+        self._call = call
+        self._nodes = nodes
+        self.until_s = until_s
         self._is_patient = is_patient
         self._attempt_timeout_s = FIRST_BYTE_TIMEOUT_S
         self._pause_s = 2 * _PAUSE_MIN_S
@@ -134,7 +137,8 @@ class RetryState:
     def for_batch(call: ClientRequest, members: Sequence[RetryState]) -> RetryState:
         """Return the state of a batch, which continues from that of its first write."""
         tries = copy(members[0])
-        tries._call, tries.members = call, members
+        tries._call = call
+        tries.members = members
         tries._unreachable = tries._unreachable.copy()
         tries._excluded = tries._excluded.copy()
         return tries

@@ -135,7 +135,8 @@ class TypedApi:
     def __init__(
         self, client: Client, read: Callable[[SendRead, Query | None], Answer] = operator.call
     ) -> None:
-        self.client, self._send_read = client, read
+        self.client = client
+        self._send_read = read
         self.jobs: Documents[JobJson] = Documents(self, "job")
         self.secrets: Documents[SecretJson] = Documents(self, "secret")
         self.settings: Documents[SettingJson] = Documents(self, "setting")

@@ -73,7 +73,8 @@ class ResponseLost(Exception):
 
     def __init__(self, message: str, *, is_old: bool = False, hint: str | None = None) -> None:
         super().__init__(message)
-        self.is_old, self.hint = is_old, hint
+        self.is_old = is_old
+        self.hint = hint
 
 
 class ForeignResponse(ResponseLost):
@@ -106,7 +107,8 @@ class ConnectFailed(Exception):
 
     def __init__(self, why: Unreachable, *, is_lasting: bool = False) -> None:
         super().__init__(why)
-        self.why, self.is_lasting = why, is_lasting
+        self.why = why
+        self.is_lasting = is_lasting
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,7 +293,8 @@ def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
     if head.status >= 300:
         raise parse_error_response(head, body)
     try:
-        is_json, text = "json" in read("content-type", ""), body.decode()
+        is_json = "json" in read("content-type", "")
+        text = body.decode()
         answer = Answer(
             _parse_json(text) if is_json and text else text,
             _parse_optional_number(read("x-heroctl-revision"), int),
@@ -366,7 +369,8 @@ def parse_problem(document: Any) -> HeroctlError:
     Raises:
         KeyError, TypeError: `document` is not a problem document.
     """
-    reason, detail = str(document["reason"]), str(document["detail"])
+    reason = str(document["reason"])
+    detail = str(document["detail"])
     hint = document.get("hint")
     if reason in REJECT_REASONS:
         rejection = CommandRejected(reason, detail, hint=hint)

@@ -54,9 +54,11 @@ def _check_alert_channel_keys_consistent(channel: AlertChannel) -> None:
     # is reported later, as a warning.
     url = None if channel.url is None else channel.url.value
     if url is not None and url != HIDDEN and not find_unset_variable_error(url):
-        pattern, rule = _WEB_URL, "https:// or http://, and then a host"
+        pattern = _WEB_URL
+        rule = "https:// or http://, and then a host"
         if channel.type == "apprise":
-            pattern, rule = _ANY_URL, "as in ntfy://TOPIC"
+            pattern = _ANY_URL
+            rule = "as in ntfy://TOPIC"
         if not pattern.match(url):
             raise ValueError(f"the url of {channel.name} is not valid; allowed: {rule}")
     if (channel.user is None) != (channel.password_file is None):

@@ -332,7 +332,9 @@ def _find_secret_files_readable_by_others(
 
 def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -> model.Config:
     """Fill in the computed defaults, raising ConfigError if the values conflict."""
-    node, raft, backup = blocks["node"], blocks["raft"], blocks["backup"]
+    node = blocks["node"]
+    raft = blocks["raft"]
+    backup = blocks["backup"]
     explicit_name = node.name if _is_key_set_in_file(document, "node", "name") else None
     try:
         node_name, listed_address, peers = _identify_node(raft, explicit_name)
@@ -363,7 +365,8 @@ def _identify_node(raft: model.Raft, name: str | None) -> tuple[str, str | None,
     """Return this node's name, its entry in the file's raft.peers, and the other entries."""
     entries = cast("Mapping[str, str] | tuple[str, ...]", raft.peers) or {}
     if isinstance(entries, Mapping):
-        name, peers = name or _get_default_node_name(), dict(entries)
+        name = name or _get_default_node_name()
+        peers = dict(entries)
         return name, peers.pop(name, None), peers
     try:
         own = find_own_address(entries, raft.listen, raft.advertise, socket.gethostname())
@@ -376,7 +379,8 @@ def _identify_node(raft: model.Raft, name: str | None) -> tuple[str, str | None,
 def _find_explicit_blocks(document: ParsedDocument) -> frozenset[str]:
     """Return the shared blocks that the file replaces as a whole."""
     assert isinstance(document.value, dict)
-    backup, alerts = document.value.get("backup"), document.value.get("alerts")
+    backup = document.value.get("backup")
+    alerts = document.value.get("alerts")
     is_set = {
         "backup": isinstance(backup, dict) and ("enabled" in backup or "storage" in backup),
         "alerts": alerts is not None,

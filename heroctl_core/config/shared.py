@@ -43,7 +43,8 @@ class SharedConfig:
 
     def to_json(self) -> SharedBlocksJson:
         """Return the settings that differ from their defaults, with secrets hidden."""
-        blocks, members = serialize_blocks(self, with_secrets=False), dict(self.members)
+        blocks = serialize_blocks(self, with_secrets=False)
+        members = dict(self.members)
         return {"backup": blocks["backup"], "alerts": blocks["alerts"], "members": members}
 
 
@@ -153,7 +154,8 @@ def _merge_block(shared: Any, local: Any, path: str, named_keys: Container[str])
     block: type = type(local)
     changes = {}
     for name, key in list_keys(block).items():
-        own, inherited = getattr(local, key.attribute), getattr(shared, key.attribute)
+        own = getattr(local, key.attribute)
+        inherited = getattr(shared, key.attribute)
         if key.is_block and type(own) is type(inherited) is key.type:
             changes[key.attribute] = _merge_block(inherited, own, f"{path}.{name}", named_keys)
         elif own != key.make_default() or f"{path}.{name}" in named_keys:
@@ -163,16 +165,20 @@ def _merge_block(shared: Any, local: Any, path: str, named_keys: Container[str])
 
 def describe_overrides(local: Config, shared: SharedConfig) -> list[str]:
     """Return a message for each block in which a node's own settings displace shared ones."""
-    effective, replaced = apply_shared_config(local, shared), find_overriding_blocks(local)
-    backup, defaults = _replace_keys(effective.backup, shared.backup), Backup()
-    changed, dropped = [], []
+    effective = apply_shared_config(local, shared)
+    replaced = find_overriding_blocks(local)
+    backup = _replace_keys(effective.backup, shared.backup)
+    defaults = Backup()
+    changed = []
+    dropped = []
     for name, key in list_keys(Backup).items():
         value = getattr(shared.backup, key.attribute)
         if value != getattr(backup, key.attribute):
             changed.append(f"backup.{name}")
             if value != getattr(defaults, key.attribute):
                 dropped.append(f"backup.{name}")
-    file, messages = f"server.yaml of {local.node.name}", []
+    file = f"server.yaml of {local.node.name}"
+    messages = []
     if "backup" in replaced and dropped:
         messages.append(
             f"the backup block in {file} names enabled or storage, so it replaces the shared block "

@@ -33,7 +33,8 @@ class ConfigValidator:
 
     def read_keys(self, block: type, tree: Mapping[str, Any], path: KeyPath) -> dict[str, Any]:
         """Return the constructor arguments of `block` for the mapping at `path`."""
-        keys, arguments = list_keys(block), {}
+        keys = list_keys(block)
+        arguments = {}
         for name, key in keys.items():
             if name in tree:
                 arguments[key.attribute] = self._read_value(key, tree[name], (*path, name))

@@ -100,7 +100,8 @@ def _merge_reloadable_keys(
     merged = {}
     for key in list_keys(block).values():
         reloads = is_reloadable if key.option.reloads is None else key.option.reloads
-        old, new = getattr(running_block, key.attribute), getattr(file_block, key.attribute)
+        old = getattr(running_block, key.attribute)
+        new = getattr(file_block, key.attribute)
         if key.is_block and type(old) is type(new) is key.type:
             merged[key.attribute] = key.type(
                 **_merge_reloadable_keys(old, new, is_reloadable=reloads)

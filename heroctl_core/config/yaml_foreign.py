@@ -59,7 +59,8 @@ class _ValueBuilder:
     """Convert YAML events to plain values, within a budget that aliases cannot exceed."""
 
     def __init__(self, events: Iterator[Any], budget: int) -> None:
-        self._events, self._budget = events, budget
+        self._events = events
+        self._budget = budget
         self._deepest = 0
         self._anchors: dict[str, _Anchored] = {}
 
@@ -75,7 +76,9 @@ class _ValueBuilder:
             return self._build_new(event, depth)
         # An alias inside its own anchor would nest endlessly.
         self._anchors[event.anchor] = _Anchored(None, 0, limits.NESTING + 1)
-        budget, deepest, self._deepest = self._budget, self._deepest, depth
+        budget = self._budget
+        deepest = self._deepest
+        self._deepest = depth
         value = self._build_new(event, depth)
         self._anchors[event.anchor] = _Anchored(value, budget - self._budget, self._deepest - depth)
         self._deepest = max(self._deepest, deepest)
@@ -110,7 +113,8 @@ class _ValueBuilder:
         merged: dict[str, Any] = {}
         own: dict[str, Any] = {}
         while not isinstance(event := next(self._events), yaml.MappingEndEvent):
-            key, value = self.build(event, depth), self.build(next(self._events), depth)
+            key = self.build(event, depth)
+            value = self.build(next(self._events), depth)
             if _get_plain_text(event) == "<<":
                 for source in value if isinstance(value, list) else [value]:
                     if not isinstance(source, dict):

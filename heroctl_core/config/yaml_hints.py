@@ -48,7 +48,8 @@ def explain_syntax_error(
         )
     if "flow " in parser_message:
         return _explain_bracket_error(first_line, line, at, begin)
-    before, current_char = line[: at[1] - 1], line[at[1] - 1 :][:1]
+    before = line[: at[1] - 1]
+    current_char = line[at[1] - 1 :][:1]
     for phrase, message, is_begin in _RULES:
         if phrase in parser_message:
             position = begin if is_begin else at

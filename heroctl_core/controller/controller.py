@@ -30,8 +30,10 @@ class Controller(BlockingHandle):
         spec: ControllerSpec,
         elect: Callable[[str, Callable[[Lock], object]], Election] | None,
     ) -> None:
-        self._backend, self._spec = backend, spec
-        self._mutex, self._fork_count = threading.Lock(), detect_fork()
+        self._backend = backend
+        self._spec = spec
+        self._mutex = threading.Lock()
+        self._fork_count = detect_fork()
         self._is_closed = False
         self._loop: ReconcileLoop | None = None
         self._election = None if elect is None else elect(LOCK_PREFIX + spec.name, self._lead)
@@ -61,7 +63,8 @@ class Controller(BlockingHandle):
         if detect_fork() != self._fork_count:  # The loop runs in the parent.
             return
         with self._mutex:
-            self._is_closed, loop = True, self._loop
+            self._is_closed = True
+            loop = self._loop
         if loop is not None and loop.is_worker_thread() and self._election is not None:
             # The election keeps its lock until this call of `reconcile` has returned.
             loop.queue.close()

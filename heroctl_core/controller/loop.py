@@ -62,11 +62,14 @@ class ReconcileLoop:
     """One run of a controller: its whole life, or one term as the elected leader."""
 
     def __init__(self, backend: ControllerBackend, spec: ControllerSpec, lock: Lock | None) -> None:
-        self._backend, self._spec, self._lock = backend, spec, lock
+        self._backend = backend
+        self._spec = spec
+        self._lock = lock
         self.queue = WorkQueue()
         self._failures: dict[str, int] = {}
         self._watches: dict[str, ChangeStream] = {}
-        self._stopped, self._resync_requested = threading.Event(), threading.Event()
+        self._stopped = threading.Event()
+        self._resync_requested = threading.Event()
         self._workers = [self._build_thread(self._work) for _ in range(spec.workers)]
 
     def start(self) -> None:

@@ -53,7 +53,8 @@ def create_ca(directory: Path, cluster: str, *, now: datetime | None = None) -> 
     """
     _check_subject_name_is_valid(cluster)
     key = ec.generate_private_key(ec.SECP256R1())
-    name, validity = f"HeroCtl {cluster[:40]}", _compute_validity(CA_DAYS, now)
+    name = f"HeroCtl {cluster[:40]}"
+    validity = _compute_validity(CA_DAYS, now)
     serial = x509.random_serial_number()
     builder = build_ca_certificate(name, key.public_key(), cluster, serial, validity)
     certificate = builder.sign(key, hashes.SHA256())
@@ -87,7 +88,8 @@ def issue_certificate(
     if ca_key.public_key() != ca.public_key():
         raise ConfigError(f"{ca_dir / CA_KEY} is not the key of {ca_dir / CA_CERTIFICATE}")
     key = ec.generate_private_key(ec.SECP256R1())
-    cluster, validity = cluster or _read_cluster_name(ca, ca_dir), _compute_validity(NODE_DAYS, now)
+    cluster = cluster or _read_cluster_name(ca, ca_dir)
+    validity = _compute_validity(NODE_DAYS, now)
     ca_end = ca.not_valid_after_utc
     hint = plan_ca_replacement(cluster, node, addresses, ca_end.timestamp()).hint
     if ca_end <= now:

@@ -50,7 +50,8 @@ class Recipient:
             data = from_base64(text)
         except ValueError:
             data = b""
-        body, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
+        body = data[:-_CHECKSUM_BYTES]
+        checksum = data[-_CHECKSUM_BYTES:]
         if len(body) != PUBLIC_BYTES + _ID_BYTES or checksum != _compute_checksum(body):
             # The text is not quoted, because the usual mistake is to paste the private key.
             raise ValueError("not a valid recipient; allowed: the output of heroctl key recipient")
@@ -82,7 +83,8 @@ def derive_public_key(private: bytes) -> bytes:
 
 def unwrap(private: bytes, wrapped: bytes) -> bytes:
     """Decrypt the output of `Recipient.wrap`, or raise ValueError or InvalidUnwrap."""
-    share, public = wrapped[:PUBLIC_BYTES], derive_public_key(private)
+    share = wrapped[:PUBLIC_BYTES]
+    public = derive_public_key(private)
     shared = X25519PrivateKey.from_private_bytes(private).exchange(
         X25519PublicKey.from_public_bytes(share)
     )

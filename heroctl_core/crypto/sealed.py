@@ -155,7 +155,8 @@ class Keyring:
 
 def encrypt_with_key(plaintext: bytes, key: BackupKey, label: str, context: bytes) -> bytes:
     """Encrypt with the subkey `label` of `key`, bound to `context`, in the format of `wrap`."""
-    header, nonce = _FORMAT + bytes.fromhex(key.key_id), secrets.token_bytes(_NONCE_BYTES)
+    header = _FORMAT + bytes.fromhex(key.key_id)
+    nonce = secrets.token_bytes(_NONCE_BYTES)
     return header + nonce + AESGCM(key.derive(label)).encrypt(nonce, plaintext, header + context)
 
 

@@ -160,9 +160,12 @@ class Acquisition:
         keep_waiting: Callable[[], bool] = lambda: True,
     ) -> None:
         """Prepare the attempts. `owner` is the calling thread or task."""
-        self._session, self._request, self._owner = session, request, owner
+        self._session = session
+        self._request = request
+        self._owner = owner
         self._keep_waiting = keep_waiting
-        now_s, names = seconds_since_boot(), request.lock_names
+        now_s = seconds_since_boot()
+        names = request.lock_names
         self._until_s = math.inf if request.wait_s is None else now_s + request.wait_s
         random.shuffle(names)  # Callers that arrive together should try different slots.
         self._waiters = [LocalWaiter(session.new_waiter_id(), n, now_s, notify) for n in names]

@@ -41,12 +41,16 @@ class Election(BlockingHandle):
         note: str = "",
         get_lock: Callable[[str], HeldLock] | None = None,
     ) -> None:
-        self._request, self._get_lock = LockRequest(name, ttl_s, note=note), get_lock
+        self._request = LockRequest(name, ttl_s, note=note)
+        self._get_lock = get_lock
         check_lock_name("lock", name)
         if session.is_closed:
             raise UsageError("this control plane is closed")
-        self._session, self._name, self._work = session, name, work
-        self._closed, self._fork_count = threading.Event(), detect_fork()
+        self._session = session
+        self._name = name
+        self._work = work
+        self._closed = threading.Event()
+        self._fork_count = detect_fork()
         self._lock: Lock | None = None
         self._takeover_s = math.inf  # After closing: when another process may take over.
         self._thread = create_library_thread(self._run_candidacy, name=f"heroctl-elect-{name}")

@@ -55,8 +55,10 @@ class Membership(BlockingHandle):
     def __init__(self, session: LockSession, request: LockRequest) -> None:
         self.id = request.name.rpartition("/")[2]
         self._timeout_s = min(request.timeout_s, threading.TIMEOUT_MAX)
-        self._session, self._has_left = session, threading.Event()
-        self._lock, self._fork_count = session.acquire_request(request), detect_fork()
+        self._session = session
+        self._has_left = threading.Event()
+        self._lock = session.acquire_request(request)
+        self._fork_count = detect_fork()
         self._thread = create_library_thread(
             self._rejoin_group_until_left,
             args=(replace(request, wait_s=None, timeout_s=math.inf),),
@@ -114,7 +116,9 @@ class Groups(Service):
         _timeout_s: float = math.inf,
     ) -> None:
         self._timeout_s = _timeout_s
-        self._get_session, self._list_locks, self._watch = get_session, list_locks, watch
+        self._get_session = get_session
+        self._list_locks = list_locks
+        self._watch = watch
 
     def join(
         self, group: str, data: Mapping[str, Any] | None = None, *, ttl_s: float = 15.0

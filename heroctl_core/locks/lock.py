@@ -163,7 +163,8 @@ class Lock(BlockingLockHandle):
                     hint="call cp.lock() again for each `with` block",
                 )
             if self.is_held:
-                self.owner, self._depth = owner, self._depth + 1
+                self.owner = owner
+                self._depth = self._depth + 1
                 return
         self.check()
 
@@ -202,7 +203,8 @@ class Lock(BlockingLockHandle):
 
         `lost` is replaced, because a thread that does not exist in the child may hold its mutex.
         """
-        self._loss_reason, self._is_released = "it belongs to the parent process", True
+        self._loss_reason = "it belongs to the parent process"
+        self._is_released = True
         self.lost = threading.Event()
         self._entry_mutex = threading.Lock()
         self.lost.set()
@@ -218,7 +220,9 @@ class _NestedLock(Lock):
     def __init__(self, outer: Lock, *, strict: bool) -> None:
         super().__init__(outer.name, outer.lease, outer.ttl_s, 0.0, lambda _: None, strict=strict)
         self._outer = outer
-        self.fence, self.lost, self.loss_listeners = outer.fence, outer.lost, outer.loss_listeners
+        self.fence = outer.fence
+        self.lost = outer.lost
+        self.loss_listeners = outer.loss_listeners
 
     @property
     def is_held(self) -> bool:

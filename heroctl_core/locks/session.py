@@ -85,7 +85,8 @@ class LockSession:
 
     def __init__(self, service: LockService, holder: str) -> None:
         """Create a session. `holder` is a human-readable description of this process."""
-        self._service, self.holder = service, holder
+        self._service = service
+        self.holder = holder
         self._held: dict[bytes, Lock] = {}
         self._numbers = itertools.count()
         self._next_wakeup_s = -math.inf  # When the thread next wakes up by itself.
@@ -138,7 +139,8 @@ class LockSession:
             callback()
         self.is_closed = True
         with self._lock:
-            held, self._held = list(self._held.values()), {}
+            held = list(self._held.values())
+            self._held = {}
         for lock in held:
             lock.lose("this process has closed its control plane")
         self.wake()
@@ -150,7 +152,8 @@ class LockSession:
 
     def reset_after_fork(self) -> None:
         """Start without locks and waiters, which in the child of a fork belong to the parent."""
-        held, self._held = self._held, {}
+        held = self._held
+        self._held = {}
         for lock in held.values():
             lock.reset_after_fork()
         self._id = os.urandom(SESSION_BYTES)
@@ -184,12 +187,16 @@ class LockSession:
         An attempt with an unknown outcome is retried with the same lease and request id. The TTL
         counts from the first request, so a lock that is granted too late is released again.
         """
-        name, ttl_s, prefix = waiter.lock, request.ttl_s, compute_lease_prefix(waiter.waiter)
+        name = waiter.lock
+        ttl_s = request.ttl_s
+        prefix = compute_lease_prefix(waiter.waiter)
         lease = prefix + os.urandom(LEASE_BYTES - len(prefix))
-        request_id, sent_s = self._service.new_request_id(), seconds_since_boot()
+        request_id = self._service.new_request_id()
+        sent_s = seconds_since_boot()
         release = partial(self._release, min(request.timeout_s, _RELEASE_TIMEOUT_S))
         lock = Lock(name, lease, ttl_s, sent_s, release, owner=owner, strict=request.strict)
-        may_be_held, left_s = False, request.timeout_s
+        may_be_held = False
+        left_s = request.timeout_s
         while True:
             try:
                 service = self._service.limit_time(left_s)
@@ -222,7 +229,8 @@ class LockSession:
         """
         with self._lock:
             if self._all_have_turns:
-                self._all_have_turns, self._listen_s = False, -math.inf
+                self._all_have_turns = False
+                self._listen_s = -math.inf
             self._queue |= {waiter.waiter: waiter for waiter in waiters}
             self._schedule_wakeup(-math.inf)
 
@@ -281,12 +289,14 @@ class LockSession:
         changes = self._service.count_changes()
         while not self.is_closed:
             with self._lock:
-                now_s, queued = seconds_since_boot(), list(self._queue.values())
+                now_s = seconds_since_boot()
+                queued = list(self._queue.values())
                 held = [lock for lock in self._held.values() if lock.is_held]
                 listen_s = self._listen_s if queued else math.inf
                 is_polling = now_s < listen_s < math.inf
                 if is_polling and (seen := self._service.count_changes()) != changes:
-                    changes, self._reported_s = seen, -math.inf
+                    changes = seen
+                    self._reported_s = -math.inf
                 due_s = min([lock.renew_s for lock in held], default=math.inf)
                 unparked = [waiter for waiter in queued if waiter.waiter not in self._parked]
                 if self._may_park and listen_s <= now_s:
@@ -294,7 +304,8 @@ class LockSession:
                 if unparked:
                     due_s = min(due_s, self._reported_s + WAITER_REPORT_INTERVAL_S)
                 if due_s <= now_s:
-                    due_s, self._reported_s = now_s, now_s
+                    due_s = now_s
+                    self._reported_s = now_s
                 # Also wake up when a lock expires, because a caller may be waiting on `lost`.
                 expiry_s = min([lock.until_s for lock in held], default=math.inf)
                 poll_s = now_s + self._service.poll_interval_s if is_polling else math.inf
@@ -327,7 +338,8 @@ class LockSession:
         response.add_done_callback(self._handle_lock_turn_response)
 
     def _handle_lock_turn_response(self, response: Future[LockTurn]) -> None:
-        delay_s, self._may_park = 0.0, False
+        delay_s = 0.0
+        self._may_park = False
         if (error := response.exception()) is not None:
             log.info("lock waiters poll until the leader can notify them: %s", error)
             delay_s = WAITER_REPORT_INTERVAL_S
@@ -336,7 +348,8 @@ class LockSession:
             with self._lock:
                 if all_have_turns := bool(may_try) and may_try.issuperset(self._queue):
                     self._all_have_turns = True
-                    self._reported_s, self._parked = seconds_since_boot(), frozenset()
+                    self._reported_s = seconds_since_boot()
+                    self._parked = frozenset()
             self._notify_waiters(may_try)
             if all_have_turns:
                 return
@@ -349,7 +362,8 @@ class LockSession:
                     "and may be served out of order"
                 )
         with self._lock:
-            self._listen_s, self._parked = seconds_since_boot() + delay_s, frozenset()
+            self._listen_s = seconds_since_boot() + delay_s
+            self._parked = frozenset()
         self._wake.set()
 
     def _notify_waiters(self, waiter_ids: Collection[bytes]) -> None:

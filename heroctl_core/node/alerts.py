@@ -56,7 +56,9 @@ def _build_observer(node: NodeParts, config: Callable[[], Config], started_s: fl
     from ..alerts.capacity import CapacityReader
     from ..alerts.observer import Observer
 
-    data_dir, credentials, clock = node.data_dir, node.credentials, node.clock
+    data_dir = node.data_dir
+    credentials = node.credentials
+    clock = node.clock
 
     def get_created_ms() -> int | None:
         return None if data_dir.header is None else data_dir.header.created_ms
@@ -107,7 +109,8 @@ def open_channel(entry: AlertChannel) -> NotificationChannel:
     from ..alerts.channels import Apprise, Chat, Mail, Webhook  # Import only when needed.
 
     if entry.type == "smtp":
-        server, sender = entry.server or "", entry.sender or ""
+        server = entry.server or ""
+        sender = entry.sender or ""
         path = entry.password_file
         password = str if path is None else lambda: _read_channel_secret(path, allow_any_text=True)
         return Mail(entry.name, server, sender, entry.to, entry.user, password)

@@ -73,12 +73,10 @@ def open_scheduler(
     advance: Advance,
 ) -> Scheduler:
     """Build the backup scheduler that `config` describes, without starting it."""
-    block, node, closing, tally = (
-        config.backup,
-        config.node.name,
-        threading.Event(),
-        BackupCounters(),
-    )
+    block = config.backup
+    node = config.node.name
+    closing = threading.Event()
+    tally = BackupCounters()
     with wrap_os_errors(data_dir.backups):
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
     local = open_local_storage(config, data_dir)

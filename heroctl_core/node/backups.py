@@ -175,7 +175,8 @@ class NodeBackups:
             record_judgement,
         )
 
-        backups, replicator = self._backups, self._replicator
+        backups = self._backups
+        replicator = self._replicator
         names = [storage.name for storage in self._config.backup.storage]
         return DamageRecorder(
             lambda: read_expectations(backups, replicator.status(), names, self._get_lags()),
@@ -366,7 +367,9 @@ class NodeBackups:
         from ..backup.health.lag import LagSummary
         from ..backup.health.safety import BackupEvidence, derive_safety
 
-        raft, storages, uploads = self._replicator.status(), self._config.backup.storage, None
+        raft = self._replicator.status()
+        storages = self._config.backup.storage
+        uploads = None
         if (continuous := self._continuous) is not None:
             uploads = LagSummary(
                 continuous.lags,
@@ -398,7 +401,8 @@ class NodeBackups:
 
     def _create_backup_config_comparison(self) -> BackupConfigCheck:
         block = self._config.backup
-        name, is_default = self._config.node.name, block == Backup()
+        name = self._config.node.name
+        is_default = block == Backup()
         if self._config.cluster.shared:  # Each node says where it keeps its copy of the key.
             block = replace(block, encryption_key_file=())
         return BackupConfigCheck(

@@ -119,7 +119,8 @@ class Confirmer:
         return [f"another recovery may have replaced this one: {text}" for text in problems]
 
     def _may_be_overridden(self) -> bool:
-        header, backup = self._data_dir.header, self._get_config().backup
+        header = self._data_dir.header
+        backup = self._get_config().backup
         if header is None or len(header.lineage) == 1 or self._runtime.machine.is_rehearsal:
             return False
         return backup.enabled and bool(backup.storage) and self._runtime.generations.confirmed
@@ -128,7 +129,8 @@ class Confirmer:
         """Return whether this is the restored node, and it keeps no snapshot of its generation."""
         from ..backup.naming.names import parse_archive_name
 
-        header, receipt = self._data_dir.header, read_receipt(self._data_dir.path)
+        header = self._data_dir.header
+        receipt = read_receipt(self._data_dir.path)
         if header is None or receipt.get("restore_id") != header.restore_id:
             return False
         names = (parse_archive_name(path.name) for path in self._data_dir.backups.glob("*"))
@@ -153,7 +155,9 @@ class Confirmer:
         return is_current and bool(receipt.get("others_destroyed"))
 
     def _run(self) -> None:
-        wait_s, retry_s, note = 0.0, _RETRY_S[0], _CHECKING
+        wait_s = 0.0
+        retry_s = _RETRY_S[0]
+        note = _CHECKING
         while not self._closing.wait(wait_s):
             try:
                 if not self._confirm_if_ready(note):
@@ -198,7 +202,8 @@ class Confirmer:
         # This import loads the archive and storage code.
         from ..recovery.applying import confirmation
 
-        header, backup = self._data_dir.header, self._get_config().backup
+        header = self._data_dir.header
+        backup = self._get_config().backup
         assert header is not None, "a node without a generation counts as confirmed"
         own = confirmation.read_restored_timeline(header, self._data_dir.generation_directory)
         own = replace(own, is_from_arguments=self._get_config()._is_from_arguments)
@@ -218,7 +223,8 @@ class Confirmer:
             raise Interrupted("this node is closing")
 
     def _claim_and_confirm(self, *, is_attended: bool) -> list[str]:
-        header, backup = self._data_dir.header, self._get_config().backup
+        header = self._data_dir.header
+        backup = self._get_config().backup
         assert header is not None
         attempt = self._open_attempt(is_attended=is_attended)
         try:

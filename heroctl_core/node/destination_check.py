@@ -42,7 +42,8 @@ def check_new_destinations(
             except StorageDenied:  # The checks below explain wrong credentials better.
                 unlisted.append(storage)
     config = replace(config, backup=replace(config.backup, storage=tuple(storages)))
-    names, warnings = {storage.name for storage in storages}, []
+    names = {storage.name for storage in storages}
+    warnings = []
     for finding in diagnose_backup_destinations(config, key_ids, SystemClock(), cluster_id):
         message = f"{finding.subject}: {finding.text}"
         if finding.subject in names and finding.level is Level.FAIL:

@@ -43,7 +43,8 @@ def open_retention(
     has_moved: Callable[[], bool] = lambda: False,
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
-    policy, node = RetentionPolicy.from_config(config.backup), config.node.name
+    policy = RetentionPolicy.from_config(config.backup)
+    node = config.node.name
     changes = {entry.name: open_segment_storage(entry) for entry in config.backup.storage}.get(
         storage.name
     )

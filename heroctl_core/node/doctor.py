@@ -84,7 +84,9 @@ def examine_backup_setup(
         cluster_id: The id of the node's cluster.
         channels: The names of the node's alert channels, including its program's functions.
     """
-    clock, backup, node = clock or SystemClock(), config.backup, config.node
+    clock = clock or SystemClock()
+    backup = config.backup
+    node = config.node
     key_ids, findings = _load_key_ids(backup)
     recipient_ids = [Recipient.parse(text).key_id for text in backup.encryption_recipients]
     if used is not None and key_ids and key_ids[0] not in used:
@@ -135,7 +137,8 @@ def _check_alert_channels_work(
 
 def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
     """Return the ids of the usable key files, and a finding for each unusable one."""
-    key_ids, findings = [], []
+    key_ids = []
+    findings = []
     for path in backup.encryption_key_file:
         try:
             key_ids += list_key_ids([load_key_file(path)])
@@ -171,7 +174,8 @@ def diagnose_backup_destinations(
                 )
         return findings
 
-    local_dir, destinations = config.node.data_dir / "backups", list(config.backup.storage)
+    local_dir = config.node.data_dir / "backups"
+    destinations = list(config.backup.storage)
     if local_dir.is_dir():
         destinations.insert(0, Storage("local", LOCAL_PREFIX + config.node.name, path=local_dir))
     calls = {each.name: partial(diagnose_destination, each) for each in destinations}
@@ -216,7 +220,8 @@ class _NodeFacts:
 def _observe_node(node: DoctorNode) -> _NodeFacts:
     """Gather the facts for an examination, or raise if the node must not store probe objects."""
     refuse_in_rehearsal(node._runtime)
-    raft, deliveries = node._runtime.status(), node.alerts.deliveries
+    raft = node._runtime.status()
+    deliveries = node.alerts.deliveries
     node._file_reporter.examine()
     return _NodeFacts(
         config=node.config,
@@ -268,7 +273,9 @@ class Doctor(Service):
             check_may_write()
             return _NodeFacts(get_config(), next_ms(), failing(), cluster_id(), members())
 
-        self._backups, self._list_key_ids, self._observe = backups, lambda: key_ids, observe
+        self._backups = backups
+        self._list_key_ids = lambda: key_ids
+        self._observe = observe
         self._newest_ids = []
 
     def examine(self, *, actor: Actor) -> list[Finding]:

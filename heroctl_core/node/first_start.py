@@ -79,7 +79,8 @@ def refuse_while_members_dial(config: Config, key: BackupKey, *, is_setup: bool 
     from ..raft.network.callers import listen_for_caller  # Only a first start needs these.
     from ..raft.network.probe import ProbeIdentity
 
-    name, address = config.cluster.name, config.raft.listen
+    name = config.cluster.name
+    address = config.raft.listen
     if address.endswith(":0"):  # No member can know a port that is chosen now.
         return
     try:

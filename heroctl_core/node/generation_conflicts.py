@@ -35,7 +35,8 @@ class GenerationConflicts:
         """
         from ..raft.generations import operator_decisions
 
-        runtime, clock = self._runtime, self._clock
+        runtime = self._runtime
+        clock = self._clock
         self._probe_conflicting_nodes()
         self._on_engine(
             lambda: operator_decisions.resume_generation(
@@ -79,7 +80,8 @@ class GenerationConflicts:
         generations = self._runtime.generations
 
         def contest_on_engine() -> bool:
-            header, node = generations.directory.header, generations.host.node
+            header = generations.directory.header
+            node = generations.host.node
             is_replaced = header is None or header.restore_id != restore_id
             is_exempt = generations.confirmed and not even_if_confirmed
             if is_replaced or node is None or is_exempt or generations.contested:
@@ -91,7 +93,8 @@ class GenerationConflicts:
 
     def wait_until_resumed(self) -> None:
         """Wait until the node has probed its peers again. Raise RecoveryError on a conflict."""
-        runtime, deadline_s = self._runtime, time.monotonic() + _DECISION_TIMEOUT_S
+        runtime = self._runtime
+        deadline_s = time.monotonic() + _DECISION_TIMEOUT_S
         while not self._on_engine(lambda: runtime.generations.is_startup_check_complete):
             if time.monotonic() > deadline_s:
                 raise RecoveryError(
@@ -112,7 +115,8 @@ class GenerationConflicts:
         """
         from ..raft.generations import operator_decisions
 
-        generations, clock = self._runtime.generations, self._clock
+        generations = self._runtime.generations
+        clock = self._clock
         if not self._on_engine(
             lambda: operator_decisions.requery_conflicting_nodes(generations, clock.monotonic_s())
         ):
@@ -136,7 +140,8 @@ class GenerationConflicts:
                 f"{confirm_cluster!r} was confirmed, but this is cluster {self._cluster}",
                 hint="check that you are on the right machine",
             )
-        runtime, now_s = self._runtime, self._clock.monotonic_s()
+        runtime = self._runtime
+        now_s = self._clock.monotonic_s()
         return self._on_engine(
             lambda: operator_decisions.yield_to_generation(runtime.generations, now_s, name)
         )

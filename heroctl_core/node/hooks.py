@@ -42,7 +42,8 @@ class ExtensionHooks:
         """Find out which hooks are due. Call this before the runtime starts to change the log."""
         self._runtime = runtime
         self._extensions = extensions
-        self._calls, self._backups = catalogue.calls, catalogue.backups
+        self._calls = catalogue.calls
+        self._backups = catalogue.backups
         is_restore_new = _is_first_start_after_restore(runtime)
         record_baseline(data_dir, 0 if is_restore_new else read_restored_revision(self._backups))
         self._restore_hooks = RestoreHooks(data_dir, "node", extensions)
@@ -77,7 +78,8 @@ class ExtensionHooks:
         Offline commands read a stopped node's data directory without its extensions, so they could
         not replay extension calls that remain in the log.
         """
-        runtime, deadline_s = self._runtime, time.monotonic() + _DUMP_TIMEOUT_S
+        runtime = self._runtime
+        deadline_s = time.monotonic() + _DUMP_TIMEOUT_S
 
         def ensure_raft_snapshot_covers(index: int) -> bool:
             node = runtime.node
@@ -106,7 +108,8 @@ class ExtensionHooks:
         # In these modes the node has replayed its log, and a hook can write to migrate rows.
         if mode in (Mode.NORMAL, Mode.DEGRADED) and time.monotonic() >= self._restore_hooks_from_s:
             # A wipe also replaces the state, but changes only the epoch.
-            previous_epoch, self._epoch = self._epoch, self._runtime.machine.epoch
+            previous_epoch = self._epoch
+            self._epoch = self._runtime.machine.epoch
             revision = read_restored_revision(self._backups)
             self._restore_hooks.call_due(revision, force=self._epoch != previous_epoch)
         if mode is not self._mode:
@@ -125,7 +128,8 @@ def _is_first_start_after_restore(runtime: Runtime) -> bool:
 
     Every start appends a log entry, so the log of a restored node that never ran has not grown.
     """
-    header, node = runtime.header, runtime.node
+    header = runtime.header
+    node = runtime.node
     if header is None or node is None or header.origin != "restore":
         return False
     return node.log.last_index == RESTORED_INDEX

@@ -266,14 +266,16 @@ class KeyChange:
         """Update a record left behind by a restore or a manual key change, if this node leads."""
         if not self._leads:
             return
-        stored, held = KEY_STATE.read(self._backups), list_key_ids(self._keys.backup)
+        stored = KEY_STATE.read(self._backups)
+        held = list_key_ids(self._keys.backup)
         if stored is None and not (self._has_changed_key or (held[1:] and self._makes_backups)):
             return
         if stored is None or self._build_record(stored) != stored:
             KEY_STATE.change(self._backups, self._build_record)
 
     def _build_record(self, stored: KeyState | None) -> KeyState:
-        state, key_id = self._merge(stored), self._keys.find_backup_key_id()
+        state = self._merge(stored)
+        key_id = self._keys.find_backup_key_id()
         if key_id is None or key_id in (state.backup, *state.retired) or not self._makes_backups:
             return state
         # A key that was never used may be listed last only because it is the next one.
@@ -285,7 +287,8 @@ class KeyChange:
 
     def _reseal(self) -> None:
         """Replace what the retired key could open and request a snapshot, if this node leads."""
-        state, machine = self._keys.state, self._replicator.machine
+        state = self._keys.state
+        machine = self._replicator.machine
         is_retired = state.presented != self._keys.chain[-1] and not state.also_accepted
         if not (is_retired and self._leads) or machine.is_paused:
             return

@@ -114,7 +114,8 @@ class KeyFileMonitor:
     def _check_original(self, path: Path) -> str | None:
         rescue = f"until the service stops, its key is still in {resolve_credential_path(path)}"
         try:
-            before, now = self._originals[path], path.stat()
+            before = self._originals[path]
+            now = path.stat()
         except FileNotFoundError:
             return f"{path} was deleted; {rescue}"
         except OSError:

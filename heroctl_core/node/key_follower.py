@@ -66,7 +66,8 @@ class KeyFollower:
         has_caught_up = math.isfinite(self._host.status().last_contact_s)
         if has_caught_up:
             self._keys.state = self._keys.get_latest_state()
-        state, cached = self._keys.state, self._cached
+        state = self._keys.state
+        cached = self._cached
         # A key file without the cached key may be a mistake, until the node has served with it.
         is_trusted = has_caught_up or cached is None or cached.presented in self._keys.chain
         if state != cached and is_trusted and self._data_dir.header is not None:
@@ -93,7 +94,8 @@ class KeyFollower:
             source = self._get_tls_source(config)
             if self.credentials is not None and source is not None:
                 self.credentials.switch_files(source)
-                self._config, self._tls_source = config, source
+                self._config = config
+                self._tls_source = source
 
     def _get_previous_key_id(self) -> str | None:
         """Return the key to which a node may step back that has never met its cluster."""
@@ -102,7 +104,8 @@ class KeyFollower:
         return next(iter(self._keys.chain[1:]), None) if is_new and is_newest else None
 
     def _list_other_accepted_keys(self) -> list[BackupKey]:
-        keys, state = self._keys, self._keys.state
+        keys = self._keys
+        state = self._keys.state
         accepted = {*state.list_newer(keys.chain), state.also_accepted}
         return [keys.get(key_id) for key_id in keys.chain if key_id in accepted]
 
@@ -120,7 +123,8 @@ class KeyFollower:
             if self.credentials is not None and source is not None and source != self._tls_source:
                 self.credentials.switch_files_eventually(source)
                 self._tls_source = source
-        keys, newer = self._keys, state.list_newer(self._keys.chain)
+        keys = self._keys
+        newer = state.list_newer(self._keys.chain)
         alternatives = filter(None, (*newer, self._get_previous_key_id()))
         trust = PeerCredentials(
             derive_proof_key(keys.wrapping),

@@ -23,7 +23,8 @@ def list_key_warnings(keys: NodeKeys, peers: Sequence[PeerKeys]) -> list[str]:
     """Return the warnings for the status of a node, each with the command that ends it."""
     if newer := describe_newer_key(keys, peers):
         return [f"{newer}: heroctl key install KIT"]
-    state, newest = keys.state, keys.chain[0]
+    state = keys.state
+    newest = keys.chain[0]
     for peer in peers:
         if peer.newest_id == newest and peer.count > len(keys.all_keys):
             problem = f"this node lacks earlier keys that member {peer.name} has, for older backups"

@@ -54,7 +54,8 @@ def get_tls_source(config: Config, key: BackupKey | None = None) -> TlsSource | 
 
     `tls.auto` derives them from `key`, by default the cluster key in the configured file.
     """
-    tls, owner = config.tls, Certificate(config.cluster.name, config.node.name)
+    tls = config.tls
+    owner = Certificate(config.cluster.name, config.node.name)
     if tls.auto:
         return DerivedTls(key or load_secrets_key(config), owner, _list_hosts(config), tls.ca_file)
     if tls.ca_file is None or tls.cert_file is None or tls.key_file is None:
@@ -133,7 +134,8 @@ class NodeKeys:
 
     def find_backup_key_id(self) -> str | None:
         """Return the key that encrypts backups, or None if this node does not have it."""
-        state, held = self.get_latest_state(), list_key_ids(self.backup)
+        state = self.get_latest_state()
+        held = list_key_ids(self.backup)
         if not held:
             return None
         return state.choose_backup_key(

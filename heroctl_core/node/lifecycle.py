@@ -298,7 +298,8 @@ class Lifecycle(Service):
         from ..recovery.planning.revisions import choose_unused_revision
 
         for _ in range(_ADVANCE_ATTEMPTS):
-            now_ms, target = self._runtime.clock_ms(), self._create_online_target(LEADER)
+            now_ms = self._runtime.clock_ms()
+            target = self._create_online_target(LEADER)
             revision = choose_unused_revision(
                 now_ms, [(self._runtime.machine.revision, now_ms), *stored]
             )

@@ -38,7 +38,8 @@ class NewMemberRecorder:
 
     def record(self) -> None:
         """Record the members that have joined since the last record, if this node leads."""
-        status, backups = self._replicator.status(), self._catalogue.backups
+        status = self._replicator.status()
+        backups = self._catalogue.backups
         if math.isinf(status.last_contact_s):
             return
         ids = [member.member_id for member in status.members]

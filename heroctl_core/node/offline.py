@@ -169,7 +169,8 @@ def save(
         )
     duration_s = time.monotonic() - started_s
     counts = count_saved_objects(view)
-    size_bytes, sha256 = saved.size_bytes, saved.sha256
+    size_bytes = saved.size_bytes
+    sha256 = saved.sha256
     warning = "; ".join(filter(None, (_describe_unapplied_log_entries(stored), left_out))) or None
     return OfflineSnapshot(
         Snapshot(size_bytes, sha256, view.revision, True, counts, duration_s, warning),
@@ -201,7 +202,8 @@ def _check_outside_data_dir(target: Path | str | BinaryIO, data_dir: Path) -> No
     """Raise UsageError if the archive would be written among the node's own files."""
     if not isinstance(target, str | Path):
         return
-    target_dir, resolved_data_dir = Path(target).resolve().parent, data_dir.resolve()
+    target_dir = Path(target).resolve().parent
+    resolved_data_dir = data_dir.resolve()
     if target_dir.is_relative_to(resolved_data_dir) and not target_dir.is_relative_to(
         resolved_data_dir / "backups"
     ):
@@ -222,7 +224,8 @@ def _read_stored_state(data_dir: DataDirectory, *, include_uncommitted: bool) ->
 def _build_manifest_header(
     data_dir: DataDirectory, stored: StoredState, now_ms: int
 ) -> ManifestHeader:
-    header, view = data_dir.header, stored.machine.view()
+    header = data_dir.header
+    view = stored.machine.view()
     assert header is not None
     return ManifestHeader(
         cluster_name=data_dir.identity.cluster_name,
@@ -351,7 +354,8 @@ def open_undo(
         data_dir = _open_if_claimed(local.data_dir, stack)
         if data_dir is None:
             raise UsageError(f"{local.data_dir} holds no state yet", hint="check --data-dir")
-        keys, identity = local.load_all_keys(), data_dir.identity
+        keys = local.load_all_keys()
+        identity = data_dir.identity
         names = identity.node_name, identity.cluster_name
         target = _build_restore_target(local, data_dir, names, keys, stack)
         yield prepare_restore(
@@ -502,7 +506,8 @@ def _open_configured_data_dir(local: LocalSettings) -> Iterator[tuple[DataDirect
 
     Files that root creates are handed to the directory's owner, who will run the node.
     """
-    node_name, cluster_name = local.node_name, local.cluster_name
+    node_name = local.node_name
+    cluster_name = local.cluster_name
     if node_name is None or cluster_name is None:
         raise UsageError(
             "there is no server.yaml to identify this node",

@@ -149,7 +149,8 @@ def resolve_config(
             "listen and backup need key_file",
             hint="create it once with heroctl key generate FILE, and use it on every node",
         )
-    directory, backup_block = parse_path_argument("data_dir", data_dir), _build_backup(keys, backup)
+    directory = parse_path_argument("data_dir", data_dir)
+    backup_block = _build_backup(keys, backup)
     if member != NO_MEMBER:
         built = _build_member_config(directory, member, backup_block)
     else:
@@ -256,7 +257,8 @@ def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup
     """Return the configuration of a member whose certificates are derived from its key."""
     from ..config.peers import derive_node_name, find_own_address, name_peers
 
-    listen, advertise = member.listen, member.advertise
+    listen = member.listen
+    advertise = member.advertise
     if listen is None:
         raise UsageError("peers, name and advertise need listen", hint='pass listen="HOST:PORT"')
     for label, text in (("listen", listen), ("name", member.name), ("advertise", advertise)):

@@ -66,7 +66,9 @@ def probe_peers(
     if not addresses:
         return []
     owner = Certificate(cluster_name, config.node.name if config is not None else "probe")
-    keys, credentials, derived = expand_keys(keys), None, {}
+    keys = expand_keys(keys)
+    credentials = None
+    derived = {}
     if config is not None and config.tls.auto:
         sources = [DerivedTls(key, owner, ca_file=config.tls.ca_file) for key in keys]
         derived = {source.key.key_id: TlsCredentials(source, clock) for source in sources}

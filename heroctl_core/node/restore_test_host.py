@@ -234,7 +234,8 @@ class DrillHost(Service):
         view = self._catalogue.view()
         write_test_job(self._catalogue.jobs)
         times.append(time.monotonic())
-        rows, keyring = examined.rows, unwrap_keyring(view, self._keys)
+        rows = examined.rows
+        keyring = unwrap_keyring(view, self._keys)
         checks: list[Check] = []
         # Check the archive's own ACL, because its tokens were not restored into this cluster.
         for kind in rows:

@@ -51,13 +51,15 @@ class NodeMetricsRecorder:
 
         A failed write leaves a gap of one minute.
         """
-        minute, status = self._replicator.time_ms() // _MINUTE_MS, self._replicator.status()
+        minute = self._replicator.time_ms() // _MINUTE_MS
+        status = self._replicator.status()
         if minute == self._minute or status.leader_id is None:
             return
         if self._replicator.machine.is_paused or not math.isfinite(status.last_contact_s):
             return
         self._minute = minute
-        previous, self._previous_commits = self._previous_commits, status.commits
+        previous = self._previous_commits
+        self._previous_commits = status.commits
         p99_s = (
             None if previous is None else status.commits.since(previous).quantile(_LATENCY_QUANTILE)
         )

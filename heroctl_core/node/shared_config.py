@@ -195,7 +195,8 @@ class SharedConfigReplica:
     def list_warnings(self) -> list[str]:
         """Return the reasons why the shared configuration does not fully apply on this node."""
         local = self._get_local()
-        node, overriding = local.node.name, find_overriding_blocks(local)
+        node = local.node.name
+        overriding = find_overriding_blocks(local)
         if local._is_from_arguments and not local.cluster.shared:
             return [f"{node} does not use the shared configuration: {ARGUMENTS_HINT}"]
         if not local.cluster.shared:
@@ -219,7 +220,8 @@ class SharedConfigReplica:
 
     def apply_to(self, local: Config) -> Config:
         """Return the effective configuration of a node whose own configuration is `local`."""
-        shared, stored = self._shared, self._stored
+        shared = self._shared
+        stored = self._stored
         # The first backup must contain the row, so a pending configuration does not apply yet.
         if shared is None or stored is None or stored.is_pending:
             return local
@@ -280,7 +282,9 @@ class SharedConfigReplica:
         with self._lock:
             if not self._has_caught_up:
                 return
-            row, cluster, stored = self._read_row(), self._cluster, self._stored
+            row = self._read_row()
+            cluster = self._cluster
+            stored = self._stored
             if row is None and stored and stored.is_pending and stored.cluster == cluster:
                 return
             current = None if row is None else StoredRow(row, cluster)
@@ -319,7 +323,8 @@ class SharedConfigReplica:
     def _publish(self) -> None:
         """Write the initial configuration, or as the leader a change of the members."""
         with self._lock:
-            stored, shared = self._stored, self._shared
+            stored = self._stored
+            shared = self._shared
         status = self._replicator.status()
         if stored is None or shared is None or not (self._has_caught_up and status.leader_id):
             return

@@ -227,7 +227,9 @@ def restore(
         without=validate_section_names(without),
         not_ours=validate_not_ours(not_ours),
     )
-    cluster, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
+    cluster = resolved_config.cluster.name
+    keys = local.load_all_keys()
+    clock = SystemClock()
     with (
         _as_archive_path(source, None) as archive,
         open_restore(

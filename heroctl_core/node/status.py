@@ -49,7 +49,8 @@ def gather_status(
     tables[LOCKS] = LOCKS
     tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
     lag = node.backups.lag_summary
-    raft, records = node.runtime.status(), node.catalogue.backups
+    raft = node.runtime.status()
+    records = node.catalogue.backups
     earlier = read_earlier_cluster(records, machine.epoch)
     if earlier or not has_original_history(records, machine.epoch):
         # The node that formed the cluster warns on its own only until the leader has looked.

@@ -98,7 +98,8 @@ class Agent:
             def find_warnings() -> tuple[str, ...]:
                 return find_user_warnings(directory, job_user) if "process" in drivers else ()
 
-            session_id, pool = compute_session_id(directory), PortPool(ports)
+            session_id = compute_session_id(directory)
+            pool = PortPool(ports)
             saved = SavedOutput(directory / "output")
             loops = AgentLoops(
                 client, machine, orders, by_kind, pool, time, session_id, find_warnings, saved.save

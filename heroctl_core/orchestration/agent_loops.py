@@ -57,14 +57,19 @@ class AgentLoops:
         warnings: Callable[[], tuple[str, ...]] = tuple,
         save_output: Callable[[Driver, InstanceConfig], None] = lambda *_: None,
     ) -> None:
-        self._client, self._machine, self._orders = client, machine, orders
-        self._drivers, self._ports, self._clock = drivers, ports, clock
+        self._client = client
+        self._machine = machine
+        self._orders = orders
+        self._drivers = drivers
+        self._ports = ports
+        self._clock = clock
         self._published: set[str] | None = None  # the jobs that have a setting in RUNNING_PREFIX
         self._is_started = threading.Event()
         self._session = Session(session_id, clock.monotonic())
         self._unconfirmed = orders.list_jobs()  # The cluster may have moved these meanwhile.
         self._deferred = set(self._unconfirmed)  # Their orders are read again after a report.
-        self._rival_reported_s, self._find_warnings = -math.inf, warnings
+        self._rival_reported_s = -math.inf
+        self._find_warnings = warnings
         self._save_output = save_output
 
     def start(self, stack: ExitStack) -> None:
@@ -115,7 +120,8 @@ class AgentLoops:
         """Return the allocation in a row that was just read, if it is an order for this machine."""
         if row is None:
             return None
-        upgraded, restored = self._client.upgraded_revision(), self._client.restored_revision()
+        upgraded = self._client.upgraded_revision()
+        restored = self._client.restored_revision()
         try:
             allocation = parse_order(
                 job, row.value, row.revision, upgraded_revision=upgraded, restored_revision=restored
@@ -128,7 +134,8 @@ class AgentLoops:
     def _take_order(self, job: str, _: Context) -> None:
         is_confirmed = self._session.is_confirmed  # It must precede the read of the order.
         row = self._client.settings.get(ALLOCATIONS_PREFIX + job, default=None)
-        allocation, previous = self._read_allocation(job, row), self._orders.get(job)
+        allocation = self._read_allocation(job, row)
+        previous = self._orders.get(job)
         # An order to stop must also work after the node has been deleted.
         node = self._client.nodes.get(self._machine, default=None)
         is_running = allocation is not None and allocation.find_version(self._machine) is not None
@@ -173,7 +180,8 @@ class AgentLoops:
             self._session.record_rejection()
             raise
         is_restored = context.is_restored(node.status_revision or 0)
-        now_s, was_cut_off = self._clock.monotonic(), context.failures > 0
+        now_s = self._clock.monotonic()
+        was_cut_off = context.failures > 0
         if self._session.claim(node, now_s, is_restored=is_restored, was_cut_off=was_cut_off):
             if is_restored or not self._session.is_named_by(node):
                 self._published = None
@@ -211,9 +219,11 @@ class AgentLoops:
 
         Only a restore takes an order away, so all jobs are examined only after one and at startup.
         """
-        settings, published = self._client.settings, set()
+        settings = self._client.settings
+        published = set()
         for job in states if self._published is None else self._published:
-            name, version = f"{RUNNING_PREFIX}{self._machine}/{job}", None
+            name = f"{RUNNING_PREFIX}{self._machine}/{job}"
+            version = None
             row = settings.get(ALLOCATIONS_PREFIX + job, default=None)
             if job in states and self._read_allocation(job, row) is None:
                 version = states[job].version

@@ -62,7 +62,9 @@ class ContainerDriver:
     """A driver for `engine`, which is `podman` or `docker`. `directory` holds the secret files."""
 
     def __init__(self, engine: str, machine: str, directory: Path) -> None:
-        self._engine, self._machine, self._directory = ContainerEngine(engine), machine, directory
+        self._engine = ContainerEngine(engine)
+        self._machine = machine
+        self._directory = directory
         self._lock = threading.Lock()
         self._containers: dict[str, _Container] = {}
         self._changed: set[str] = set()  # the names of containers that must be inspected again
@@ -271,7 +273,8 @@ class ContainerDriver:
             except DriverError:
                 if time.monotonic() >= deadline_s:
                     raise
-                previous, ids = ids, self._list_ids()
+                previous = ids
+                ids = self._list_ids()
                 if set(previous) <= set(ids):
                     raise
 
@@ -299,7 +302,8 @@ class ContainerDriver:
 
         A job runs one step at a time, so a hanging pull would block its restarts and newer orders.
         """
-        spec, is_new = config.version.spec, config.name not in self._pulls
+        spec = config.version.spec
+        is_new = config.name not in self._pulls
         pull = self._pulls.setdefault(config.name, Future())
 
         def run_pull() -> None:

@@ -71,8 +71,13 @@ class JobMemory:
         The latest report would not do: on a busy machine, no proxy would ever catch up with it.
         """
         if term != self.term:  # Another scheduler may have acted meanwhile.
-            self.reports, self.rollout, self.stall, self.stable = {}, None, None, None
-        known, self.reports, self.term = self.reports, {}, term
+            self.reports = {}
+            self.rollout = None
+            self.stall = None
+            self.stable = None
+        known = self.reports
+        self.reports = {}
+        self.term = term
         for name, new in seen.replicas.items() if seen.proxies.records else ():
             old, revision = known.get(name, (None, 0))
             if (
@@ -100,13 +105,15 @@ class JobPlanner:
 
     def decide(self, state: ClusterState) -> JobDecision:
         """Plan the job's next step, or leave it as it runs if it is held or blocked."""
-        job, memory = self.job, self.memory
+        job = self.job
+        memory = self.memory
         try:
             spec = parse_job_spec(job.name, job.spec)  # An older node may have accepted it.
         except Invalid as error:
             message = f"{error.message}; {waits.advise_edit(job.name)}"
             return self._detect_stall(self._leave_alone(message, 0), None)
-        memory.secrets, memory.has_ports = spec.secret_names, bool(spec.host_ports)
+        memory.secrets = spec.secret_names
+        memory.has_ports = bool(spec.host_ports)
         planner = replace(self, seen=add_stable_version(self.seen, memory.stable))
         step = self._fit_into_row(planner._follow_spec(spec, state), spec)
         assert step.status is not None
@@ -124,7 +131,9 @@ class JobPlanner:
 
     def _detect_stall(self, step: JobDecision, spec: JobSpec | None) -> JobDecision:
         """Mark a job that has waited too long without progress, or plan to check again."""
-        memory, seen, status = self.memory, self.seen, step.status
+        memory = self.memory
+        seen = self.seen
+        status = step.status
         if status is None or status.state not in ("waiting", "rolling"):
             memory.stall = None
             return step
@@ -136,7 +145,8 @@ class JobPlanner:
         memory.stall.track(allocation, seen, self.now_s)
         waited_s = self.now_s - memory.stall.since_s
         limit_s = compute_stall_limit_s(spec, allocation, seen)
-        parts, delays_s = [status.message], [] if step.again_s is None else [step.again_s]
+        parts = [status.message]
+        delays_s = [] if step.again_s is None else [step.again_s]
         if is_stalled := waited_s >= limit_s:
             parts = waits.explain_stall(status.message, allocation, seen)
         else:
@@ -150,14 +160,16 @@ class JobPlanner:
         return JobDecision(step.allocation, status, min(delays_s, default=None))
 
     def _follow_spec(self, spec: JobSpec, state: ClusterState) -> JobDecision:
-        job, seen = self.job, self.seen
+        job = self.job
+        seen = self.seen
         if job.revision <= seen.restored_revision:
             return self._leave_alone(HELD_MESSAGE, spec.replicas)
         try:
             target = state.stamp_secrets(job.name, spec)
         except (Invalid, NotFound) as error:
             return self._postpone(error.message, spec, is_stopping_only=True)
-        running, restored = state.iter_running(seen), state.list_restored_secrets(spec)
+        running = state.iter_running(seen)
+        restored = state.list_restored_secrets(spec)
         if obstacle := precautions.find_restore_obstacle(target, seen, running, restored):
             return self._leave_alone(obstacle, spec.replicas)
         unsuitable = self._find_unsuitable(spec)
@@ -167,7 +179,8 @@ class JobPlanner:
         return self._plan_next_step(job.revision, target, wanted, unsuitable)
 
     def _leave_alone(self, message: str, desired: int) -> JobDecision:
-        job, seen = self.job, self.seen
+        job = self.job
+        seen = self.seen
         is_held = job.revision <= seen.restored_revision
         state: JobState = "held" if is_held else "waiting"
         message = HELD_MESSAGE if is_held else message
@@ -181,7 +194,8 @@ class JobPlanner:
         self, obstacle: str, spec: JobSpec, *, is_stopping_only: bool = False
     ) -> JobDecision:
         """Continue with the previous version, so that drains and rollbacks still happen."""
-        old, waiting = self.seen.allocation, self._leave_alone(obstacle, spec.replicas)
+        old = self.seen.allocation
+        waiting = self._leave_alone(obstacle, spec.replicas)
         if old is None:
             return waiting
         previous = old.trial or old.versions.get(old.target or "")
@@ -220,11 +234,15 @@ class JobPlanner:
         wanted: list[str],
         unsuitable: Mapping[str, str],
     ) -> JobDecision:
-        memory, seen, now_s, spec = self.memory, self.seen, self.now_s, target.spec
+        memory = self.memory
+        seen = self.seen
+        now_s = self.now_s
+        spec = target.spec
         timers = memory.rollout
         if timers is None or (timers.job_revision, timers.target) != (job_revision, target):
             timers = memory.rollout = RolloutTimers(job_revision, target)
-        overdue, failing = timers.list_overdue(now_s), timers.list_failing(seen, now_s)
+        overdue = timers.list_overdue(now_s)
+        failing = timers.list_failing(seen, now_s)
         proven = precautions.select_proven_version(target, seen)
         allocation = plan.plan_allocation(job_revision, proven, wanted, seen, overdue, failing)
         starting = (

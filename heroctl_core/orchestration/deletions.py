@@ -53,14 +53,16 @@ class DeletionRecorder:
         return [change.name] if is_known else []
 
     def _record(self, name: str, _: Context) -> None:
-        cp, revision = self._cp, self._last_seen.get(name, 0)
+        cp = self._cp
+        revision = self._last_seen.get(name, 0)
         for consistency in ("stale", "linearizable"):  # The first spares most jobs a round trip.
             job = cp.jobs.get(name, default=None, consistency=consistency)
             if job is not None and is_run_by_heroctl(job.spec):
                 return
         restored = cp.restored_revision()
         if 0 < restored <= revision:
-            setting, upgraded = ALLOCATIONS_PREFIX + name, cp.members.confirm_upgrade()
+            setting = ALLOCATIONS_PREFIX + name
+            upgraded = cp.members.confirm_upgrade()
             row = cp.settings.get(setting, default=None)
             if row is None or row.revision <= max(restored, upgraded):
                 expect = row.revision if row else 0

@@ -69,7 +69,8 @@ class InstanceConfig:
 
     def serialize(self) -> str:
         """Return the configuration as JSON text."""
-        version, ports = self.version.to_json(), dict(self.host_ports)
+        version = self.version.to_json()
+        ports = dict(self.host_ports)
         return json.dumps([self.machine, self.job, version, self.address, ports])
 
     @classmethod

@@ -70,7 +70,8 @@ class IngressWriter:
         name: str | None = None,
         wildcard_tls: bool = False,
     ) -> None:
-        self._client, self._name = client, name
+        self._client = client
+        self._name = name
         self._allows_wildcards = wildcard_tls or proxy != "caddy"
         self._is_loading = bool(reload or name)  # A file that was only written may be a bad one.
         self._state_path = path.with_name(f"{path.name}.json")
@@ -140,7 +141,8 @@ class IngressWriter:
         return record
 
     def _log_new(self, warnings: Iterable[str]) -> None:
-        previous, self._warnings = self._warnings, set(warnings)
+        previous = self._warnings
+        self._warnings = set(warnings)
         for warning in sorted(self._warnings - previous):
             log.warning("%s", warning)
 
@@ -153,8 +155,10 @@ class IngressWriter:
 
     def _read_table(self) -> tuple[RoutingTable, list[str], list[int]]:
         """Merge the cluster's rows into the table. Also return warnings and the rows' revisions."""
-        known, history = self._state.table, self._read_history()
-        rows, nodes = self._client.ingress.list(), self._client.nodes.list()
+        known = self._state.table
+        history = self._read_history()
+        rows = self._client.ingress.list()
+        nodes = self._client.nodes.list()
         allocations = self._client.settings.list(ALLOCATIONS_PREFIX)
         routes = merge_routes(known.routes, rows, history)
         # A rejected route keeps its previous definition, which may name another job.
@@ -191,7 +195,8 @@ class IngressWriter:
     ) -> dict[str, Allocation | None]:
         """Return the allocation of each job, or None if it has none that agents act on."""
         orders: dict[str, Allocation | None] = dict.fromkeys(sorted(jobs))
-        upgraded, restored = self._client.upgraded_revision(), history.restored_revision
+        upgraded = self._client.upgraded_revision()
+        restored = history.restored_revision
         for row in rows:
             if (job := row.name.removeprefix(ALLOCATIONS_PREFIX)) in orders:
                 with suppress(Invalid):  # The scheduler replaces a malformed allocation.

@@ -100,7 +100,8 @@ def build_sites(table: RoutingTable | LoadedRoutes) -> tuple[list[Site], dict[st
     reasons = {}
     for name, route in table.routes.items():
         # Both proxies match the decoded path. Bytes that are not UTF-8 become unprintable here.
-        host, path = route.host.lower(), unquote(route.path, errors="surrogateescape").rstrip("/")
+        host = route.host.lower()
+        path = unquote(route.path, errors="surrogateescape").rstrip("/")
         if not (_HOST.fullmatch(host) and path.isprintable() and route.path.startswith("/")):
             reasons[name] = "it is left out, because a proxy cannot match its host or path"
         elif f".{host}".endswith(f".{MARKER_HOST}"):

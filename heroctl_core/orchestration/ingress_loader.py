@@ -64,7 +64,8 @@ class RouteLoader:
     """
 
     def __init__(self, proxy: Proxy, loaded: LoadedRoutes | None = None) -> None:
-        self._proxy, self.loaded = proxy, loaded
+        self._proxy = proxy
+        self.loaded = loaded
         self.error: HeroctlError | None = None
         self.retry_s = math.inf
         self._revision = 0
@@ -83,16 +84,19 @@ class RouteLoader:
 
         `refused` has a reason for each route whose current definition must not be loaded.
         """
-        reasons, routes = {**self._find_early_moves(table), **(refused or {})}, table.routes
+        reasons = {**self._find_early_moves(table), **(refused or {})}
+        routes = table.routes
         self._rejected = {key: self._rejected[key] for key in routes.items() & self._rejected}
         pools = self._choose_upstreams(table, now_s)
         try:
             self._load_routes(routes, routes.keys() - reasons, pools, now_s)
-            self._revision, self.error = revision, None
+            self._revision = revision
+            self.error = None
             failures = (*self._rejected.values(), *self._unreachable.values())
             self.retry_s = min((failure.retry_s for failure in failures), default=math.inf)
         except HeroctlError as error:
-            self.error, self.retry_s = error, now_s + _PROXY_RETRY_S
+            self.error = error
+            self.retry_s = now_s + _PROXY_RETRY_S
         reasons |= {name: failure.message for (name, _), failure in self._rejected.items()}
         if shadowed := self._find_shadowed():
             self.retry_s = min(self.retry_s, now_s + _PROXY_RETRY_S)
@@ -138,7 +142,8 @@ class RouteLoader:
         new = {
             u for key, pool in wanted.items() for u in pool if u not in loaded.pools.get(key, ())
         }
-        earlier, self._unreachable = self._unreachable, {}
+        earlier = self._unreachable
+        self._unreachable = {}
         for upstream in sorted(new):
             if (failure := earlier.get(upstream)) and now_s < failure.retry_s:
                 self._unreachable[upstream] = failure

@@ -74,7 +74,8 @@ def _request(
         with suppress(OSError, http.client.HTTPException):
             if target.tls:  # No certificate names the marker, and the request has no secret.
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+                context.check_hostname = False
+                context.verify_mode = ssl.CERT_NONE
                 link.connect()
                 link.sock = context.wrap_socket(link.sock, server_hostname=host)
             link.request("GET", path, headers={"Host": host})

@@ -66,7 +66,9 @@ class LocalProxy:
     ) -> None:
         if kind not in ("nginx", "caddy"):
             raise Invalid(f"{kind!r} is neither nginx nor caddy")
-        self._is_nginx, self._listeners, self._command = kind == "nginx", listeners, reload
+        self._is_nginx = kind == "nginx"
+        self._listeners = listeners
+        self._command = reload
         self._file = ConfigFile(path, default_mode=0o644, reload=self._reload if reload else None)
         self._is_registered = is_registered
         self._required: list[ListenSocket] = []  # The marker confirms a load on these sockets.
@@ -160,7 +162,8 @@ class LocalProxy:
         # A site that gets no unknown hosts over IPv4 is not a catch-all site.
         reference = replace(socket, address=None) if is_for_routes else socket
         has_catch_all = is_open and not self._receives_unknown_hosts(reference)
-        previous, problem = self._optional, None
+        previous = self._optional
+        problem = None
         try:
             self._load(sites, [*previous, socket])
             if has_catch_all and self._receives_unknown_hosts(socket):
@@ -178,7 +181,8 @@ class LocalProxy:
             )
 
     def _load(self, sites: Sequence[Site], optional: Sequence[ListenSocket]) -> None:
-        self._optional, self._marker = sorted(optional, key=str), None
+        self._optional = sorted(optional, key=str)
+        self._marker = None
         sockets = [*self._required, *self._optional]
         if sockets and (self._command or self._is_registered):
             # After a failure, an answer from the previous file must not pass for a new load.
@@ -192,7 +196,8 @@ class LocalProxy:
     def _install(self, text: str) -> None:
         """Write the file, and reload the proxy unless it is known to serve this text."""
         marker = self._marker
-        was_current, self._is_current = self._is_current, False
+        was_current = self._is_current
+        self._is_current = False
         is_written = self._file.write(text.encode())
         answer = self._probe() if marker else None
         is_observed = marker is not None and (self._is_registered or answer is not None)
@@ -224,7 +229,8 @@ class LocalProxy:
 
     def _confirm(self, digest: str, *, is_required: bool) -> None:
         """Wait until enough consecutive new connections return `digest`."""
-        started_s, answers = time.monotonic(), list[str | None]()
+        started_s = time.monotonic()
+        answers = list[str | None]()
         while answers[-_CONFIRMATIONS:] != [digest] * _CONFIRMATIONS:
             answers.append(self._probe())
             if answers[-1] != digest:

@@ -224,7 +224,8 @@ def merge_machines(
     """
     machines = {name: entry for name, entry in known.items() if entry.seen_in != history}
     for node in nodes:
-        entry, address = known.get(node.name), addresses.get(node.name)
+        entry = known.get(node.name)
+        address = addresses.get(node.name)
         if entry is not None and (address is None or node.revision <= history.restored_revision):
             address = entry.address
         report = MachineReport.from_json(node.status)

@@ -29,8 +29,10 @@ class Inventory:
 
     def __init__(self, cp: Client | ControlPlane) -> None:
         """Read the reports of all machines. Read the job rows first."""
-        nodes, restored = cp.nodes.list(), cp.restored_revision()
-        self._cp, self.restored_revision = cp, restored
+        nodes = cp.nodes.list()
+        restored = cp.restored_revision()
+        self._cp = cp
+        self.restored_revision = restored
         self._machines = {node.name: Machine.from_node(node, restored) for node in nodes}
 
     def list_running_jobs(self) -> set[str]:
@@ -106,7 +108,8 @@ def read_job_status(cp: Client | ControlPlane, job: Job) -> JobStatus:
         status = replace(status, warnings=(warning,))
     if status.state not in ("stable", "failed") and not status._drained:
         return status
-    spec, change = parse_job_spec(job.name, job.spec), None
+    spec = parse_job_spec(job.name, job.spec)
+    change = None
     with suppress(Denied, NotFound):
         if _read_digest(cp, spec) != status.version:
             change = "a changed secret"

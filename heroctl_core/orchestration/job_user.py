@@ -56,7 +56,8 @@ class JobUser:
                     raise DriverError(f"both {path} and {target} exist; delete one")
                 shutil.move(path, target)
             path.symlink_to(target)
-        target, (uid, gid, _) = path.resolve(), self.ids
+        target = path.resolve()
+        (uid, gid, _) = self.ids
         target.mkdir(exist_ok=True)
         if target.stat().st_uid != uid:
             target.chmod(0o700)
@@ -74,7 +75,8 @@ def choose_job_user(data_dir: Path, requested: str | None, *, is_new: bool) -> J
         UsageError: The user does not exist, or the agent cannot switch to it.
         FileFault: Another user controls a directory on which the separation depends.
     """
-    own_uid, file = os.geteuid(), data_dir / _USER_FILE
+    own_uid = os.geteuid()
+    file = data_dir / _USER_FILE
     stored = file.read_text().strip() if file.exists() else None
     name = requested
     if name is None and own_uid == 0:

@@ -16,7 +16,8 @@ def shrink_allocation(allocation: Allocation) -> Allocation | None:
     """Return as much of an allocation as a row can store, or None if no version fits."""
     if allocation.target not in allocation.versions or fits_in_row(allocation):
         return allocation
-    goal, stable = allocation.target or "", allocation.stable
+    goal = allocation.target or ""
+    stable = allocation.stable
     if allocation.failure and stable and allocation.versions[goal].spec.update.rollback:
         goal = stable
     small = replace(

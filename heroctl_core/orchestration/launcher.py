@@ -121,7 +121,8 @@ def _copy_output(read_fd: int) -> None:
 def _await_processes(child: int) -> int:
     """Reap all descendants, and return the exit code of `child` as a shell would."""
     awaited = {signal.SIGTERM, signal.SIGCHLD, ORDERED_STOP_SIGNAL} & signal.valid_signals()
-    code, stop_signal = None, None
+    code = None
+    stop_signal = None
     terminated: set[int] = set()
     notice = b"heroctl: the command exited, so its background processes were killed\n"
     while True:

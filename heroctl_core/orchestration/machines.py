@@ -112,7 +112,9 @@ def place_replicas(
     agents = [machine for machine in machines.values() if machine.has_agent]
     # If most machines are silent, the network is a more likely cause than the machines.
     is_frozen = 2 * sum(machine.state == "lost" for machine in agents) > len(agents)
-    staying, silent, free = list[str](), list[str](), list[str]()
+    staying = list[str]()
+    silent = list[str]()
+    free = list[str]()
     for name, machine in machines.items():
         is_suitable = not machine.is_drained and name not in unsuitable
         if name not in placed:

@@ -31,11 +31,13 @@ class NestedVolumes:
     """A record with a file for each named volume, which maps relative paths to nested volumes."""
 
     def __init__(self, directory: Path, engine: ContainerEngine) -> None:
-        self._directory, self._engine = directory, engine
+        self._directory = directory
+        self._engine = engine
 
     def read_mounts(self, config: InstanceConfig) -> dict[str, str]:
         """Return the nested volumes that an instance must mount, by path."""
-        named, mounts = _map_named_volumes(config), {}
+        named = _map_named_volumes(config)
+        mounts = {}
         for parent, name in named.items():
             for relative, volume in self._read(name).items():
                 path = f"{parent}/{relative}"

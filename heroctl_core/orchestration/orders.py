@@ -69,7 +69,8 @@ class OrderStore:
         document = [order.machine, order.revision, order.allocation.to_json(), order.address]
         path = self._directory / f"{job}.json"
         with self._lock:
-            previous, self._orders[job] = self._orders.get(job), order
+            previous = self._orders.get(job)
+            self._orders[job] = order
             try:
                 write_atomic(path, json.dumps(document).encode())
             except FileFault as error:

@@ -16,7 +16,8 @@ class OrphanedVolumes:
     """A record with an empty file `JOB@VOLUME` for each volume."""
 
     def __init__(self, directory: Path, engine: ContainerEngine) -> None:
-        self._directory, self._engine = directory, engine
+        self._directory = directory
+        self._engine = engine
 
     def list_jobs(self) -> set[str]:
         """Return the jobs that have orphaned volumes."""

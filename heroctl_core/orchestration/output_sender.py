@@ -48,8 +48,11 @@ class OutputSender:
         drivers: Mapping[str, Driver],
         saved: SavedOutput,
     ) -> None:
-        self._client, self._session_id, self._orders = client, session_id, orders
-        self._drivers, self._saved = drivers, saved
+        self._client = client
+        self._session_id = session_id
+        self._orders = orders
+        self._drivers = drivers
+        self._saved = saved
         self._streams: dict[str, _Stream] = {}
 
     def start(self, machine: str) -> Controller:
@@ -71,7 +74,8 @@ class OutputSender:
             self._streams.pop(name, None)
             return None
         stream = self._streams.get(name) or _Stream(request)
-        is_new, sent = name not in self._streams, stream.sent
+        is_new = name not in self._streams
+        sent = stream.sent
         if self._send_chunk(stream):
             self._streams[name] = stream
             self._refill(stream, is_new=is_new)
@@ -83,16 +87,19 @@ class OutputSender:
 
     def _send_chunk(self, stream: _Stream) -> bool:
         """Send what the leader is missing, and return whether it has a buffer for the request."""
-        request, rest = stream.request, stream.data[stream.sent - stream.start :]
+        request = stream.request
+        rest = stream.data[stream.sent - stream.start :]
         chunk = rest[: limits.OUTPUT_CHUNK_BYTES]
-        data, ending = b64encode(chunk).decode(), stream.ending if chunk == rest else None
+        data = b64encode(chunk).decode()
+        ending = stream.ending if chunk == rest else None
         body: dict[str, object] = {"job": request.job, "id": request.id, "offset": stream.sent}
         body |= {"data": data, "ending": ending}
         window = self._client.request("POST", f"/v1/node-logs/{request.machine}", body=body).body
         if window["is_open"]:
             confirmed = max(stream.start, window["start"])
             stream.data = stream.data[confirmed - stream.start :]
-            stream.start, stream.sent = confirmed, max(confirmed, window["end"])
+            stream.start = confirmed
+            stream.sent = max(confirmed, window["end"])
             stream.expires_s = time.monotonic() + limits.OUTPUT_EXPIRY_S
         return bool(window["is_open"])
 
@@ -155,7 +162,8 @@ class OutputSender:
 
     def _read_instance(self, stream: _Stream, config: InstanceConfig) -> bytes | None:
         """Return an instance's output since the last call, or None if it was just removed."""
-        driver, name = self._drivers[config.version.spec.driver], config.name
+        driver = self._drivers[config.version.spec.driver]
+        name = config.name
         try:
             data, stream.positions[name] = driver.read_output(config, stream.positions.get(name))
         except RemovalInProgress:

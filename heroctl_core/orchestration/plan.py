@@ -143,11 +143,16 @@ def plan_allocation(
     `overdue` are the machines that have been starting `target` for longer than its deadline, and
     `failing` those on which it has failed too often.
     """
-    old, digest = seen.allocation or Allocation(0), target.digest
-    versions, stable = {**old.versions, digest: target}, old.stable
-    assignments, failure, failed_on = list_assignments(seen), None, None
+    old = seen.allocation or Allocation(0)
+    digest = target.digest
+    versions = {**old.versions, digest: target}
+    stable = old.stable
+    assignments = list_assignments(seen)
+    failure = None
+    failed_on = None
     if (old.job_revision, old.target) == (job_revision, digest) and stable != digest:
-        failure, failed_on = old.failure, old.failed_on
+        failure = old.failure
+        failed_on = old.failed_on
         if failure is None:
             starting = list_starting(old, seen)
             failure, failed_on = _find_failure(target, starting, seen, overdue, failing)
@@ -172,7 +177,9 @@ def plan_allocation(
     if available and all(
         assignments.get(m) == digest and seen.is_loaded(m, digest) for m in available
     ):
-        stable, failure, failed_on = digest, None, None
+        stable = digest
+        failure = None
+        failed_on = None
     in_use = {stable, digest, *assignments.values()}
     needed = {key: each for key, each in versions.items() if key in in_use}
     return Allocation(
@@ -240,7 +247,8 @@ def _start_missing(
     """Order `goal` on the wanted machines without a replica, and on those that already run it."""
     may_start = may_overlap or all(name in wanted for name in assignments)
     for name in wanted:
-        current, replica = assignments.get(name), seen.replicas.get(name, ReplicaReport())
+        current = assignments.get(name)
+        replica = seen.replicas.get(name, ReplicaReport())
         if (current is None and may_start) or (current == KEEP and replica.version == goal):
             assignments[name] = goal
 

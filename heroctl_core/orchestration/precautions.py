@@ -54,7 +54,9 @@ def find_shortage(
 
     `unsuitable` maps each machine that cannot run it to the reason.
     """
-    spec, old, placed = target.spec, seen.allocation, list_placed(seen)
+    spec = target.spec
+    old = seen.allocation
+    placed = list_placed(seen)
     if old is not None and (old.job_revision, old.target) == (job_revision, target.digest):
         return None  # It has begun.
     if placed and spec.replicas and (problem := seen.find_lost_port(spec)):
@@ -125,7 +127,8 @@ def add_trial(
     allocation: Allocation, target: JobVersion, seen: Observation, overdue: Collection[str]
 ) -> Allocation:
     """Ask the agents to try the health check of `target`, and fail it on the `overdue` machines."""
-    old, failure = seen.allocation, allocation.failure
+    old = seen.allocation
+    failure = allocation.failure
     if old is not None and (old.job_revision, old.trial) == (allocation.job_revision, target):
         failure = failure or old.failure
     for name in list_unproven(target, seen):
@@ -143,7 +146,8 @@ def add_holds(allocation: Allocation, seen: Observation) -> Allocation:
     """
     if not seen.proxies.records:
         return allocation
-    released, hold = seen.allocation.hold if seen.allocation else {}, {}
+    released = seen.allocation.hold if seen.allocation else {}
+    hold = {}
     unreported = list_unreported(seen.machines) if seen.restored_revision else []
     for name in (*allocation.machines, *unreported):
         withdrawal = seen.replicas.get(name, ReplicaReport()).withdrawal

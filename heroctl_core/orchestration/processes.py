@@ -46,7 +46,8 @@ class ProcessDriver:
     """
 
     def __init__(self, directory: Path, user: JobUser | None = None) -> None:
-        self._directory, self._user = directory, user
+        self._directory = directory
+        self._user = user
         # This also keeps a test of a file lock from colliding with a start.
         self._lock = threading.Lock()
         configs = map(_read_config, directory.glob("*/config"))
@@ -85,7 +86,8 @@ class ProcessDriver:
 
     def start(self, config: InstanceConfig) -> None:
         """Start the command under a launcher, in a new session."""
-        spec, directory = config.version.spec, self._directory / config.name
+        spec = config.version.spec
+        directory = self._directory / config.name
         env = _read_environment(directory / "env")
         for variable, path in self._list_volumes(config):
             location = self._provide(path, f"volume-{path.name}")
@@ -128,7 +130,8 @@ class ProcessDriver:
             end = start + _measure_size(path)
             count = limits.OUTPUT_BYTES if position is None else end - position
             count = min(limits.OUTPUT_BYTES, end - start if count < 0 else count)  # if truncated
-            data, older = _read_before(path, end - start, count), path.with_suffix(".log.1")
+            data = _read_before(path, end - start, count)
+            older = path.with_suffix(".log.1")
             return _read_before(older, _measure_size(older), count - len(data)) + data, end
 
     def remove(self, config: InstanceConfig) -> None:
@@ -198,7 +201,8 @@ class ProcessDriver:
     def _signal_and_wait(self, config: InstanceConfig, number: int, timeout_s: float) -> bool:
         """Send one signal to the instance, and return whether it has exited within `timeout_s`."""
         pid_file = self._directory / config.name / "pid"
-        deadline_s, is_sent = time.monotonic() + timeout_s, False
+        deadline_s = time.monotonic() + timeout_s
+        is_sent = False
         while True:
             with self._lock:
                 if not self._inspect(config).is_running:

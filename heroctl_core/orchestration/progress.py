@@ -39,36 +39,37 @@ def describe_progress(
     state, message = _choose_state(spec, allocation, wanted, seen)
     if state == "stable" and (restarted := ", ".join(m for m in wanted if m in recovering)):
         duration = f"{spec.update.min_healthy_s:g} s"
-        state, message = (
-            "waiting",
-            f"it must stay ready for {duration} after a restart on {restarted}",
-        )
+        state = "waiting"
+        message = f"it must stay ready for {duration} after a restart on {restarted}"
     drained: tuple[str, ...] = ()
     if state == "stable" and len(wanted) < spec.replicas:
         drained = _list_blocking_drains(spec, wanted, unsuitable, seen)
-        state, message = (
-            "waiting",
-            waits.describe_shortage(spec.replicas - len(wanted), spec, unsuitable, seen),
-        )
+        state = "waiting"
+        message = waits.describe_shortage(spec.replicas - len(wanted), spec, unsuitable, seen)
     available = filter(seen.is_available, allocation.machines if spec.replicas else ())
     problems = filter(None, (seen.proxies.find_problem(seen.job, name) for name in available))
     if state != "failed" and (problem := next(problems, None)):
-        target, drained = allocation.target, ()
+        target = allocation.target
+        drained = ()
         has_begun = target != allocation.stable and target in allocation.machines.values()
         state = "rolling" if has_begun and state != "waiting" else "waiting"
         message = f"{message}; {problem}" if message else problem
-    counts, warnings = (spec.replicas, _count_running(seen)), _list_warnings(wanted, seen)
+    counts = (spec.replicas, _count_running(seen))
+    warnings = _list_warnings(wanted, seen)
     if not spec.replicas:  # Such a job never waits, but its route may still serve another job.
         warnings += seen.proxies.list_route_errors(seen.job)
     elif problem := seen.proxies.find_missing_port(spec.ports.values()):
         if (state == "stable" or drained) and seen.proxies.records:
-            state, message, drained = "waiting", problem, ()
+            state = "waiting"
+            message = problem
+            drained = ()
         else:
             warnings += (problem,)
     machines = {
         name: _describe_replica(name, digest, seen) for name, digest in allocation.machines.items()
     }
-    revision, version = allocation.job_revision, allocation.target
+    revision = allocation.job_revision
+    version = allocation.target
     status = JobStatus(state, revision, *counts, version, message, machines, warnings)
     ready_on = tuple(name for name in sorted(wanted) if seen.is_ready(name, version))
     status = replace(status, failed_on=allocation.failed_on, _ready_on=ready_on, _drained=drained)
@@ -92,7 +93,9 @@ def _list_blocking_drains(
 
 def _add_restarts(status: JobStatus, seen: Observation) -> JobStatus:
     """Add the replicas' restart counts, and describe a crash loop."""
-    machines, restarts, loop = dict(status.machines), {}, None
+    machines = dict(status.machines)
+    restarts = {}
+    loop = None
     for name in sorted(filter(seen.is_available, machines.keys() & seen.replicas.keys())):
         if (replica := seen.replicas[name]).restarts:
             restarts[name] = replica.restarts
@@ -122,7 +125,9 @@ def _list_warnings(wanted: Sequence[str], seen: Observation) -> tuple[str, ...]:
 def _choose_state(
     spec: JobSpec, allocation: Allocation, wanted: Sequence[str], seen: Observation
 ) -> tuple[JobState, str]:
-    target, stable, assignments = allocation.target, allocation.stable, allocation.machines
+    target = allocation.target
+    stable = allocation.stable
+    assignments = allocation.machines
     if allocation.failure:
         outcome = f"; rollback to {stable}" if stable and spec.update.rollback else ""
         if stable and outcome and seen.find_lost_port(allocation.versions[stable].spec):

@@ -36,7 +36,9 @@ class JobReconciler:
     """The functions that the scheduler's controller calls. Thread-safe."""
 
     def __init__(self, cp: ControlPlane, clock: Callable[[], float] = time.monotonic) -> None:
-        self._cp, self._clock, self._reader = cp, clock, ClusterReader(cp)
+        self._cp = cp
+        self._clock = clock
+        self._reader = ClusterReader(cp)
         self._lock = threading.Lock()
         self._jobs: dict[str, JobMemory] = {}
         self._load: Counter[str] = Counter()
@@ -88,7 +90,8 @@ class JobReconciler:
     def _map_proxy_change(self, change: Change) -> list[str]:
         """Return the jobs that may await the proxy, or all if more than its revision changed."""
         with self._lock:
-            old, new = self._proxies.pop(change.name, None), None
+            old = self._proxies.pop(change.name, None)
+            new = None
             if change.action == "put":
                 new = replace(ProxyRecord.from_json(change.value.value), revision=0)
                 self._proxies[change.name] = new
@@ -102,7 +105,8 @@ class JobReconciler:
     def _map_node_change(self, change: Change) -> Collection[str]:
         """Return the jobs whose entries in a report changed, or all if the machine changed."""
         with self._lock:
-            old, new = self._nodes.pop(change.name, None), change.value
+            old = self._nodes.pop(change.name, None)
+            new = change.value
             if change.action == "put":
                 self._nodes[change.name] = new
             names = None if change.action == "delete" else self._reader.diff_reports(old, new)
@@ -113,7 +117,8 @@ class JobReconciler:
         with self._lock:  # The watches report changes only for known jobs, so this comes first.
             memory = self._jobs.setdefault(name, JobMemory())
             memory.is_settled = False
-        watched_secrets, term = memory.secrets, context.lock.fence if context.lock else 0
+        watched_secrets = memory.secrets
+        term = context.lock.fence if context.lock else 0
         state = self._reader.read(term)
         job = state.find_managed_job(name)
         try:
@@ -127,7 +132,8 @@ class JobReconciler:
             if job is None:
                 decision = JobDecision(plan.plan_deletion(seen))
             else:
-                seen, now_s = memory.track_reports(seen, term), self._clock()
+                seen = memory.track_reports(seen, term)
+                now_s = self._clock()
                 planner = JobPlanner(job, seen, memory, self._load, self._host_ports, now_s)
                 decision = planner.decide(state)
             memory.is_settled = decision.status is None or decision.status.state == "stable"
@@ -158,7 +164,8 @@ class JobReconciler:
     def _write_allocation(
         self, allocation: Allocation | None, seen: plan.Observation, context: Context
     ) -> None:
-        settings, revision = self._cp.settings, seen.allocation_revision
+        settings = self._cp.settings
+        revision = seen.allocation_revision
         name = ALLOCATIONS_PREFIX + seen.job
         if allocation is None and revision:
             command = settings.delete_command(name, expect=revision)

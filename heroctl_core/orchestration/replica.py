@@ -77,11 +77,15 @@ class Replica:
     def follow(self, order: Order | None) -> None:
         """Follow `order` from now on. Another version or a new put starts without failures."""
         if _identify_attempt(order) != _identify_attempt(self.order):
-            self.failures, self.error, self.retry_s, self.last_exits = 0, None, {}, []
+            self.failures = 0
+            self.error = None
+            self.retry_s = {}
+            self.last_exits = []
         if (order and order.digest) != (self.order and self.order.digest):
             self.restarts = 0
         if _find_trial(order) != _find_trial(self.order):
-            self.trial, self.next_check_s = None, {}
+            self.trial = None
+            self.next_check_s = {}
         self.order = order
 
     def observe(self, instances: list[Instance]) -> None:
@@ -108,13 +112,16 @@ class Replica:
         for digest, health in self.health.items():
             if self.clock.monotonic() < self.next_check_s.get(digest, -math.inf):
                 continue
-            instance, spec = self.instances[digest], self.get_version(digest).spec
-            config, trial = instance.config, _find_trial(self.order)
+            instance = self.instances[digest]
+            spec = self.get_version(digest).spec
+            config = instance.config
+            trial = _find_trial(self.order)
             problem = _run_health_check(config, spec.health)
             if trial is not None and digest == trial.digest and self.trial != TRIAL_PASSED:
                 self.trial = _run_health_check(config, trial.spec.health) or TRIAL_PASSED
             now_s = self.clock.monotonic()
-            is_ready, uptime_s = health.is_ready, now_s - self.started_s.get(digest, now_s)
+            is_ready = health.is_ready
+            uptime_s = now_s - self.started_s.get(digest, now_s)
             self.health[digest] = record_check(health, problem, now_s, spec.update.min_healthy_s)
             if self.health[digest].is_ready != is_ready:
                 log.info("%s is %s", config.name, f"not ready: {problem}" if is_ready else "ready")
@@ -169,7 +176,8 @@ class Replica:
 
     def update_holds(self, retiring: set[str]) -> None:
         """Hold the `retiring` instances that a proxy may know, if the order asks for that."""
-        previous, order = self.held, self.order
+        previous = self.held
+        order = self.order
         is_holding = order is not None and order.machine in order.allocation.hold
         self.held = retiring - self.never_ready if is_holding else set()
         self.held -= self._select_blocking(retiring) - self.ready  # A hold must not block a fix.

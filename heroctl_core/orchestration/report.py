@@ -109,8 +109,10 @@ class ReplicaReport:
                 **optional,
             } if version is None or _DIGEST.fullmatch(version):
                 endpoints = _parse_endpoints(pairs)
-                error, warning = _sanitize(error), _sanitize(optional.get("warning"))
-                withdrawal, restarts = optional.get("withdrawal"), optional.get("restarts")
+                error = _sanitize(error)
+                warning = _sanitize(optional.get("warning"))
+                withdrawal = optional.get("withdrawal")
+                restarts = optional.get("restarts")
                 return cls(
                     *(order, version, is_ready, is_gone, failures, error, endpoints, warning),
                     withdrawal=withdrawal if isinstance(withdrawal, int) else 0,
@@ -172,7 +174,8 @@ class MachineReport:
         match document:
             case {"drivers": list(drivers), "jobs": dict(entries), **more}:
                 jobs = _LazyReplicas({n: e for n, e in entries.items() if _JOB_NAME.fullmatch(n)})
-                warnings, keys = _parse_texts(more.get("warnings")), _parse_texts(more.get("keys"))
+                warnings = _parse_texts(more.get("warnings"))
+                keys = _parse_texts(more.get("keys"))
                 session = _sanitize(more.get("session"))
                 return cls(_parse_texts(drivers), jobs, warnings, session, keys)
         return None

@@ -68,7 +68,8 @@ class Scheduler:
 
     def _wait_for_work(self) -> bool:
         """Block until there is something to schedule. Return False if closed first."""
-        cp, has_checked_allocations = self._cp, False
+        cp = self._cp
+        has_checked_allocations = False
         while not self._closed.wait(_POLL_S):
             try:
                 if cp.jobs._list_managed():

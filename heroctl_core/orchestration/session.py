@@ -45,8 +45,11 @@ class Session:
     """
 
     def __init__(self, session_id: str, now_s: float) -> None:
-        self.id, self.is_confirmed, self.has_rival = session_id, False, False
-        self._contact_s, self._is_rejected = now_s, False
+        self.id = session_id
+        self.is_confirmed = False
+        self.has_rival = False
+        self._contact_s = now_s
+        self._is_rejected = False
         self._claimed_s: float | None = None
         self._silence: _Silence | None = None  # Set while this agent waits for another one.
 

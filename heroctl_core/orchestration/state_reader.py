@@ -62,14 +62,16 @@ class ClusterState:
         An allocation is ignored if it is malformed, was planned before the last restore, or was
         written before `upgraded_revision`, when anyone who writes settings could have forged it.
         """
-        row, restored = self._find_setting(ALLOCATIONS_PREFIX + job), self.restored_revision
+        row = self._find_setting(ALLOCATIONS_PREFIX + job)
+        restored = self.restored_revision
         allocation = None
         if row is not None and row.revision > max(restored, upgraded_revision):
             with suppress(Invalid):
                 allocation = Allocation.from_json(job, row.value)
         if allocation and not allocation.is_order(restored) and allocation != Allocation(restored):
             allocation = None
-        routed, revision = self.routes.get(job), row.revision if row else 0
+        routed = self.routes.get(job)
+        revision = row.revision if row else 0
         records = {name: each for name, each in self.proxies.items() if routed or job in each.jobs}
         proxies = replace(routed or JobProxies(), records=records)
         return Observation(job, self.machines, restored, allocation, revision, proxies)
@@ -137,18 +139,22 @@ class ClusterReader:
         `term` is the fencing token of the scheduler's lock. An offline restore ends the term and
         an online one raises the epoch, so the restored revision is read only when these change.
         """
-        cp, view = self._cp, self._cp.view(consistency="stale")
+        cp = self._cp
+        view = self._cp.view(consistency="stale")
         period, restored = self._last_restore
         while period != (term, view.epoch):
             # The next iteration checks that no restore fell between the view and this read.
-            period, restored = (term, cp.view().epoch), cp.restored_revision()
+            period = (term, cp.view().epoch)
+            restored = cp.restored_revision()
             view = cp.view(consistency="stale")
         self._last_restore = period, restored
-        machines, routes = self._read_machines(view, restored), self._read_routes(view)
+        machines = self._read_machines(view, restored)
+        routes = self._read_routes(view)
         return ClusterState(cp, view, restored, machines, routes, self._read_proxies(view))
 
     def _read_routes(self, view: View) -> Mapping[str, JobProxies]:
-        ingress, (known, by_job) = self._cp.ingress, self._routes
+        ingress = self._cp.ingress
+        (known, by_job) = self._routes
         if known != (fingerprint := view.fingerprint(ingress._table)):
             routes = [ingress._decode_row(*item) for item in view.items(ingress._table)]
             revisions = {r.job: r.revision for r in sorted(routes, key=lambda r: r.revision)}
@@ -167,7 +173,9 @@ class ClusterReader:
         return {r.name.removeprefix(PROXIES_PREFIX): ProxyRecord.from_json(r.value) for r in rows}
 
     def _read_machines(self, view: View, restored: int) -> dict[str, Machine]:
-        cp, known, parsed = self._cp, self._parsed, {}
+        cp = self._cp
+        known = self._parsed
+        parsed = {}
         # Looking up the known names is much faster than iterating over a table.
         rows = {name: row for name, *_ in known if (row := view.get(cp.nodes._table, name))}
         if len(rows) != view.count(cp.nodes._table):

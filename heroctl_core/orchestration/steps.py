@@ -55,7 +55,9 @@ def plan_steps(
 
     `drained` are the retiring instances that no longer get traffic.
     """
-    wanted, stable, running = order.digest, order.allocation.stable, _select_running(instances)
+    wanted = order.digest
+    stable = order.allocation.stable
+    running = _select_running(instances)
     if wanted is not None and wanted not in running:
         if wanted not in instances:
             yield Step(Action.CREATE, wanted)

@@ -52,8 +52,13 @@ class Supervisor:
         may_resume: Callable[[str], bool],
         save_output: Callable[[Driver, InstanceConfig], None],
     ) -> None:
-        self._client, self._orders, self._drivers, self._ports = client, orders, drivers, ports
-        self._on_change, self._clock, self._may_resume = on_change, clock, may_resume
+        self._client = client
+        self._orders = orders
+        self._drivers = drivers
+        self._ports = ports
+        self._on_change = on_change
+        self._clock = clock
+        self._may_resume = may_resume
         self._save_output = save_output
         self._replicas: dict[str, Replica] = {}
         self._steps: dict[str, tuple[Step, Future[None]]] = {}
@@ -78,14 +83,16 @@ class Supervisor:
 
         A partial report would take healthy replicas out of the proxy.
         """
-        states, results = dict(self._states), [*self._discovered.values()]
+        states = dict(self._states)
+        results = [*self._discovered.values()]
         if len(results) == len(self._drivers) and any(results):
             self._has_listed = self._has_listed or self.list_jobs() <= states.keys()
         return states if self._has_listed else None
 
     def confirm_report(self, states: Mapping[str, LocalJob]) -> None:
         """Record that the cluster has these states, so that their drains can begin."""
-        previous, self._reported = self._reported, states
+        previous = self._reported
+        self._reported = states
         for job, state in states.items():
             if previous.get(job) != state:
                 self.controller.enqueue(job)
@@ -94,7 +101,8 @@ class Supervisor:
         self._has_controller.wait()  # The workers start before `control` returns.
         if not key.startswith(_DISCOVERY):
             return self._supervise(key, context)
-        kind, is_listed = key.removeprefix(_DISCOVERY), False
+        kind = key.removeprefix(_DISCOVERY)
+        is_listed = False
         try:
             for instance in self._drivers[kind].list_instances():
                 if kind not in (kinds := self._kinds.setdefault(instance.config.job, set())):
@@ -135,7 +143,8 @@ class Supervisor:
         if is_settled and not replica.instances and (order is None or not order.is_listed):
             self._forget(job, order)
             return None
-        ready, once_ready = replica.ready, replica.once_ready
+        ready = replica.ready
+        once_ready = replica.once_ready
         retiring = select_retiring(order, replica.instances, ready, once_ready) if order else set()
         if step is not None and step.action is Action.STOP and step.digest in replica.health:
             retiring.add(step.digest)  # It must get no traffic even if it becomes ready meanwhile.
@@ -194,7 +203,8 @@ class Supervisor:
         return None
 
     def _start_step(self, replica: Replica, order: Order, step: Step) -> None:
-        job, version = replica.job, replica.get_version(step.digest)
+        job = replica.job
+        version = replica.get_version(step.digest)
         instance = replica.instances.get(step.digest)
         future: Future[None] = Future()
 
@@ -244,7 +254,8 @@ class Supervisor:
 
     def _choose_ports(self, config: InstanceConfig, previous: Mapping[str, int]) -> dict[str, int]:
         """Return the host ports of an instance. It keeps the `previous` ones that are free."""
-        spec, address = config.version.spec, config.address
+        spec = config.version.spec
+        address = config.address
         ports = dict(spec.host_ports)
         for name, port in previous.items():
             if name not in ports and self._ports.is_free(address, port):

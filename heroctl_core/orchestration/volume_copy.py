@@ -60,7 +60,9 @@ def _copy_with_docker(
     engine: ContainerEngine, spec: JobSpec, source: str, directory: str, target: str
 ) -> None:
     """Copy between two containers that never start, because only root can read Docker's storage."""
-    reader, writer, image = f"{target}.from", f"{target}.to", str(spec.image)
+    reader = f"{target}.from"
+    writer = f"{target}.to"
+    image = str(spec.image)
     target_path = f"{_MOUNT}/{posixpath.basename(directory)}"
     _remove_containers(engine, reader, writer)  # An earlier copy may have been interrupted.
     _create_empty_volume(engine, target)

@@ -170,7 +170,8 @@ class AdminRequests:
             return
         is_new_leader = self._leader != (leader, node.core.term)
         requests = list(self._pending.values()) if is_new_leader else self._unsent
-        self._leader, self._unsent = (leader, node.core.term), []
+        self._leader = (leader, node.core.term)
+        self._unsent = []
         for request in requests:
             if not (request.future.done() or self._complete_if_leader_changed(request, leader)):
                 self._send_request(request, leader)
@@ -340,7 +341,8 @@ def split_renewal(renewal: Renewal) -> Iterator[Renewal]:
         waiter_bytes = len(codec.pack(_encode_waiter(waiter)))
         if size_bytes + waiter_bytes > limits.RENEWAL_BYTES:
             yield Renewal(frozenset({_CONTINUED}), waiting=renewal.waiting[start:position])
-            start, size_bytes = position, 0
+            start = position
+            size_bytes = 0
         size_bytes += waiter_bytes
     yield replace(renewal, waiting=renewal.waiting[start:])
 

@@ -25,5 +25,6 @@ def explain_apply_failure(index: int, error: Exception) -> StateDefect:
         cause = error.message.removeprefix(f"log index {index}: ")
         hint = f"{error.hint}; {RECOVERY_HINT}"
     else:
-        cause, hint = describe_error(error), RECOVERY_HINT
+        cause = describe_error(error)
+        hint = RECOVERY_HINT
     return StateDefect(f"log index {index} cannot be applied: {cause}", hint=hint)

@@ -53,10 +53,12 @@ class Broadcasts:
 
     def send(self, now_s: float, *, is_heartbeat_due: bool, has_new_reads: bool) -> None:
         """Send the new entries, and the heartbeats and commit notices that are due."""
-        node, replication = self._node, self._node.replication
+        node = self._node
+        replication = self._node.replication
         asked: set[str] = set()
         if is_heartbeat_due or now_s >= self._ask_all_at_s:
-            asked, self._ask_all_at_s = node.connected, math.inf
+            asked = node.connected
+            self._ask_all_at_s = math.inf
             replication.restart_ranking()
         elif has_new_reads:
             asked = replication.get_fastest_quorum(node.configuration) or node.connected
@@ -70,7 +72,8 @@ class Broadcasts:
 
     def _handle_commit(self, now_s: float) -> None:
         node = self._node
-        self._commit_index, self._committed_s = node.core.commit_index, now_s
+        self._commit_index = node.core.commit_index
+        self._committed_s = now_s
         # A caller behind a follower takes twice as long to write again.
         delay_s = COMMIT_NOTICE_DELAY_S * (2 if self._forwarders else 1)
         self._notify_all_at_s = now_s + delay_s if self._is_burst else now_s

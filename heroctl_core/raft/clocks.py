@@ -60,7 +60,8 @@ class EntryClock:
     def next_timestamp_ms(self, clock_ms: int, monotonic_s: float, state_ms: int) -> int:
         """Return the timestamp for the next entry, which is never before `state_ms`."""
         if self.at_s is None:
-            self.at_s, self.time_ms = monotonic_s, max(clock_ms, state_ms)
+            self.at_s = monotonic_s
+            self.time_ms = max(clock_ms, state_ms)
         else:
             elapsed_ms = 2 * int((monotonic_s - self.at_s) * 500)
             self.at_s += elapsed_ms / 1000  # A remainder below two milliseconds carries over.
@@ -140,7 +141,8 @@ class Clocks:
 
     def get_state_time_ms(self) -> int:
         """Return the replicated state's current time in Unix milliseconds."""
-        node, now = self._node, self._node.clock.monotonic_s()
+        node = self._node
+        now = self._node.clock.monotonic_s()
         if self._is_up_to_date(now):
             known_ms = self.state.now_ms(node.core.term, now)
             if known_ms is not None:
@@ -149,8 +151,10 @@ class Clocks:
 
     def get_real_time_ms(self) -> int:
         """Return the estimated real time, as described in `Replicator.clock_ms`."""
-        node, others = self._node, self._offsets_ms
-        own_ms, voters = node.clock.time_ms(), node.configuration.voters
+        node = self._node
+        others = self._offsets_ms
+        own_ms = node.clock.time_ms()
+        voters = node.configuration.voters
         if not others:
             return own_ms
         monotonic_ms = int(node.clock.monotonic_s() * 1000)
@@ -159,7 +163,8 @@ class Clocks:
 
     def get_clock_skew_s(self, member_id: str) -> float | None:
         """Return how far a member's clock was ahead of real time, or None if unknown."""
-        node, ahead_ms = self._node, self._offsets_ms.get(member_id)
+        node = self._node
+        ahead_ms = self._offsets_ms.get(member_id)
         if member_id == node.member_id:
             return (node.clock.time_ms() - self.get_real_time_ms()) / 1000
         if ahead_ms is None:

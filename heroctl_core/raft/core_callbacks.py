@@ -34,7 +34,8 @@ class CoreCallbacks:
 
     def send_message(self, member_id: str, message: dict[str, Any]) -> None:
         """Translate a pysyncobj message into a frame for `member_id`."""
-        node, kind = self._node, message["type"]
+        node = self._node
+        kind = message["type"]
         if kind == "request_vote":
             frame = [
                 frame_types.REQUEST_VOTE,
@@ -61,7 +62,9 @@ class CoreCallbacks:
             StateDefect: An entry cannot be applied.
         """
         node = self._node
-        core, log, machine = node.core, node.log, node.machine
+        core = node.core
+        log = node.log
+        machine = node.machine
         first = log.first_index
         started_s = now_s = node.clock.monotonic_s()
         has_pending = node.proposals.has_pending

@@ -131,7 +131,8 @@ def _describe_fingerprint_differences(
     local: Fingerprints, remote: Fingerprints, other_nodes: str
 ) -> str:
     """Describe each fingerprint that differs, with both values."""
-    local_values, remote_values = dict(local), dict(remote)
+    local_values = dict(local)
+    remote_values = dict(remote)
     differences = []
     for kind in sorted(local_values.keys() | remote_values.keys()):
         local_value = local_values.get(kind, bytes(32))

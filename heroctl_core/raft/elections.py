@@ -83,7 +83,8 @@ class Elections:
     def record_leader_contact(self) -> None:
         """Reset the election timer after a valid message from the leader."""
         self.contact_s = self.clock.monotonic_s()
-        self.leader_gone, self.excused_s = False, 0.0
+        self.leader_gone = False
+        self.excused_s = 0.0
         self.reset_timeout()
         self._granted.clear()
 
@@ -203,12 +204,14 @@ def is_election_stalled(node: RaftNode) -> bool:
 
 def fail_requests_without_quorum(node: RaftNode) -> None:
     """Fail requests that need a quorum (docs/explanation/guarantees.md, "High availability")."""
-    reason, hint = "no majority of voters is reachable", None
+    reason = "no majority of voters is reachable"
+    hint = None
     if is_election_stalled(node):
         reason = "the reachable voters cannot elect a leader"
     elif node.configuration.is_quorum(node.connected | {node.member_id}):
         # The default hint suggests a forced bootstrap, but these nodes may still have a quorum.
-        reason, hint = "no majority of voters responds to this node", _NODES_RUNNING_HINT
+        reason = "no majority of voters responds to this node"
+        hint = _NODES_RUNNING_HINT
     node.proposals.fail_sent(reason)
     node.proposals.fail_unsent(lambda: ReadOnly(f"the cluster is read-only: {reason}", hint=hint))
     node.reads.fail_pending(

@@ -144,7 +144,9 @@ def evaluate_append_entries(
 
 def _evaluate_uncommitted_entries(message: AppendEntries, local: LocalRaftState) -> AppendVerdict:
     """Decide how to handle an AppendEntries request that starts after the committed entries."""
-    committed, last, previous = local.committed, local.last_index, message.prev_index
+    committed = local.committed
+    last = local.last_index
+    previous = message.prev_index
     assert previous is not None
     if previous > last:
         return _make_direct_append_response(message, committed, last + 1, success=False)  # 5

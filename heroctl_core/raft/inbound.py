@@ -89,7 +89,8 @@ def _handle_append_entries(
         return None
     assert verdict.forward is not None
     was_leading = node.leading
-    node.answering_seq, response_count = seq, len(node.deferred_responses)
+    node.answering_seq = seq
+    response_count = len(node.deferred_responses)
     node.core.receive_append(sender, verdict.forward)
     node.elections.record_leader_contact()
     node.freshness.record_leader_commit(term, commit_index, node.elections.contact_s)

@@ -203,7 +203,8 @@ class CommitTimes:
         Returns:
             The latency in seconds, or None if there were no writes.
         """
-        rank, bounds = share * sum(self.counts), (0.0, *COMMIT_BOUNDS_S)
+        rank = share * sum(self.counts)
+        bounds = (0.0, *COMMIT_BOUNDS_S)
         for low, high, count in zip(bounds, COMMIT_BOUNDS_S, self.counts, strict=False):
             if count and rank <= count:
                 return low + (high - low) * rank / count

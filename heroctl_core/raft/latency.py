@@ -47,7 +47,8 @@ class SlownessFilter:
 
     def record(self, now_s: float, *, is_slow: bool) -> None:
         """Add a sample, which stands for the time since the previous one."""
-        gap_s, self._sampled_s = now_s - self._sampled_s, now_s
+        gap_s = now_s - self._sampled_s
+        self._sampled_s = now_s
         change_s = min(gap_s, _SLOW_SAMPLE_MAX_S) if is_slow else -_RECOVERY_FACTOR * gap_s
         self._level_s = min(max(0.0, self._level_s + change_s), SLOW_FOR_S)
         if self._level_s == SLOW_FOR_S:
@@ -58,7 +59,8 @@ class SlownessFilter:
     def forget_if_older(self, than_s: float) -> None:
         """Start again if there has been no sample since `than_s`."""
         if self._sampled_s < than_s:
-            self.is_slow, self._level_s = False, 0.0
+            self.is_slow = False
+            self._level_s = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +109,8 @@ class LatencyMonitor:
         # not have read its followers' messages yet. If it reported them as silent, they would blame
         # the network and say that they are not ready.
         silent_before_s = min(self._sampled_s, now_s - self._timeout_s)
-        node, self._sampled_s = self._node, now_s
+        node = self._node
+        self._sampled_s = now_s
         self._sample_disk(now_s)
         for member_id in self._members.keys() - node.configuration.members:
             del self._members[member_id]
@@ -150,7 +153,8 @@ class LatencyMonitor:
         if len(data) < _REPORT.size:  # A later release may append fields.
             return "malformed latency report"
         sync_us, is_disk_slow, is_unheard = _REPORT.unpack_from(data)
-        member, now_s = self._members[sender], self._node.clock.monotonic_s()
+        member = self._members[sender]
+        now_s = self._node.clock.monotonic_s()
         since_s = min(member.report.unheard_since_s, now_s) if is_unheard else math.inf
         member.report = _Report(
             now_s, None if sync_us < 0 else sync_us / 1e6, is_disk_slow, since_s
@@ -189,10 +193,12 @@ class LatencyMonitor:
 
     def find_write_obstacle(self, now_s: float) -> str | None:
         """Return why a follower cannot complete writes although it hears its leader, or None."""
-        node, leader_id = self._node, self._node.leader_id
+        node = self._node
+        leader_id = self._node.leader_id
         if node.leading or leader_id is None:
             return None
-        tcp, report = self._members[leader_id].tcp, self._members[leader_id].report
+        tcp = self._members[leader_id].tcp
+        report = self._members[leader_id].report
         is_stalled = tcp is not None and tcp.is_stalled and tcp.ack_age_s > self._timeout_s
         # A proxy acknowledges data that it cannot deliver, so the leader's report counts too.
         is_unheard = report.received_s - report.unheard_since_s > _UNHEARD_MAX * self._timeout_s

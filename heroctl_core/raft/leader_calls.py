@@ -66,7 +66,8 @@ class LeaderCalls:
     """
 
     def __init__(self, node: RaftNode, wake: Callable[[], None]) -> None:
-        self._node, self._wake = node, wake
+        self._node = node
+        self._wake = wake
         self.start_worker: Callable[[Callable[[], None]], None] = _start_thread
         self.is_holding = False
         self._ready: deque[bytes] = deque()  # These commands enter the log next.
@@ -81,7 +82,8 @@ class LeaderCalls:
             if not any(map(needs_replacement, commands)):
                 return False
             # The calls share one deadline, because by then none of their nodes is waiting.
-            self.is_holding, self._deadline_s = True, now + WRITE_TIMEOUT_S
+            self.is_holding = True
+            self._deadline_s = now + WRITE_TIMEOUT_S
         self._held += commands
         return True
 
@@ -195,7 +197,8 @@ class LeaderCalls:
 
     def _end_run(self) -> None:
         if (run := self._run) is not None:
-            self._run, run.is_abandoned = None, True
+            self._run = None
+            run.is_abandoned = True
             run.replacements.clear()
             self._abandoned = [each for each in (*self._abandoned, run) if not each.is_done]
 

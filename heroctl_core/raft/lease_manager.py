@@ -88,9 +88,11 @@ class LeaseManager:
         `respond` is called only after a quorum confirms that this node still leads. The reports
         and long polls of waiters renew nothing, so they need no quorum.
         """
-        node, tracker = self._node, self._leases
+        node = self._node
+        tracker = self._leases
         if (session := parse_turn_request(leases)) is not None:
-            queues, now = self._wait_queues, node.clock.monotonic_s()
+            queues = self._wait_queues
+            now = node.clock.monotonic_s()
             markers = frozenset(leases)
             if queues.offers_parking:
                 markers = frozenset([*leases, PARK_OFFER])
@@ -111,7 +113,8 @@ class LeaseManager:
     def _build_renewal_response(
         self, leases: Collection[bytes], waiters: Collection[Waiter]
     ) -> Renewal:
-        node, now = self._node, self._node.clock.monotonic_s()
+        node = self._node
+        now = self._node.clock.monotonic_s()
         alive = self._leases.filter_valid_leases(leases, node.machine.leases)
         if not leases and not waiters:
             return Renewal(alive, waiting=self._wait_queues.list_waiters(now))
@@ -130,7 +133,8 @@ class LeaseManager:
 
     def expire_leases(self, now: float) -> None:
         """Release the locks whose leases were not renewed within their TTL."""
-        node, leadership = self._node, self._node.leadership
+        node = self._node
+        leadership = self._node.leadership
         if now < self._leases.next_check_s or not leadership.has_capacity():
             return
         expired = self._leases.collect_expired(

@@ -175,7 +175,8 @@ class LockWaitQueues:
     def _record_waiter(self, waiter: Waiter, now_s: float) -> None:
         if (entry := self._entries.get(waiter.waiter)) is not None:
             if entry.waiter.lock == waiter.lock:
-                entry.waiter, entry.reported_s = waiter, now_s
+                entry.waiter = waiter
+                entry.reported_s = now_s
         elif len(self._entries) < limits.LOCK_WAITERS and waiter.waiter not in self._left_s:
             entry = _Entry(waiter, now_s - waiter.waited_ms / 1000, now_s)
             self._entries[waiter.waiter] = entry
@@ -213,7 +214,8 @@ class LockWaitQueues:
                 self._record_waiter_left_queue(waiter, now_s)
                 self._unpark_queue(queue, now_s)
             elif not _has_waiter_timed_out(first, now_s):
-                session, turn = get_session(waiter), frozenset([waiter])
+                session = get_session(waiter)
+                turn = frozenset([waiter])
                 if first.notified_s > now_s and self._notify_session(session, turn, now_s):
                     first.notified_s = now_s
                 return
@@ -236,7 +238,8 @@ class LockWaitQueues:
             return False
         poll = self._listeners.pop(session)
         for entry in poll.parked:
-            entry.is_parked, entry.reported_s = False, now_s
+            entry.is_parked = False
+            entry.reported_s = now_s
         poll.listener(waiters)
         return True
 

@@ -59,13 +59,15 @@ class OutputBuffers:
         return HeroctlError("the request for a job's output is malformed")
 
     def _poll(self, key: str, offset: int, now_s: float) -> dict[str, Any]:
-        buffer, limit = self._buffers.get(key), limits.OUTPUT_REQUESTS
+        buffer = self._buffers.get(key)
+        limit = limits.OUTPUT_REQUESTS
         if buffer is None and len(self._buffers) >= limit:
             raise Overloaded(f"too many logs are being read (the limit is {limit} replicas)")
         if buffer is None or not buffer.start <= offset <= buffer.end:
             buffer = self._buffers[key] = _Buffer(offset, now_s, now_s)
         buffer.data = buffer.data[offset - buffer.start :]
-        buffer.start, buffer.polled_s = offset, now_s
+        buffer.start = offset
+        buffer.polled_s = now_s
         chunk = buffer.data[: limits.OUTPUT_CHUNK_BYTES]
         return {
             "data": b64encode(chunk).decode(),
@@ -80,5 +82,6 @@ class OutputBuffers:
             return {"is_open": False, "start": 0, "end": 0}
         buffer.posted_s = now_s
         if offset == buffer.end and len(buffer.data) + len(data) <= limits.OUTPUT_BYTES:
-            buffer.data, buffer.ending = buffer.data + data, ending
+            buffer.data = buffer.data + data
+            buffer.ending = ending
         return {"is_open": True, "start": buffer.start, "end": buffer.end}

@@ -45,7 +45,8 @@ class PartialFrames:
             node.sender.postpone_resend(sender)
 
     def _wait_for_leader(self, leader: str) -> None:
-        node, elections = self._node, self._node.elections
+        node = self._node
+        elections = self._node.elections
         now = node.clock.monotonic_s()
         if now - elections.contact_s > self._max_s:
             return

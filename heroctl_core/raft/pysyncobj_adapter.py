@@ -29,7 +29,9 @@ from pysyncobj.transport import Transport
 from .guard import AppendEntries
 from .log.entries import Entry
 
-FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
+FOLLOWER = 0
+CANDIDATE = 1
+LEADER = 2
 _NEVER = 10**9
 
 

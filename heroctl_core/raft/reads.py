@@ -104,7 +104,8 @@ class Reads:
             return False
         local = [future for future in self._waiting if not future.done()]
         self._rounds.append(_ReadRound(commit_index, seq, local, self._remote))
-        self._waiting, self._remote = [], []
+        self._waiting = []
+        self._remote = []
         return True
 
     @property
@@ -243,7 +244,8 @@ class Freshness:
         """
         notice = self._pending_notice
         if notice is not None and index >= notice.commit_index and term >= notice.term:
-            self.current_at_s, self._pending_notice = notice.at_s, None
+            self.current_at_s = notice.at_s
+            self._pending_notice = None
 
     def record_leader_up_to_date(self, now_s: float) -> None:
         """Record that this node is an up-to-date leader with a quorum."""

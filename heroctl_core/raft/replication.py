@@ -67,7 +67,9 @@ class FollowerProgress:
 
     def record_contact(self, now_s: float) -> None:
         """Record that the follower is still in this term, which acknowledges no message."""
-        self.answered_s, self.excused_s, self.ping_count = now_s, 0.0, 0
+        self.answered_s = now_s
+        self.excused_s = 0.0
+        self.ping_count = 0
 
     def record_response(self, seq: int, now_s: float) -> None:
         """Record a response to message `seq` and free the window up to that message."""
@@ -101,7 +103,8 @@ class Replication:
         send: Callable[[str, list[object]], None],
         extensions: Mapping[str, Extensions],
     ) -> None:
-        self._member_id, self._extensions = member_id, extensions
+        self._member_id = member_id
+        self._extensions = extensions
         self._core = core
         self._log = log
         self._send = send
@@ -143,10 +146,13 @@ class Replication:
 
     def _send_entries(self, member_id: str) -> bool:
         follower = self.followers[member_id]
-        core, log = self._core, self._log
-        first, last = log.first_index, log.last_index
+        core = self._core
+        log = self._log
+        first = log.first_index
+        last = log.last_index
         sent = False
-        own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
+        own = self._extensions[self._member_id]
+        theirs = self._extensions.get(member_id, {})
         while (next_index := core.next_index(member_id)) <= last and follower.has_window_space():
             if next_index <= first or follower.shortcut:
                 self.needs_snapshot.add(member_id)
@@ -252,7 +258,8 @@ class Replication:
             },
         )
         if success:
-            follower.probing, follower.shortcut = False, None
+            follower.probing = False
+            follower.shortcut = None
             self.needs_snapshot.discard(member_id)
             # pysyncobj resets nextIndex to the acknowledged message and would resend the rest.
             self._core.set_next_index(member_id, max(before, self._core.next_index(member_id)))
@@ -292,7 +299,8 @@ class Replication:
 
     def restart_ranking(self) -> None:
         """Rank the followers again, by how fast they respond to the next broadcast."""
-        self._ranking_seq, self._ranking = self.seq, []
+        self._ranking_seq = self.seq
+        self._ranking = []
 
     def get_fastest_quorum(self, configuration: Configuration) -> set[str] | None:
         """Return the fastest followers that complete a majority, or None if it is not known yet."""
@@ -336,7 +344,8 @@ class Replication:
             return False
         # A follower gets past a call that it cannot run only after the commit. If it were promoted
         # and the commit needed it, the cluster would accept no more writes.
-        own, theirs = self._extensions[self._member_id], self._extensions.get(member_id, {})
+        own = self._extensions[self._member_id]
+        theirs = self._extensions.get(member_id, {})
         missing_entries = log.entries[matched + 1 - log.first_index :]
         return not find_unsupported_call(missing_entries, own, theirs)
 

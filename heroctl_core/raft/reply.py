@@ -185,7 +185,8 @@ class OutcomeFuture(EngineFuture[T]):
         condition = self._lazy_condition or SignalSafeCondition()
         with _COMPLETION_LOCK:
             if self._lazy_condition is None:
-                self._waiters, self._done_callbacks = [], []
+                self._waiters = []
+                self._done_callbacks = []
                 if self._callback is not None and self._state == RUNNING:
                     self._done_callbacks.append(self._callback)
                 self._lazy_condition = condition

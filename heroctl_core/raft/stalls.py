@@ -54,7 +54,8 @@ class StallDetector:
         """
         node = self._node
         now = node.clock.monotonic_s()
-        late_s, self._expected_s = now - self._expected_s, now + next_call_in_s
+        late_s = now - self._expected_s
+        self._expected_s = now + next_call_in_s
         if late_s - self._syncing_s > 2 * node.timing.heartbeat_s:
             self._stalled_at_s = now
         self._syncing_s = 0.0
@@ -75,7 +76,8 @@ class StallDetector:
         The kernel needs no GIL for that. A crash closes the connection and a lost host acknowledges
         nothing, so neither is excused.
         """
-        node, leader = self._node, self._node.core.leader_id
+        node = self._node
+        leader = self._node.core.leader_id
         if leader is None or not self._is_embedded(leader):
             return
         silent_s = node.clock.monotonic_s() - node.last_contact_s.get(leader, -math.inf)
@@ -85,7 +87,8 @@ class StallDetector:
 
     def record_sync(self, sync_s: float) -> None:
         """Record how long a sync of the log took."""
-        node, index = self._node, self._node.log.synced_index
+        node = self._node
+        index = self._node.log.synced_index
         self.is_disk_slow = sync_s > node.timing.election_timeout_s
         if self.is_disk_slow and index > self._synced_index:
             self._slow_sync = _SlowSync(index, sync_s, node.clock.monotonic_s())
@@ -99,7 +102,9 @@ class StallDetector:
         pings measure how much faster its disk is. If all disks are slow, the leader must stay,
         because an election would not finish.
         """
-        node, followers, sync = self._node, self._node.replication.followers, self._slow_sync
+        node = self._node
+        followers = self._node.replication.followers
+        sync = self._slow_sync
         if not (node.leading and self.is_disk_slow and sender in followers):
             return
         if node.clock.monotonic_s() - sync.ended_s > 3 * node.timing.heartbeat_s:
@@ -117,7 +122,8 @@ class StallDetector:
 
     def _excuse_syncing_followers(self) -> None:
         """Give followers as long to store the last entries as this leader needed."""
-        node, sync = self._node, self._slow_sync
+        node = self._node
+        sync = self._slow_sync
         for member_id, follower in node.replication.followers.items():
             if node.core.match_index(member_id) < sync.last_index:
                 follower.excused_s = max(follower.excused_s, min(sync.duration_s, self._max_s))

@@ -53,9 +53,12 @@ def sample_status(
     unless that time is in the future. `problems` are errors of the engine itself, such as a full
     disk.
     """
-    node, header, old = generations.host.node, generations.directory.header, previous_sample.value
+    node = generations.host.node
+    header = generations.directory.header
+    old = previous_sample.value
     empty = StatusSample.without_node(clock)
-    now_s, time_ms = empty.at_s, empty.value.mode_since_ms
+    now_s = empty.at_s
+    time_ms = empty.value.mode_since_ms
     mode = Mode.READ_ONLY if has_ended or problems else _determine_mode(node, now_s)
     if node is None:
         node_status = replace(empty.value, commits=old.commits)

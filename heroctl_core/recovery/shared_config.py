@@ -151,10 +151,8 @@ def read_archived_shared_config(
     """
     if all(section.name != SHARED_CONFIG for section in archive.manifest.sections):
         return None
-    row, header = (
-        dict(archive.records(SHARED_CONFIG)).get(SHARED_CONFIG_KEY),
-        archive.manifest.header,
-    )
+    row = dict(archive.records(SHARED_CONFIG)).get(SHARED_CONFIG_KEY)
+    header = archive.manifest.header
     cluster = header.cluster_id, header.cluster_name
     return None if row is None else open_shared_config(row, keys, cluster)
 

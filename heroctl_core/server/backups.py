@@ -83,9 +83,12 @@ def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
 
 
 def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
-    overview, schedule = node._stored.overview(actor=actor).to_json(), node._planned.timetable()
-    status, damage = node.status(), list_damage(node.backups)
-    lag, point = status.outlook, status.recovery_point
+    overview = node._stored.overview(actor=actor).to_json()
+    schedule = node._planned.timetable()
+    status = node.status()
+    damage = list_damage(node.backups)
+    lag = status.outlook
+    point = status.recovery_point
     return {
         **overview,
         "next_run": schedule.to_json()["next_at"][0] if schedule.enabled else None,

@@ -47,7 +47,8 @@ _REVISION_LIST: Final = re.compile(r"[0-9]{1,18}(,[0-9]{1,18})*")
 @operation("GET /v1/status", is_bound=True)
 def get_status(node: ApiNode, actor: Actor) -> StatusJson:
     """Return the status of the cluster as this node sees it."""
-    status, counts = node.status().to_json(actor), count_listed_objects()
+    status = node.status().to_json(actor)
+    counts = count_listed_objects()
     listings = {name: count for name, count in counts.items() if actor.may_see("backup", name)}
     return {**status, "listings": listings} if listings else status
 

@@ -172,7 +172,8 @@ def _build_body_schema_and_reader(
     if isinstance(body, Document):
         declared = {"kind?": choice(kind), "name?": NAME, "meta?": Any, **declared}
 
-    allowed, needed = frozenset(fields), frozenset(required)
+    allowed = frozenset(fields)
+    needed = frozenset(required)
 
     def read_body_fields(call: ApiCall) -> Json:
         given: Json = call.body

@@ -85,7 +85,8 @@ _format_time: Final = lru_cache(maxsize=4096)(format_timestamp)  # Many series s
 
 def serialize_series(series: MetricSeries, *, with_samples: bool) -> SeriesJson:
     """Return a metric series as a document, with millisecond times so it can be written back."""
-    first, last = format_timestamp(series.first_ms), format_timestamp(series.last_ms)
+    first = format_timestamp(series.first_ms)
+    last = format_timestamp(series.last_ms)
     result: SeriesJson = {
         "kind": "metrics",
         "series": series.series,

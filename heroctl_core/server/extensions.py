@@ -34,7 +34,8 @@ _KEY: Final = Query("the key of a single row to return")
 )
 def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> ApiReply:
     """List one page of an extension table's rows by key, or only the row with `key`."""
-    table, query = _get_permitted_table(node, actor, name, "list", "read"), call.query
+    table = _get_permitted_table(node, actor, name, "list", "read")
+    query = call.query
     if "key" in query:
         if query.keys() & {"prefix", "limit", "after"}:
             raise UsageError(
@@ -45,7 +46,8 @@ def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -
         return ApiReply(encode_page(table._table, items, 2))
 
     def read_rows(after: str | None, _: str | None, limit: int) -> list[ExtensionRow]:
-        prefix, consistency = query.get("prefix", ""), call.consistency
+        prefix = query.get("prefix", "")
+        consistency = call.consistency
         return table.list(prefix, limit=limit, after=after, consistency=consistency, actor=actor)
 
     return build_list_reply(ListSource(table._table, table._right, read_rows), call)

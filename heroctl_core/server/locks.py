@@ -138,7 +138,8 @@ def await_lock_turn(
         raise documents.make_invalid_error(f"session: {session[:40]!r} is not 16 hex digits")
 
     def build_lock_turn_reply(turn: LockTurn) -> ApiReply:
-        waiters, must_poll = sorted(map(bytes.hex, turn.may_try or ())), turn.may_try is None
+        waiters = sorted(map(bytes.hex, turn.may_try or ()))
+        must_poll = turn.may_try is None
         return ApiReply(LockTurnJson(may_try=waiters, must_poll=must_poll, may_park=turn.may_park))
 
     parked = list(_parse_waiters(waiting or []))

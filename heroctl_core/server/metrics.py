@@ -270,11 +270,9 @@ def run_collectors(
     collectors: Mapping[str, Callable[[], Mapping[str, MetricValue]]],
 ) -> dict[str, MetricValue]:
     """Merge the metrics of all collectors. One that fails is reported and does not stop others."""
-    isolation, values, failed = (
-        Isolation(),
-        dict[str, MetricValue](),
-        dict[tuple[str, ...], float](),
-    )
+    isolation = Isolation()
+    values = dict[str, MetricValue]()
+    failed = dict[tuple[str, ...], float]()
     nothing: Mapping[str, MetricValue] = {}
     for name, collector in collectors.items():
         part = f"metrics collector {name}"

@@ -91,7 +91,8 @@ def render_metrics_text(node: ApiNode, actor: Actor) -> str:
     from ..backup.health.safety import read_judged_archives  # These imports are slow.
     from . import metrics
 
-    node_status, now_ms = node.status(), SystemClock().time_ms()
+    node_status = node.status()
+    now_ms = SystemClock().time_ms()
     locations = list_active_locations(
         node_status.destinations, (member.name for member in node_status.raft.members)
     )

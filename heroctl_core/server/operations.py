@@ -149,7 +149,8 @@ _INDEPENDENT_TABLES: Final = [
 @operation("POST /v1/transaction", retry=Retry.WITH_KEY, body="transaction")
 def transact(node: ApiNode, actor: Actor, *, operations: _Writes) -> Command:
     """Apply all operations atomically, with a single revision."""
-    kinds, limit = (*_TRANSACTION_KINDS, "lock"), limits.TRANSACTION_OPERATIONS
+    kinds = (*_TRANSACTION_KINDS, "lock")
+    limit = limits.TRANSACTION_OPERATIONS
     items = parse_operations(operations, "transaction", "put delete expect", kinds, limit)
     return build_transaction(_build_part_with_numbered_errors(node, actor, item) for item in items)
 
@@ -196,7 +197,8 @@ def read_documents(
     """
     encoded: list[bytes] = []
     refused: list[RefusalJson] = []
-    remaining_bytes, next_number = pages.PAGE_BYTES, None
+    remaining_bytes = pages.PAGE_BYTES
+    next_number = None
     for item in parse_operations(operations, "read", "get", DOCUMENTS, limits.API_OPERATIONS):
         documents.validate_fields(item.call, item.kind)
         if remaining_bytes <= 0:

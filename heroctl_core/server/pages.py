@@ -37,11 +37,13 @@ class ListSource:
 def build_list_reply(source: ListSource, call: ApiCall) -> ApiReply:
     """Reply with one page, or with a `ListEncoder` if the request has X-Heroctl-Rows."""
     limit = call.parse_integer("limit", maximum=PAGE_ITEMS) or PAGE_ITEMS
-    after, before = call.query.get("after"), call.query.get("before")
+    after = call.query.get("after")
+    before = call.query.get("before")
     if call.rows is not None:
         return ApiReply(ListEncoder(source, after, before, call.rows))
     with PinnedView().activate():
-        items, total = source.read(after, before, limit), source.count()
+        items = source.read(after, before, limit)
+        total = source.count()
     # With `before`, more rows always follow this page.
     page_size = limit if before is None else len(items) or 1
     return ApiReply(encode_page(source.kind, items, page_size, total))
@@ -64,9 +66,12 @@ class ListEncoder:
     def __init__(
         self, source: ListSource, after: str | None, before: str | None, rows: int
     ) -> None:
-        self.source, self.is_complete = source, False
+        self.source = source
+        self.is_complete = False
         self._view = PinnedView()
-        self._after, self._before, self._remaining = after, before, rows
+        self._after = after
+        self._before = before
+        self._remaining = rows
         self._is_backward = before is not None
         self._counted = 0  # The rows that the search for the first row has passed.
         self._has_started = False
@@ -85,7 +90,8 @@ class ListEncoder:
             self._before = items[0].name
             return b" "
         # The view does not change, so this many rows from here end where the search began.
-        self._before, self._remaining = None, self._counted
+        self._before = None
+        self._remaining = self._counted
         if self._counted and not items:
             return self._read_forward()
         return self._encode_part(items, len(items) or 1)

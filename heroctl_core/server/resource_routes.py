@@ -48,7 +48,8 @@ def declare_read_routes(
 ) -> list[Route]:
     """Declare the operations that list the resources of a kind and read one of them."""
     filters = {"before": BEFORE, "consistency": CONSISTENCY} if filters is None else filters
-    path, list_id = build_collection_path(kind), f"list_{KINDS[kind].collection}"
+    path = build_collection_path(kind)
+    list_id = f"list_{KINDS[kind].collection}"
 
     @operation(
         f"GET {path}",
@@ -63,7 +64,8 @@ def declare_read_routes(
         `total` is the overall count. It is absent if counting would require reading every row.
         """
         service: ReadOnlyResource[Any] = get_service(node, kind)
-        prefix, predicate = call.query.get("prefix", ""), _build_row_filter(call)
+        prefix = call.query.get("prefix", "")
+        predicate = _build_row_filter(call)
 
         def read_rows(after: str | None, before: str | None, limit: int) -> Sequence[Any]:
             return service.page(
@@ -133,7 +135,8 @@ def _build_resource_reply(resource: documents.JsonConvertible) -> ApiReply:
     a new revision, so a conditional request would wrongly report no change.
     """
     document = documents.serialize_resource(resource)
-    meta, body = document["meta"], documents.encode_document(document)
+    meta = document["meta"]
+    body = documents.encode_document(document)
     has_etag = meta.keys().isdisjoint(("state", "status"))
     return ApiReply(body, revision=meta["revision"] if has_etag else None)
 

@@ -244,7 +244,8 @@ def replace_token(
         written = tokens._put(name, *fields, expect, request_id, actor, replace=True)
     else:
         written = tokens.replace(name, expect=expect, request_id=request_id, actor=actor)
-    token, warnings = tokens.get(name, default=None, consistency="stale"), []
+    token = tokens.get(name, default=None, consistency="stale")
+    warnings = []
     if token and token.expires_ms is not None and token.expires_ms <= node.acl._time_ms():
         command = f"heroctl acl token extend --expires 90d {quote_last_argument(name)}"
         warnings.append(f"token {name} has expired; to use it, run: {command}")
@@ -278,7 +279,8 @@ def put_ingress(
 ) -> Command:
     """Create or update an ingress route."""
     # The catalog refuses null here, which would otherwise select the default.
-    path, tls = call.body.get("path", path), call.body.get("tls", tls)
+    path = call.body.get("path", path)
+    tls = call.body.get("tls", tls)
     return node.ingress.put_command(
         name, host=host, path=path, job=job, port=port, tls=tls, expect=expect
     )

@@ -107,7 +107,8 @@ def save_snapshot(
     With the `upload` flag, the archive also becomes a backup. The summary's `run` is then the name
     of the backup run, or None if there is no quorum to record it.
     """
-    path, encrypted = directory / "snapshot", not call.parse_flag("unencrypted")
+    path = directory / "snapshot"
+    encrypted = not call.parse_flag("unencrypted")
     if with_key := call.parse_flag("with_key"):
         actor.check("restore", "snapshot", "*")  # The key reveals every secret in the archive.
         check_no_rows_hidden(actor, "receive the key of an archive")
@@ -194,7 +195,8 @@ def export_backed_up_state(
     from ..recovery.source.request import RecoveryRequest
     from ..snapshot.archive import outline
 
-    repository, reporter = node.repository, Reporter()
+    repository = node.repository
+    reporter = Reporter()
     query = read_query(_EXPORT_QUERY, call)
     confirmed = query["confirm_cluster"] or ""
     # Only a cluster id narrows the selection. A mistyped name is rejected later, by the restore.

@@ -217,7 +217,8 @@ class Router:
             return path, {}
         end = raw_path.find("/", 1) + 1
         while end:
-            path, name = self._paths.get(raw_path[:end]), raw_path[end:]
+            path = self._paths.get(raw_path[:end])
+            name = raw_path[end:]
             if path is not None and path.name and name and (path.allows_slashes or "/" not in name):
                 return path, {path.name: _decode_path(name)}
             end = raw_path.find("/", end) + 1

@@ -39,7 +39,8 @@ class Schema:
     """A type with additional JSON Schema keywords. `schema | None` also allows null."""
 
     def __init__(self, base: object = Any, /, **keywords: object) -> None:
-        self._base, self._keywords = base, keywords
+        self._base = base
+        self._keywords = keywords
 
     @cached_property
     def json(self) -> JsonSchema:
@@ -74,7 +75,8 @@ def to_json_schema(declared: Any) -> JsonSchema:
         properties = {name.rstrip("?"): to_json_schema(kind) for name, kind in fields.items()}
         required = [name for name in fields if not name.endswith("?")]
         return {"type": "object", "properties": properties, "required": required}
-    origin, arguments = get_origin(declared), get_args(declared)
+    origin = get_origin(declared)
+    arguments = get_args(declared)
     if is_typeddict(origin or declared):
         return _convert_typed_dict(declared)
     if origin is NotRequired:

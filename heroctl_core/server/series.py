@@ -61,7 +61,8 @@ def get_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> PageJs
     `label.KEY=VALUE`, `selector`, `since` and `until` filter the samples. `step_s` and `aggregate`
     downsample them.
     """
-    since, until = call.query.get("since"), call.query.get("until")
+    since = call.query.get("since")
+    until = call.query.get("until")
     step_s = _SAMPLES_QUERY["step_s"].read(call, "step_s")
     all_series = node.metrics.get(
         name,

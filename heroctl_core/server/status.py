@@ -219,7 +219,8 @@ class Status:
         Returns:
             The JSON object that `GET /v1/status` returns.
         """
-        raft, lock_pause_s = self.raft, self.raft._lock_pause_s
+        raft = self.raft
+        lock_pause_s = self.raft._lock_pause_s
         sees_channels = actor.may("read", "operator", "alerts")
         failed_channels = [
             f"alert channel {name} failed: {delivery.problem}"

@@ -100,10 +100,8 @@ def compile_schema(schema: JsonSchema) -> SchemaValidator | None:
         return None
     alternatives = list(_flatten_schema_alternatives(schema))
     names = dict.fromkeys(name for name, _ in alternatives)
-    as_map, as_list = (
-        _find_only_schema_of_type(alternatives, "object"),
-        _find_only_schema_of_type(alternatives, "array"),
-    )
+    as_map = _find_only_schema_of_type(alternatives, "object")
+    as_list = _find_only_schema_of_type(alternatives, "array")
     fields = as_map.get("properties", {})
     return SchemaValidator(
         kind=fields.get("kind", {}).get("const", ""),

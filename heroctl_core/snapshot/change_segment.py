@@ -215,7 +215,8 @@ def _parse_segment_header_line(data: bytes, location: str) -> _SegmentEnvelope:
         )
         if head.after >= head.revision:
             raise ValueError("the field revision must be greater than the field after")
-        key_check, slots = read_text(fields, "key_check"), read_key_slots(fields, location)
+        key_check = read_text(fields, "key_check")
+        slots = read_key_slots(fields, location)
     except ValueError as error:
         raise Damaged(f"{location}: invalid header line: {error}") from error
     return _SegmentEnvelope(data[:end], head, writer, key_check, slots)
@@ -272,11 +273,13 @@ def _validate_segment(segment: ChangeSegment) -> list[str]:
     if type(segment.real_ms) is not int or type(segment.audit_head) is not bytes:
         raise ValueError("the timestamp or the audit log head is missing")
     kinds = {*segment.fingerprints, *segment.versions}
-    last, last_ms = segment.head.after, 0
+    last = segment.head.after
+    last_ms = 0
     for revision, time_ms, changes in segment.steps:
         if not (last < revision <= segment.head.revision and last_ms <= time_ms <= segment.time_ms):
             raise ValueError(f"revision {revision} is out of order or out of range")
-        last, last_ms = revision, time_ms
+        last = revision
+        last_ms = time_ms
         for kind, key, row in changes:
             if type(key) is not str or not (row is None or type(row) is bytes):
                 raise ValueError(
@@ -292,7 +295,8 @@ def _serialize_segment_content(segment: ChangeSegment) -> Iterator[bytes]:
         kind: fingerprint.to_bytes(32) for kind, fingerprint in segment.fingerprints.items()
     }
     summary = (segment.time_ms, segment.real_ms, segment.versions, segment.audit_head, fingerprints)
-    buffered, size = [], 0
+    buffered = []
+    size = 0
     for part in _enforce_size_limit(
         pack_list(1 + len(segment.steps), (summary, *segment.steps), pack_frame)
     ):
@@ -300,7 +304,8 @@ def _serialize_segment_content(segment: ChangeSegment) -> Iterator[bytes]:
         size += len(part)
         if size >= _FEED_BYTES:
             yield b"".join(buffered)
-            buffered, size = [], 0
+            buffered = []
+            size = 0
     yield b"".join(buffered)
 
 

@@ -183,7 +183,8 @@ def _parse_tar_header(header: bytes, member_label: str, *, is_first: bool) -> tu
         raise NotAnArchive(f"{member_label}: no ustar header")
     try:
         name = header[:100].rstrip(b"\0").decode("ascii")
-        size, time = int(header[124:135], 8), int(header[136:147], 8)
+        size = int(header[124:135], 8)
+        time = int(header[136:147], 8)
         is_exact = header == build_tar_header(name, size, time)
     except ValueError:
         is_exact = False
@@ -292,7 +293,8 @@ class GzipReader:
                 _gzip_block_to_file_offset(block, skip), count + spanned * _BLOCK_HEAD.size
             )
             chunks += _strip_block_headers(raw, BLOCK_BYTES - skip)
-            offset, length = offset + count, length - count
+            offset = offset + count
+            length = length - count
         return b"".join(chunks)
 
     def _pread(self, offset: int, length: int) -> bytes:

@@ -102,11 +102,13 @@ def _pair_rows_by_key(
     old_records: Iterator[Record], new_records: Iterator[Record]
 ) -> Iterator[tuple[str, bytes | None, bytes | None]]:
     """Merge two sorted record streams, yielding each key with its old and new row."""
-    old, new = next(old_records, None), next(new_records, None)
+    old = next(old_records, None)
+    new = next(new_records, None)
     while old is not None or new is not None:
         if old is not None and new is not None and old[0] == new[0]:
             yield old[0], old[1], new[1]
-            old, new = next(old_records, None), next(new_records, None)
+            old = next(old_records, None)
+            new = next(new_records, None)
         elif new is None or (
             old is not None and _get_record_sort_key(old) < _get_record_sort_key(new)
         ):
@@ -127,7 +129,8 @@ def _compare_rows(
 ) -> Iterator[ObjectChange]:
     """Yield the change between two rows, or nothing if their user-written fields are equal."""
     noun, _, name = describe_row(kind, key).partition(" ")
-    (_, old_row), (_, new_row) = old, new
+    (_, old_row) = old
+    (_, new_row) = new
     if old_row is None or new_row is None:
         yield ObjectChange("added" if old_row is None else "removed", noun, name)
     elif kind == _COUNT_ONLY_KIND or is_application_table(kind):

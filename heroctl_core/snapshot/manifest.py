@@ -171,7 +171,8 @@ class Manifest:
         Returns:
             The content of manifest.json. Equal manifests produce identical bytes.
         """
-        header, encryption = self.header, self.encryption
+        header = self.header
+        encryption = self.encryption
         return dump_json(
             {
                 "format": FORMAT,
@@ -255,7 +256,8 @@ def read_lineage(tree: dict[str, Any]) -> tuple[tuple[int, str], ...]:
 
 def check_section_names_and_order(names: list[str]) -> None:
     """Raise ValueError unless `names` has every standard section in order, then extensions."""
-    standard, extensions = names[: len(SECTIONS)], names[len(SECTIONS) :]
+    standard = names[: len(SECTIONS)]
+    extensions = names[len(SECTIONS) :]
     if standard != list(SECTIONS):
         raise ValueError(
             f"the archive's sections are {', '.join(names)}, not {', '.join(SECTIONS)}"
@@ -297,7 +299,8 @@ def _reject_newer_section(entry: SectionEntry, location: str, writer_version: st
 
 
 def _parse_manifest_header(tree: dict[str, Any], writer_version: str) -> ManifestHeader:
-    cluster, raft = read_object(tree, "cluster"), read_object(tree, "raft")
+    cluster = read_object(tree, "cluster")
+    raft = read_object(tree, "raft")
     compression = read_object(tree, "compression")
     if compression.get("algorithm") != COMPRESSION:
         raise ValueError(f"compression is not {COMPRESSION}")

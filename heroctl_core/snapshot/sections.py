@@ -58,7 +58,8 @@ class RecordEncoder:
                 pause()
             if size >= _FEED_BYTES:
                 yield self._frame.compress(b"".join(buffered))
-                buffered, size = [], 0
+                buffered = []
+                size = 0
         yield self._frame.compress(b"".join(buffered))
         yield self._frame.flush()
 
@@ -145,7 +146,9 @@ def _read_next_zstd_block(source: _ChunkStream) -> tuple[bytes, bool]:
     """Return the next zstd block with its header, and whether it is the last (RFC 8878)."""
     head = source.take(_BLOCK_HEAD_BYTES)  # See section 3.1.1.2 of the RFC.
     number = int.from_bytes(head, "little")
-    is_last, kind, size = number & 1, number >> 1 & 3, number >> 3
+    is_last = number & 1
+    kind = number >> 1 & 3
+    size = number >> 3
     if kind not in (_RAW, _RLE, _COMPRESSED) or size > _BLOCK_BYTES:
         raise ValueError("invalid block")
     return head + source.take(1 if kind == _RLE else size), bool(is_last)

@@ -87,7 +87,8 @@ def put_token(rows: StateRows, body: list[Any]) -> None:
         )
     if rows.command_version >= 2 and (name == "anonymous" or name.startswith("local:")):
         raise RuleViolation("invalid", f"token name {name} is reserved for callers without a token")
-    context, key = f"token {accessor}", TOKEN_PREFIX + accessor
+    context = f"token {accessor}"
+    key = TOKEN_PREFIX + accessor
     old = rows.get_row("acl", key, expect)
     fields = {
         "expires_ms": expires_ms,

@@ -131,7 +131,8 @@ class Audit:
     ) -> None:
         """Append a record of a command, which has the command `version`, and of its outcome."""
         self.number += 1
-        subject, reason = body[0], None
+        subject = body[0]
+        reason = None
         if type(outcome) is not Applied:
             reason = outcome.reason  # type: ignore[union-attr]
             subject = subject[: limits.NAME_BYTES] if type(subject) is str else ""
@@ -289,7 +290,8 @@ class AuditTrail:
         ):
             oldest = self.blocks.popleft()
             self._bytes -= len(oldest)
-            self.floor, self.floor_digest = _last_record_number(oldest), oldest[:32]
+            self.floor = _last_record_number(oldest)
+            self.floor_digest = oldest[:32]
 
     def _append_block(self, block: bytes) -> None:
         self.blocks.append(block)
@@ -306,7 +308,8 @@ class AuditTrail:
 
     def compute_digest_at_record(self, number: int) -> bytes | None:
         """Return the digest as of record `number`, or None if that is no longer retained."""
-        last, records = self.floor_digest, self.pending
+        last = self.floor_digest
+        records = self.pending
         for block in self.blocks:
             if _last_record_number(block) > number:
                 records = _decode_records(block)
@@ -325,11 +328,13 @@ class AuditTrail:
 
     def find_chain_error(self) -> str | None:
         """Describe the first block whose digest does not match the chain, or return None."""
-        last, number = self.floor_digest, self.floor
+        last = self.floor_digest
+        number = self.floor
         for block in self.blocks:
             if sha256(last + block[32:]).digest() != block[:32]:
                 return f"changed between record {number} and record {_last_record_number(block)}"
-            last, number = block[:32], _last_record_number(block)
+            last = block[:32]
+            number = _last_record_number(block)
         return None
 
     def copy(self) -> AuditTrail:

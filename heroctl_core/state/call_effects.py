@@ -122,7 +122,8 @@ def run_call(
     except BaseException as error:  # noqa: BLE001 – user code; the caller receives the error
         failure = error
         refusal = ["invalid", _format_failure(call.name, type(error).__name__)]
-    fingerprint, used = table.fingerprint.to_bytes(32), vars(recording)
+    fingerprint = table.fingerprint.to_bytes(32)
+    used = vars(recording)
     reads = {} if rows._is_scanned else rows._reads
     effects = CommitEffects(
         name=call.name,
@@ -163,9 +164,11 @@ def write_changes(table: Table, effects: CommitEffects) -> None:
 
 def refuse_reply(effects: CommitEffects, *, needs_revision: bool) -> CommitEffects:
     """Return the refusal of a call that has a result, but may have to run on every node."""
-    reason, cause = "too_large", f"whose changes exceed {limits.ENTRY_BYTES} bytes"
+    reason = "too_large"
+    cause = f"whose changes exceed {limits.ENTRY_BYTES} bytes"
     if needs_revision:
-        reason, cause = "invalid", "that reads stamp.revision"
+        reason = "invalid"
+        cause = "that reads stamp.revision"
     message = (
         f"extension {effects.name} cannot return a Reply from a call {cause} "
         "until every member is upgraded"

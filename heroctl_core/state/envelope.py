@@ -146,7 +146,8 @@ def is_known_to_all_releases(data: bytes) -> bool:
 
 def required_schema(data: bytes) -> int:
     """Return the lowest schema that a node needs to apply an encoded command."""
-    kind, version = data[KIND_OFFSET], data[VERSION_OFFSET]
+    kind = data[KIND_OFFSET]
+    version = data[VERSION_OFFSET]
     if version > VERSION:
         return SCHEMA
     schema = SCHEMA_BY_KIND.get(kind, OLDEST_SCHEMA)

@@ -130,7 +130,8 @@ class WatchHistory:
         events = self._current_events
         full = _Chunk(tuple(events), events[-1][0], self._current_bytes)
         self._full_bytes += self._current_bytes
-        self._current_events, self._current_bytes = [], 0
+        self._current_events = []
+        self._current_bytes = 0
         # Build a new list, because a reader may be using the old one.
         self._chunks = [*self._chunks[:-1], full, _Chunk(self._current_events, _OPEN_END, 0)]
 

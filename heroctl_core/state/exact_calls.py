@@ -103,12 +103,14 @@ def capture_batch(
 
 def run_batch(batch: CallBatch) -> Iterator[Replacement]:
     """Run the calls in order, on any thread. A large call is the last, which bounds the memory."""
-    table, revision = Table.from_view(batch.rows), batch.revision
+    table = Table.from_view(batch.rows)
+    revision = batch.revision
     decided = set(batch.remembered)
     predecessor = None
     rules = CallRules.CURRENT if batch.can_stage else CallRules.RELEASE_0_7
     for command in batch.calls:
-        call, request_id = _decode_call(command), read_request_id(command)
+        call = _decode_call(command)
+        request_id = read_request_id(command)
         if request_id in decided:
             yield Replacement([encode_skipped_call(command)])
             continue
@@ -179,6 +181,7 @@ def _split_rows(rows: list[list[Any]]) -> Iterator[StageChanges]:
         row_bytes = len(row) + _ROW_OVERHEAD_BYTES
         if part_bytes + row_bytes > _PART_BYTES:
             yield StageChanges(offset, rows[offset:index])
-            offset, part_bytes = index, 0
+            offset = index
+            part_bytes = 0
         part_bytes += row_bytes
     yield StageChanges(offset, rows[offset:])

@@ -120,7 +120,8 @@ def _run_extension_or_halt(
     extension: Extension, rows: StateRows, payload: bytes, version: int
 ) -> dict[str, bytes | None] | Refusal:
     stamp = CallStamp(rows.revision + 1, rows.time_ms, version)
-    table, is_old = rows.tables[extension.section], rows.command_version < EFFECTS_VERSION
+    table = rows.tables[extension.section]
+    is_old = rows.command_version < EFFECTS_VERSION
     rules = CallRules.RELEASE_0_6 if is_old else CallRules.RELEASE_0_7
     try:
         return run_extension(extension, table.current_rows(), payload, stamp, rules)[0]

@@ -143,7 +143,8 @@ class Journal:
         return self._events[count - 1][0]
 
     def _drop_events_through_revision(self, floor: int) -> None:
-        self.floor, self._start_fingerprint = floor, ""
+        self.floor = floor
+        self._start_fingerprint = ""
         count = self._find_first_event_index_after(floor)
         self._dropped_bytes += sum([len(event[3]) + _EVENT_BYTES for event in self._events[:count]])
         del self._events[:count], self._times[:count]

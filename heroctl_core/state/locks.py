@@ -43,7 +43,8 @@ def hold_lock(rows: StateRows, body: list[Any]) -> None:
     _check_lease_id_format(name, lease)
     check_holder_and_note(name, holder, note)
     _check_ttl(name, ttl_ms)
-    row, options = rows.get_row(LOCKS, name, None), {"note": note, "ttl_ms": ttl_ms}
+    row = rows.get_row(LOCKS, name, None)
+    options = {"note": note, "ttl_ms": ttl_ms}
     if row is None or not may_update_hold(row, holder):
         _add_lock(rows, name, {"holder": holder, "is_hold": True, "lease": lease, **options})
     elif (updated := row | options) != row:
@@ -88,7 +89,8 @@ def _check_ttl(name: str, ttl_ms: object) -> None:
 
 
 def _add_lock(rows: StateRows, name: str, fields: dict[str, Any]) -> None:
-    lease, ttl_ms = fields["lease"], fields["ttl_ms"]
+    lease = fields["lease"]
+    ttl_ms = fields["ttl_ms"]
     if (old := rows.get_row(LOCKS, name, None)) is not None:
         raise RuleViolation("conflict", describe_held_lock(name, old))
     if lease in rows.leases:

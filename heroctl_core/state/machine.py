@@ -310,7 +310,8 @@ class StateMachine:
 
         Call `take_replaced_view` after the commit to get that state.
         """
-        self._captured_restore_id, self._replaced_view = restore, None
+        self._captured_restore_id = restore
+        self._replaced_view = None
 
     def take_replaced_view(self, restore: str) -> View | None:
         """Return and forget the state as it was just before an online restore was committed.
@@ -321,7 +322,9 @@ class StateMachine:
         """
         if self._captured_restore_id != restore:
             return None
-        view, self._captured_restore_id, self._replaced_view = self._replaced_view, None, None
+        view = self._replaced_view
+        self._captured_restore_id = None
+        self._replaced_view = None
         return view
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
@@ -415,7 +418,8 @@ class StateMachine:
 
     def _check_conditions(self, body: list[Any]) -> Rejected | None:
         """Return the outcome of effects that must not be committed, or None."""
-        rows, effects = self._rows, parse_effects(body)
+        rows = self._rows
+        effects = parse_effects(body)
         if effects is None:
             return Rejected("invalid", "the effects of a call are malformed", rows.revision)
         is_stale = not are_conditions_met(effects, rows, self._requests)
@@ -424,10 +428,12 @@ class StateMachine:
 
     def _record_call(self, request_id: bytes, kind: int, body: list[Any]) -> Applied:
         """Store the result of an applied call and the time that it used, and return its outcome."""
-        result, used_ms = None, self._rows.time_ms
+        result = None
+        used_ms = self._rows.time_ms
         if kind == _EFFECTS:
             effects = CommitEffects(*body)
-            result, used_ms = effects.result, effects.time_ms
+            result = effects.result
+            used_ms = effects.time_ms
         if used_ms:
             self._requests.call_times_ms[body[0]] = used_ms
         self._requests.store_result(request_id, result)
@@ -459,7 +465,8 @@ class StateMachine:
     def _reset_change_history(self) -> None:
         """Restart the watch history and the journal after all rows have been replaced."""
         revision = self._rows.revision
-        self.history, self.restored = WatchHistory(revision), None
+        self.history = WatchHistory(revision)
+        self.restored = None
         if self.journal is not None:
             self.journal = Journal(revision, on_full=self.journal.on_full)
 

@@ -140,7 +140,8 @@ def _add_block_to_series_index(rows: StateRows, key: str) -> None:
 
 def rebuild_series_blocks(rows: StateRows) -> None:
     """Rebuild the index of each series' blocks after a bulk load of rows."""
-    rows.series_blocks, rows.series_labels = {}, {}
+    rows.series_blocks = {}
+    rows.series_labels = {}
     for part in rows.tables["metrics"].parts:
         for key in part:
             _add_block_to_series_index(rows, key)
@@ -149,7 +150,8 @@ def rebuild_series_blocks(rows: StateRows) -> None:
 def decode_block_samples(key: str, fields: dict[str, Any]) -> list[Sample]:
     """Decode the samples of a block, oldest first, or raise ValueError if it is inconsistent."""
     rise = 0 if "rise" in fields else points.NO_RISE
-    start_ms, scale = block_start_ms(key), fields["scale"]
+    start_ms = block_start_ms(key)
+    scale = fields["scale"]
     samples = points.decode_samples(fields["points"], start_ms=start_ms, scale=scale, rise=rise)
     if len(samples) != fields["count"]:
         raise ValueError(f"{len(samples)} samples, but the block's count is {fields['count']}")

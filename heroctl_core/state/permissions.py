@@ -134,10 +134,8 @@ def protect_last_administrator(
     If the writes are accepted, update the index of administrators. Only `affected_grant_sets` (the
     combinations of policies and roles that the writes may change) are evaluated again.
     """
-    administrators, affected_grant_sets = (
-        rows.administrators,
-        {grant_set for grant_set in affected_grant_sets if grant_set is not None},
-    )
+    administrators = rows.administrators
+    affected_grant_sets = {grant_set for grant_set in affected_grant_sets if grant_set is not None}
     try:
         with rows.rollback_on_error():
             yield

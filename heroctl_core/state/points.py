@@ -83,8 +83,13 @@ def encode_samples(tail: BlockTail, samples: Iterable[Sample]) -> tuple[bytes, B
     later than those already in the block. Values must be finite.
     """
     out = bytearray()
-    count, last_ms, step_ms, value = tail.count, tail.last_ms, tail.step_ms, tail.last
-    last_units, scale, rise = tail.last_units, tail.scale, tail.rise
+    count = tail.count
+    last_ms = tail.last_ms
+    step_ms = tail.step_ms
+    value = tail.last
+    last_units = tail.last_units
+    scale = tail.scale
+    rise = tail.rise
     for time_ms, value in samples:
         step_change = time_ms - last_ms - step_ms
         units = to_scaled_integer(value, scale)
@@ -121,7 +126,10 @@ def decode_samples(
         ValueError: The bytes are not output of `encode_samples`.
     """
     samples: list[Sample] = []
-    offset, last_ms, step_ms, last_units = 0, start_ms, 0, 0
+    offset = 0
+    last_ms = start_ms
+    step_ms = 0
+    last_units = 0
     unit = 10**scale
     try:
         while offset < len(points):

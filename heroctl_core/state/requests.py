@@ -129,7 +129,8 @@ class RequestTable:
         self._stamps.append(stamp_ms)
         if len(self._locations) == _CHUNK_ENTRIES:
             self._packed_chunks.append(pack([self._locations, self._stamps]))
-            self._locations, self._stamps = [], []
+            self._locations = []
+            self._stamps = []
         if not self._count:
             self._oldest_ms = stamp_ms
         self._count += 1
@@ -159,21 +160,27 @@ class RequestTable:
         if self._packed_chunks:
             self._oldest_locations, self._oldest_stamps = unpack(self._packed_chunks.popleft())
         else:
-            self._oldest_locations, self._oldest_stamps = self._locations, self._stamps
-            self._locations, self._stamps = [], []
+            self._oldest_locations = self._locations
+            self._oldest_stamps = self._stamps
+            self._locations = []
+            self._stamps = []
 
     def copy(self) -> RequestTable:
         """Return a copy that another thread can read to write a Raft snapshot."""
         other = RequestTable()
         other._buckets = self._buckets.copy()
         other._rejections = self._rejections.copy()
-        other._oldest_locations, other._oldest_stamps = self._oldest_locations, self._oldest_stamps
+        other._oldest_locations = self._oldest_locations
+        other._oldest_stamps = self._oldest_stamps
         other._packed_chunks = self._packed_chunks.copy()
         other._locations = self._locations.copy()
         other._stamps = self._stamps.copy()
-        other._evicted_count, other._count = self._evicted_count, self._count
-        other._oldest_ms, other.horizon_ms = self._oldest_ms, self.horizon_ms
-        other._results, other._results_bytes = self._results.copy(), self._results_bytes
+        other._evicted_count = self._evicted_count
+        other._count = self._count
+        other._oldest_ms = self._oldest_ms
+        other.horizon_ms = self.horizon_ms
+        other._results = self._results.copy()
+        other._results_bytes = self._results_bytes
         other._evicted_results = self._evicted_results.copy()
         other.call_times_ms = self.call_times_ms.copy()
         return other

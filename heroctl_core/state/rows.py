@@ -218,7 +218,8 @@ class StateRows:
 
     def add_metadata(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> dict[str, Any]:
         """Return `fields` plus the row's creation and modification metadata and its version."""
-        revision, now = self.revision + 1, self.time_ms
+        revision = self.revision + 1
+        now = self.time_ms
         return {
             "created_ms": old["created_ms"] if old else now,
             "created_revision": old["created_revision"] if old else revision,
@@ -241,7 +242,8 @@ class StateRows:
             is_exempt = kind in NOT_ARCHIVED and self.command_version >= ROW_LIMIT_EXEMPT_VERSION
             if not is_exempt:
                 self.check_row_limit(1)
-        before, size_bytes = table.count, table.size_bytes
+        before = table.count
+        size_bytes = table.size_bytes
         if self.undo is not None:
             old = table.get(key)
             self.undo.append(
@@ -269,7 +271,9 @@ class StateRows:
             self.acl_references,
             self.grant_sets,
         )
-        total, size_bytes, events = self.row_count, self.size_bytes, len(self.events)
+        total = self.row_count
+        size_bytes = self.size_bytes
+        events = len(self.events)
         for counter in references:
             counter.undo = undo
         try:
@@ -278,7 +282,8 @@ class StateRows:
             self._stop_undo_log(references)
             for step in reversed(undo):
                 step()
-            self.row_count, self.size_bytes = total, size_bytes
+            self.row_count = total
+            self.size_bytes = size_bytes
             del self.events[events:]
             raise
         self._stop_undo_log(references)

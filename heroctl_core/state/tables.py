@@ -62,7 +62,8 @@ def sum_row_digests(kind: str, rows: Iterable[tuple[str, bytes]]) -> int:
     This is a third faster than separate calls. Pass rows in batches, as all digests are held in
     memory.
     """
-    head, to_integer = _digest_prefix(kind), int.from_bytes
+    head = _digest_prefix(kind)
+    to_integer = int.from_bytes
     digests = [
         sha256(head + len(name := key.encode()).to_bytes(4) + name + row).digest()
         for key, row in rows
@@ -104,7 +105,9 @@ class Table:
         table = Table(view.kind)
         table.parts = view.parts.copy()
         table._orders = list(view.orders or build_sorted_key_caches())
-        table.count, table.fingerprint, table.version = view.count, view.fingerprint, view.version
+        table.count = view.count
+        table.fingerprint = view.fingerprint
+        table.version = view.version
         table._shared = bytearray(b"\x01" * PART_COUNT)
         table._views.add(view)
         return table
@@ -143,7 +146,9 @@ class Table:
 
         This takes half the time of calling `put`, or a sixth if their `fingerprint` is given.
         """
-        source, crc32, digest_total = iter(rows), zlib.crc32, 0
+        source = iter(rows)
+        crc32 = zlib.crc32
+        digest_total = 0
         self._orders = build_sorted_key_caches()
         while batch := list(islice(source, _FILL_ROWS)):
             for key, row in batch:
@@ -183,7 +188,8 @@ class Table:
 
     def current_rows(self) -> TableView:
         """Return a view without copy-on-write protection, valid only until the next write."""
-        parts, orders = self.parts.copy(), self._orders.copy()
+        parts = self.parts.copy()
+        orders = self._orders.copy()
         return TableView(self.kind, parts, self.count, self.fingerprint, self.version, orders)
 
     def _get_writable_part(self, part_index: int) -> Part:

@@ -19,7 +19,8 @@ from .scheduling import TaskPlan, build_plan
 
 _SECOND: Final = timedelta(seconds=1)
 _TEN_YEARS: Final = timedelta(days=3650)
-_EARLIEST, _LATEST = datetime(2000, 1, 1, tzinfo=UTC), datetime(2999, 1, 1, tzinfo=UTC)
+_EARLIEST = datetime(2000, 1, 1, tzinfo=UTC)
+_LATEST = datetime(2999, 1, 1, tzinfo=UTC)
 _INTERVAL_HINT: Final = "for a fixed interval, use every=timedelta(...), or --every in a shell"
 
 

@@ -93,8 +93,12 @@ class TaskRunner:
     ) -> None:
         """Create the runner. `runner` is a human-readable description of this process."""
         self.lock = TASK_LOCK_PREFIX + name  # The holder of this lock runs the task.
-        self._name, self._work, self._plan, self._max_s = name, work, plan, max_s
-        self._service, self._runner = service, runner
+        self._name = name
+        self._work = work
+        self._plan = plan
+        self._max_s = max_s
+        self._service = service
+        self._runner = runner
         self._last_error = ""  # Why the last claim failed.
         self._grace_s = grace_s
         self._grace_ends_s = math.inf  # Only the first shutdown starts the grace period.

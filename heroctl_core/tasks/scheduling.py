@@ -100,7 +100,8 @@ def claim_next_run(
     start the run that is marked RUNNING with its fencing token. That run may also come from an
     earlier claim whose response was lost.
     """
-    line, zone = plan.schedule.line, plan.schedule.timezone
+    line = plan.schedule.line
+    zone = plan.schedule.timezone
     if record is None:
         return _make_one_time_schedule_due(TaskRecord(line, zone, now_ms, now_ms, epoch), plan)
     if record.cron == PLACEHOLDER_CRON and line.startswith("@"):
@@ -145,7 +146,8 @@ def record_run_result(record: TaskRecord, run: TaskRun) -> TaskRecord:
     """
     if run.state is TaskRunState.DONE:
         record = replace(record, done_ms=run.ended_ms or 0)
-    key, result = _get_run_key(run), (run.state, run.ended_ms, run.error)
+    key = _get_run_key(run)
+    result = (run.state, run.ended_ms, run.error)
     if not any(_get_run_key(other) == key for other in record.runs):
         return _add_run_to_history(record, run, noted_ms=record.noted_ms)
     runs = (
@@ -303,7 +305,9 @@ def _mark_runs_unknown_after_restore(record: TaskRecord, now_ms: int) -> TaskRec
 
 def _undo_decisions_of_fast_clock(record: TaskRecord, now_ms: int) -> TaskRecord:
     """Undo the scheduling decisions made while the clock was ahead; keep started runs."""
-    runs, open_ms, begun_ms = [], [now_ms, record.settled_ms], [0]
+    runs = []
+    open_ms = [now_ms, record.settled_ms]
+    begun_ms = [0]
     for run in record.runs:
         if run.by is None and is_future_dated(run.noted_ms, now_ms):
             if run.has_begun and run.due_ms <= now_ms:
@@ -337,17 +341,20 @@ def _record_skipped_due_times(
 
 def _find_first_and_last_due_times(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
     """Return the first and last scheduled times that are due and unprocessed, or None."""
-    first_ms, schedule = get_next_due_ms(record), parse_schedule(record.cron, record.zone)
+    first_ms = get_next_due_ms(record)
+    schedule = parse_schedule(record.cron, record.zone)
     if first_ms is None or first_ms > now_ms:
         return None
     # Bisect, because a task may have missed a year of minutes. None is due in (end_ms, now_ms].
-    newest_ms, end_ms = first_ms, now_ms
+    newest_ms = first_ms
+    end_ms = now_ms
     while (following_ms := schedule.find_next_due_ms(newest_ms)) and following_ms <= now_ms:
         middle_ms = (following_ms + end_ms) // 2
         if (later_ms := schedule.find_next_due_ms(middle_ms)) and later_ms <= now_ms:
             newest_ms = later_ms
         else:
-            newest_ms, end_ms = following_ms, middle_ms
+            newest_ms = following_ms
+            end_ms = middle_ms
     return first_ms, newest_ms
 
 

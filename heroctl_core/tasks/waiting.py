@@ -22,7 +22,8 @@ class RunWaiter:
     def __init__(self, timeout_s: float, now_s: float) -> None:
         if not is_valid_duration_s(timeout_s):
             raise UsageError(f"timeout_s is {quote(timeout_s)}, not a number of seconds")
-        self._timeout_s, self._started_s = timeout_s, now_s
+        self._timeout_s = timeout_s
+        self._started_s = now_s
 
     def may_still_register(self, error: CommandRejected, now_s: float) -> bool:
         """Check whether a request failed only because the task may be about to be registered."""

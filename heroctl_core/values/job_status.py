@@ -132,7 +132,8 @@ def derive_status(job: Job, restored_revision: int) -> JobStatus:
     stored = JobStatus.from_json(job.status) if is_recent else None
     if stored is not None and stored.job_revision == job.revision:
         return stored
-    machines, replicas = job.spec.get("machines"), job.spec.get("replicas")
+    machines = job.spec.get("machines")
+    replicas = job.spec.get("replicas")
     desired = len(machines) if type(machines) is list else replicas if type(replicas) is int else 1
     running = stored.running if stored else 0
     if job.revision <= restored_revision:

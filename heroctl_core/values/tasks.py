@@ -127,7 +127,8 @@ class Task:
     def to_json(self) -> dict[str, Any]:
         """Return the task as a JSON object. The API moves cluster-managed fields to `meta`."""
         document = serialize_value("task", self)
-        next_ms, done_ms = document.pop("next_ms"), document.pop("done_ms")
+        next_ms = document.pop("next_ms")
+        done_ms = document.pop("done_ms")
         document["next_at"] = None if next_ms is None else format_timestamp(next_ms)
         document["done_at"] = rfc3339_ms(done_ms) if done_ms else None
         return {**document, "runs": [run.to_json() for run in self.runs]}

@@ -42,7 +42,8 @@ class LastWrites:
             say("no write was lost")
             return
         lost_s = self.killed_at_s - min(write.at_s for write in lost)
-        first, last = lost[0], lost[-1]
+        first = lost[0]
+        last = lost[-1]
         say(f"lost in the last {lost_s:.1f} s: {len(lost):,} writes,")
         say(f"from {first.job} at revision {first.revision} to {last.job} at {last.revision}")
         if lost_s > self.every_s + UPLOAD_S:

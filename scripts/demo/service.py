@@ -36,7 +36,8 @@ class WebService:
     """A context manager that stops the traffic, the agents and their processes when it ends."""
 
     def __init__(self, cluster: LocalCluster) -> None:
-        self._cluster, self._stack = cluster, ExitStack()
+        self._cluster = cluster
+        self._stack = ExitStack()
         self._agents = [LocalAgent(cluster, name, _find_port_range()) for name in MACHINES]
 
     def __enter__(self) -> Self:
@@ -87,7 +88,8 @@ class WebService:
         with self._connect() as client:
 
             def read_ports() -> dict[str, int] | None:
-                nodes, restored = client.nodes.list(), client.restored_revision()
+                nodes = client.nodes.list()
+                restored = client.restored_revision()
                 machines = {node.name: Machine.from_node(node, restored) for node in nodes}
                 replicas = collect_replicas(JOB, machines)
                 ports = {

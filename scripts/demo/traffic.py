@@ -31,7 +31,8 @@ class Traffic:
         """Prepare the requests. `ports` has the loopback port of each machine's replica."""
         self.ports = ports
         self._tallies = {machine: _Tally() for machine in ports}
-        self._lock, self._stopped = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def __enter__(self) -> Self:

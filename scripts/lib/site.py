@@ -75,7 +75,8 @@ def build(folder: Path) -> int:
     with tempfile.TemporaryDirectory() as name:
         work = Path(name)
         for source in list_sources(ROOT):
-            path, copy = ROOT / source, work / "pages" / source
+            path = ROOT / source
+            copy = work / "pages" / source
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, copy)
             if path.suffix == ".md":

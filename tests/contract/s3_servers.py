@@ -93,7 +93,8 @@ def ceph_gateway(folder: Path) -> Iterator[S3Server]:
             running.callback(process.wait)
             running.callback(process.kill)
 
-        keyring, monmap = folder / "keyring", folder / "monmap"
+        keyring = folder / "keyring"
+        monmap = folder / "monmap"
         run("ceph-authtool", "-C", keyring, "--gen-key", "-n", "mon.", "--cap", "mon", "allow *")
         run("ceph-authtool", keyring, "--gen-key", "-n", "client.admin", "--cap", "mon", "allow *")
         run("monmaptool", "--create", "--addv", "a", f"[v1:127.0.0.1:{mon_port}]", monmap)

@@ -22,8 +22,11 @@ from pysyncobj.transport import Transport
 
 Message = dict[str, Any]
 Entry = tuple[bytes, int, int]  # content, index, term
-NOOP, MEMBERSHIP = b"\x01", b"\x02"
-FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
+NOOP = b"\x01"
+MEMBERSHIP = b"\x02"
+FOLLOWER = 0
+CANDIDATE = 1
+LEADER = 2
 FAR_AWAY = 1e9  # No test reaches this deadline.
 FIRST: Entry = (NOOP, 1, 0)  # Every new log starts with this entry.
 
@@ -65,7 +68,9 @@ class Disk(Journal):
         self, entries: Iterable[Entry] = (), *, term: int = 0, commit: int = 1, vote: Any = None
     ) -> None:
         self.entries = list(entries)
-        self.term, self.vote, self.commit = term, vote, commit
+        self.term = term
+        self.vote = vote
+        self.commit = commit
 
     def copy(self) -> Disk:
         """Return a copy for the node that starts after a crash."""
@@ -99,7 +104,8 @@ class Disk(Journal):
         return self.commit
 
     def setCurrentTerm(self, term: int, votedForNodeId: Any) -> None:
-        self.term, self.vote = term, votedForNodeId
+        self.term = term
+        self.vote = votedForNodeId
 
     def getCurrentTerm(self) -> int:
         return self.term
@@ -314,7 +320,8 @@ def read_dump(path: str) -> Any:
 
 def dump_at(index: int, term: int, members: str) -> bytes:
     """Return the content of a dump whose last included entry is (index, term)."""
-    last, before = (command("z"), index, term), (command("y"), index - 1, term)
+    last = (command("z"), index, term)
+    before = (command("y"), index - 1, term)
     return pickle.dumps((last, before, [Node(name) for name in members]))
 
 

@@ -61,7 +61,8 @@ def real_planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, 
     """Yield one control plane of each kind. The clients connect to the member."""
     directory = tmp_path_factory.mktemp("planes")
     address, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
-    config, key_file = directory / "node.yaml", directory / "backup.key"
+    config = directory / "node.yaml"
+    key_file = directory / "backup.key"
     generate_key_file(key_file)
     config.write_text(
         f"node: {{data_dir: {directory}/member}}\nraft: {{listen: '{raft}'}}\n"
@@ -236,7 +237,8 @@ def test_policies_roles_and_tokens_are_written_and_queried(cp: Any) -> None:
     assert created.text.startswith(f"heroctl_{created.accessor}_")
     assert created.text not in repr(created)
     assert cp.acl.tokens.put("ci", ["looks"]).text is None
-    token, policy = cp.acl.tokens.get("ci"), cp.acl.policies.get("looks")
+    token = cp.acl.tokens.get("ci")
+    policy = cp.acl.policies.get("looks")
     assert (token.policies, token.roles, token.expires_ms) == (("looks",), (), None)
     assert [item.to_json() for item in policy.rules] == [{**rule, "effect": "allow"}]
     assert cp.acl.can("ci", "read", "job", "web1").why == "rule 1 of policy looks allows it"
@@ -436,7 +438,8 @@ def test_metric_series_are_listed_in_pages(cp: Any) -> None:
 def test_both_kinds_of_status_have_the_same_facts(cp: Any, node: ControlPlane) -> None:
     """Every field of a client's status is also an attribute of a node's."""
     cp.jobs.put("web", {})
-    status, expected = cp.status(), node.status()
+    status = cp.status()
+    expected = node.status()
     for name in {*NodeStatus.__slots__} - {"age_s", "revision", "rows"}:
         assert getattr(status, name) == getattr(expected, name), name
     assert (status.generation, status.rows["jobs"]) == (1, 1)
@@ -444,7 +447,8 @@ def test_both_kinds_of_status_have_the_same_facts(cp: Any, node: ControlPlane) -
 
 def test_members_are_listed_and_administered(cp: Any, node: ControlPlane) -> None:
     """The only member is the leader, so it keeps the leadership."""
-    [member], [expected] = cp.members.list(), node.members.list()
+    [member] = cp.members.list()
+    [expected] = node.members.list()
     for name in ("member_id", "name", "address", "voter", "connected", "leads", "version"):
         assert getattr(member, name) == getattr(expected, name)
     assert cp.members.transfer_leader(member.name).member_id == member.member_id
@@ -611,7 +615,8 @@ def test_closing_a_client_ends_its_watches(planes: dict[str, Any], kind: str) ->
 
 @real_node_only
 def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> None:
-    client, member = planes["client"], planes["member"]
+    client = planes["client"]
+    member = planes["member"]
     client.secrets.put("db", "fake-password")
     assert "fake-password" not in repr(client.get("/v1/secrets/db"))
     client.secrets.delete("db")
@@ -624,7 +629,8 @@ def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> N
 
 @real_node_only
 def test_every_service_names_its_node_or_client(planes: dict[str, Any]) -> None:
-    client, member = planes["client"], planes["member"]
+    client = planes["client"]
+    member = planes["member"]
     for plane in (member, client, AsyncClient(member.config.api.listen)):
         parts = [
             getattr(plane, name)
@@ -642,9 +648,14 @@ def test_typed_table_converts_commands_and_rows(cp: Any) -> None:
         "flags", lambda *_: {}, serialize=str.encode, deserialize=lambda row: row == b"on"
     )
     if isinstance(cp, BlockingAdapter):
-        table, finish = typed.bind(cp._inner), cp._wrap_value
+        table = typed.bind(cp._inner)
+        finish = cp._wrap_value
     else:
-        table, finish = typed.bind(cp), lambda result: result
+        table = typed.bind(cp)
+
+        def finish(result):
+            return result
+
     assert finish(table.call("dark=on")).revision > 0
     assert (finish(table.get("dark")), finish(table.get("none"))) == (True, None)
     assert finish(table.to_dict("da")) == {"dark": True}

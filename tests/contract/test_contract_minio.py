@@ -157,7 +157,8 @@ def test_recommended_lifecycle_rule_is_accepted(minio_running: Minio) -> None:
 
 
 def test_upload_resumes_after_the_server_was_killed(tmp_path: Path) -> None:
-    large, sent = tmp_path / "large", list[int]()
+    large = tmp_path / "large"
+    sent = list[int]()
     large.write_bytes(os.urandom(4 * PART_BYTES))
     (tmp_path / "minio").mkdir()
     with run_minio(tmp_path / "minio") as running:
@@ -171,7 +172,8 @@ def test_upload_resumes_after_the_server_was_killed(tmp_path: Path) -> None:
         with pytest.raises(StorageUnavailable):
             storage.put("large", large, {}, kill)
         running.start()
-        progress, sink = list[int](), io.BytesIO()
+        progress = list[int]()
+        sink = io.BytesIO()
         storage.put("large", large, {}, progress.append)
         storage.get("large", sink)
         assert sink.getvalue() == large.read_bytes()

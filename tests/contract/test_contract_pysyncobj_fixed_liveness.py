@@ -81,7 +81,8 @@ def test_row_26_backlog_is_applied_in_slices() -> None:
     node = bench.start("b", members("abc"))
     commands = [[b"\x00" + _entry(n), n, 1] for n in range(2, 1002)]
     bench.receive("b", "a", append_entries(1, commands, previous=(1, 0)))
-    apply, longest_s = node.machine.apply, 0.0
+    apply = node.machine.apply
+    longest_s = 0.0
 
     def apply_slowly(command: bytes, stamp: Stamp) -> Outcome:
         bench.clock.advance(0.001)

@@ -184,7 +184,8 @@ def test_true_from_apply_log_entries_triggers_a_heartbeat(bench: Bench) -> None:
 
 def test_commit_rule_uses_assigned_members_and_match_indexes(bench: Bench) -> None:
     leader = bench.leader("A", "BC")
-    fourth, fifth = Node("D"), Node("E")
+    fourth = Node("D")
+    fifth = Node("E")
     leader.core._SyncObj__otherNodes = {Node("B"), Node("C"), fourth, fifth}
     for node in (fourth, fifth):
         leader.core._SyncObj__raftMatchIndex[node] = 0

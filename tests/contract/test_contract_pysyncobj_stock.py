@@ -276,7 +276,8 @@ def test_row_8_index_and_term_are_reused_after_a_crash(bench: Bench) -> None:
         bench.campaign(node)
         return node
 
-    before, after = boot("one"), boot("two")
+    before = boot("one")
+    after = boot("two")
     sent = [entry for m in before.take("L", "append_entries") for entry in m["entries"]]
     assert (command("one"), 3, 1) in sent
     assert after.log[2] == (command("two"), 3, 1)
@@ -328,7 +329,8 @@ def test_row_11_commit_index_beyond_the_log_commits_new_entries(bench: Bench) ->
 def test_row_11_commit_index_starts_below_the_dump(bench: Bench, tmp_path: Path) -> None:
     dump = tmp_path / "dump"
     dump.write_bytes(dump_at(50, 2, "ABC"))
-    before, last = (command("y"), 49, 2), (command("z"), 50, 2)
+    before = (command("y"), 49, 2)
+    last = (command("z"), 50, 2)
     node = bench.start("B", "AC", Disk([before, last], term=2), dump=dump)
     node.tick()
     assert (node.commit, node.core.raftLastApplied) == (1, 50)

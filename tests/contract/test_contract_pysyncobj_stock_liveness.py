@@ -94,7 +94,8 @@ def test_row_23_unknown_candidate_is_disconnected() -> None:
     content = zlib.compress(pickle.dumps("127.0.0.1:9"))
     with socket.create_connection(("127.0.0.1", port)) as candidate:
         candidate.setblocking(False)
-        hung_up, end_s = False, time.monotonic() + DEADLINE_S
+        hung_up = False
+        end_s = time.monotonic() + DEADLINE_S
         while not hung_up and time.monotonic() < end_s:
             voter.doTick(0.01)
             try:

@@ -200,7 +200,8 @@ def test_heartbeats_are_reported_with_their_age(replicator: Replicator) -> None:
 
 
 def test_lease_renewal_writes_nothing_and_admits_waiters(replicator: Replicator) -> None:
-    one, other = b"1" * 16, b"2" * 16
+    one = b"1" * 16
+    other = b"2" * 16
     taken = propose(replicator, TakeLock("invoices", one, "web-1", 5_000)).result(DEADLINE_S)
     assert isinstance(taken, Applied)
     assert replicator.renew_leases([one, other]).result(DEADLINE_S) == Renewal(frozenset([one]))

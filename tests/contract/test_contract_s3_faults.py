@@ -87,7 +87,8 @@ def test_lost_response_causes_no_second_upload(
     with s3_faults(server) as proxy:
         proxy.writes_once, storage = writes_once, S3Storage(proxy.server.storage(), FAST_RETRIES)
         source.write_bytes(os.urandom(size_bytes))
-        name, digest = f"lost-{size_bytes}-{writes_once}", sha256(source.read_bytes()).hexdigest()
+        name = f"lost-{size_bytes}-{writes_once}"
+        digest = sha256(source.read_bytes()).hexdigest()
         proxy.plan_fault(f"^PUT .*{name}$|^POST .*uploadId", Fault(loses_answer=True))
         storage.put(name, source, {"sha256": digest})
         assert download(storage, name) == source.read_bytes()
@@ -100,7 +101,8 @@ def test_lost_response_causes_no_second_upload(
 
 def test_small_object_takes_one_request(proxy: S3Faults) -> None:
     """Thousands are stored each day, so there is no check for incomplete uploads."""
-    storage, data = S3Storage(proxy.server.storage(), FAST_RETRIES), os.urandom(SIZE)
+    storage = S3Storage(proxy.server.storage(), FAST_RETRIES)
+    data = os.urandom(SIZE)
     storage.put_bytes("small", data)
     assert proxy.requests == ["PUT /backups/prod/small"]
     assert download(storage, "small") == data
@@ -108,7 +110,8 @@ def test_small_object_takes_one_request(proxy: S3Faults) -> None:
 
 @pytest.mark.parametrize("fault", [Fault(flips=True), Fault(cut_request=0.5), Fault(status=503)])
 def test_small_object_is_stored_atomically(proxy: S3Faults, fault: Fault) -> None:
-    storage, data = S3Storage(proxy.server.storage(), FAST_RETRIES), os.urandom(SIZE)
+    storage = S3Storage(proxy.server.storage(), FAST_RETRIES)
+    data = os.urandom(SIZE)
     storage.delete("spoiled")
     proxy.plan_fault("PUT .*/spoiled", fault, times=4)
     with pytest.raises(StorageUnavailable):
@@ -298,7 +301,8 @@ def test_full_bucket_is_not_a_permission_error_and_is_not_retried(
 def test_rejected_part_cancels_the_other_parts(
     proxy: S3Faults, storage: S3Storage, tmp_path: Path
 ) -> None:
-    large, sent = tmp_path / "large", list[int]()
+    large = tmp_path / "large"
+    sent = list[int]()
     large.write_bytes(os.urandom(2 * PART_BYTES))
     proxy.plan_fault("partNumber=1", Fault(status=403, code="AccessDenied"))
     proxy.plan_fault("partNumber=2", Fault(pause_s=0.2))
@@ -441,7 +445,8 @@ def test_timeout_and_connection_count_are_configurable(
 ) -> None:
     """With one connection, the second part is not sent after the first is rejected."""
     config = replace(proxy.server.storage(), timeout_s=1, connections=1)
-    storage, large = S3Storage(config), tmp_path / "large"
+    storage = S3Storage(config)
+    large = tmp_path / "large"
     storage.put("a", source, {})
     proxy.plan_fault("GET", Fault(pause_s=2))
     with pytest.raises(StorageUnavailable, match="timed out"):

@@ -42,7 +42,9 @@ class Interrupted(Exception):
 
 def test_large_file_is_uploaded_in_parts(server: S3Server, source: Path) -> None:
     """The newer checksums of boto3 break such uploads to stores other than AWS, only over TLS."""
-    storage, sent, sink = S3Storage(server.storage()), list[int](), io.BytesIO()
+    storage = S3Storage(server.storage())
+    sent = list[int]()
+    sink = io.BytesIO()
     storage.put("in-parts", source, {"sha256": "ab"}, sent.append)
     storage.get("in-parts", sink)
     assert sink.getvalue() == source.read_bytes()
@@ -69,7 +71,9 @@ def test_upload_resumes_after_its_process_was_killed(server: S3Server, source: P
     killed.start()
     killed.join()
     assert killed.exitcode == -signal.SIGKILL
-    storage, progress, sink = S3Storage(server.storage()), list[int](), io.BytesIO()
+    storage = S3Storage(server.storage())
+    progress = list[int]()
+    sink = io.BytesIO()
     storage.put("cut", source, {}, progress.append)
     storage.get("cut", sink)
     assert sink.getvalue() == source.read_bytes()
@@ -91,7 +95,8 @@ def test_r2_gets_equal_parts_two_at_a_time(rclone: S3Server, source: Path, tmp_p
     with pytest.raises(Interrupted):
         S3Storage(config).put("parts", source, {}, stop_in_third_part)
     assert len(progress) == 2
-    client, key = S3Client(config, S3RetryPolicy()), f"{tmp_path.name}/parts"
+    client = S3Client(config, S3RetryPolicy())
+    key = f"{tmp_path.name}/parts"
     (upload,) = client.call("list_multipart_uploads", Prefix=key)["Uploads"]
     parts = client.call("list_parts", Key=key, UploadId=upload["UploadId"])["Parts"]
     assert {part["Size"] for part in parts if part["PartNumber"] < 4} == {PART_BYTES}
@@ -141,7 +146,8 @@ def test_own_abandoned_uploads_are_aborted(
 def test_incomplete_uploads_are_searched_on_all_pages(
     server: S3Server, source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    call, operations = S3Client.call, list[str]()
+    call = S3Client.call
+    operations = list[str]()
 
     def call_with_small_pages(
         self: S3Client, operation: str, **parameters: object

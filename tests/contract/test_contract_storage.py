@@ -125,7 +125,8 @@ def config(request: pytest.FixtureRequest, tmp_path: Path) -> model.Storage:
 def test_segments_and_snapshots_have_separate_namespaces(
     config: model.Storage, source: Path
 ) -> None:
-    snapshots, changes = open_storage(config), open_segment_storage(config)
+    snapshots = open_storage(config)
+    changes = open_segment_storage(config)
     assert names(changes) == []
     changes.delete("a")  # No segment has been stored yet.
     snapshots.put("a", source, METADATA)

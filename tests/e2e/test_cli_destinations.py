@@ -34,11 +34,9 @@ class Copies:
 @pytest.fixture
 def copies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Copies]:
     directory = tmp_path_factory.mktemp("copies")
-    key, saved, config = (
-        directory / "backup.key",
-        directory / "saved.tar.gz",
-        directory / "server.yaml",
-    )
+    key = directory / "backup.key"
+    saved = directory / "saved.tar.gz"
+    config = directory / "server.yaml"
     generate_key_file(key)
     with ControlPlane.open(data_dir=directory / "lost", key_file=key) as plane:
         plane.jobs.put("web", {"image": "shop/web:2.14"})
@@ -133,7 +131,8 @@ def test_latest_skips_damaged_archive_on_request(copies: Copies, tmp_path: Path)
 def test_overwritten_backup_is_restored_from_its_former_version(
     copies: Copies, tmp_path: Path
 ) -> None:
-    saved, forged = copies.server.directory / "prod" / copies.name, tmp_path / "forged"
+    saved = copies.server.directory / "prod" / copies.name
+    forged = tmp_path / "forged"
     forged.write_bytes(b"pay me")
     with run_minio(tmp_path) as running:
         server = running.create_bucket("kept", versions=True)
@@ -164,7 +163,8 @@ def test_overwritten_backup_is_restored_from_its_former_version(
 def test_former_versions_are_reported_after_delete_and_rewrap(
     copies: Copies, tmp_path: Path
 ) -> None:
-    saved, new = [tmp_path / "1.tar.gz", tmp_path / "2.tar.gz"], tmp_path / "new.key"
+    saved = [tmp_path / "1.tar.gz", tmp_path / "2.tar.gz"]
+    new = tmp_path / "new.key"
     with ControlPlane.open(data_dir=tmp_path / "lost", key_file=copies.key_file) as plane:
         for path in saved:
             plane.jobs.put(path.name, {"image": "shop/web:2.14"})
@@ -200,7 +200,8 @@ def test_former_versions_are_reported_after_delete_and_rewrap(
 def test_rewrap_at_destination_renames_copies_and_needs_new_key(
     copies: Copies, tmp_path: Path
 ) -> None:
-    new, here = tmp_path / "new.key", {"HEROCTL_CONFIG": str(copies.config_file)}
+    new = tmp_path / "new.key"
+    here = {"HEROCTL_CONFIG": str(copies.config_file)}
     generate_key_file(new)
     storage = open_storage(copies.server.storage())
     for listed in list(storage.list()):

@@ -170,7 +170,8 @@ def test_offline_restore_of_running_node_exits_13(
     assert process is not None and f"pid {process.pid}" in done.stderr
     assert f"stop it first: {STOP_INSTRUCTIONS[has_systemd_unit()]}; or restore into" in done.stderr
     # Its socket is not in the directory, so the hint must not suggest the same command again.
-    data_dir, key_file = cluster.nodes["node-1"].data_dir, cluster.directory / "backup.key"
+    data_dir = cluster.nodes["node-1"].data_dir
+    key_file = cluster.directory / "backup.key"
     local = ("--data-dir", data_dir, "--key-file", key_file)
     forced = heroctl("snapshot", "restore", archive, "--force-bootstrap", *local)
     assert forced.returncode == 13, forced.stderr

@@ -51,7 +51,8 @@ def test_one_concurrent_forced_bootstrap_wins_and_other_is_refused(tmp_path: Pat
             name: process.communicate(timeout=WAIT_S)[1] for name, process in operators.items()
         }
         codes = {process.returncode: name for name, process in operators.items()}
-        done, output = codes.pop(0), codes.popitem()
+        done = codes.pop(0)
+        output = codes.popitem()
         assert output[0] in (9, 13), result
         arguments = {
             9: "this node has a quorum",

@@ -53,7 +53,8 @@ def put(cluster: LocalCluster, name: str) -> None:
 def jobs(cluster: LocalCluster) -> set[str]:
     """Return the job names from a linearizable read."""
     with cluster.nodes["node-1"].client() as client:
-        found, after = set[str](), ""
+        found = set[str]()
+        after = ""
         while True:
             page = client.get("/v1/jobs", {"after": after or None}).body
             found |= {job["name"] for job in page["items"]}
@@ -67,14 +68,16 @@ class Writer(threading.Thread):
 
     def __init__(self, node: LocalNode, ending: threading.Event) -> None:
         super().__init__()
-        self._node, self._ending = node, ending
+        self._node = node
+        self._ending = ending
         self.acknowledged: list[str] = []
 
     def run(self) -> None:
         for number in count():
             if self._ending.is_set():
                 return
-            name, request_id = f"{self._node.name}-{number:06d}", new_request_id().hex()
+            name = f"{self._node.name}-{number:06d}"
+            request_id = new_request_id().hex()
             while not self._is_written(name, request_id):
                 pass
             self.acknowledged.append(name)

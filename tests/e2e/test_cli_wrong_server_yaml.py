@@ -105,7 +105,8 @@ def test_wrong_address_is_reported_on_both_sides(cluster: LocalCluster) -> None:
 
 
 def test_unreachable_advertised_address_is_not_adopted(cluster: LocalCluster) -> None:
-    node, wrong = cluster.nodes["node-3"], f"127.0.0.1:{find_free_ports(1)[0]}"
+    node = cluster.nodes["node-3"]
+    wrong = f"127.0.0.1:{find_free_ports(1)[0]}"
     config = node.read_config()
     config["raft"]["peers"]["node-3"] = wrong
     cluster.stop("node-3")

@@ -30,7 +30,8 @@ def test_api_address_accepts_connections_once_the_socket_responds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config, address = build_config(tmp_path)
-    start, accepted = ApiServer.start, []
+    start = ApiServer.start
+    accepted = []
 
     def start_and_connect(server: ApiServer) -> None:
         start(server)

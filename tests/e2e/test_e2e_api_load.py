@@ -53,7 +53,8 @@ def test_thousand_watchers_receive_a_change(lone: LocalCluster) -> None:
 
 
 def test_shutdown_under_load_loses_no_acknowledged_write(lone: LocalCluster) -> None:
-    node, token = lone.nodes["node-1"], lone.make_token().read_text().strip()
+    node = lone.nodes["node-1"]
+    token = lone.make_token().read_text().strip()
     under_way = threading.Semaphore(0)  # Released by the watcher and each writer.
 
     def write(number: int) -> tuple[int, HeroctlError]:

@@ -121,7 +121,8 @@ def exercise_backups(api: Recorder, cluster: LocalCluster) -> None:
         lambda: any(run["ended_at"] for run in api.get("/v1/backup/runs")["items"]),
         "the first backup has ended",
     )
-    older, _ = run_backup(), run_backup()
+    older = run_backup()
+    _ = run_backup()
     api.write("PUT", "/v1/jobs/later", {"spec": {}})
     for action in ("flush", "verify", "archives", "doctor", "tests"):
         api.write("POST", f"/v1/backup/{action}")

@@ -158,7 +158,8 @@ def test_renewed_certificate_is_served_without_restart(lone: Lone, tmp_path: Pat
         ):
             return str((tls.getpeercert() or {})["serialNumber"])
 
-    before, old = read_serial_number(), lone.client()
+    before = read_serial_number()
+    old = lone.client()
     old.get("/v1/jobs")
     lone.renew(tmp_path)
     lone.cluster.wait(lambda: read_serial_number() != before, "the new certificate is shown")

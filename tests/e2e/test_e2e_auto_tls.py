@@ -115,7 +115,8 @@ def test_client_with_both_cas_survives_a_key_change(cluster: TlsNodes, tmp_path:
     node = cluster.nodes["n0"]
     node.secrets.put("db", b"example")
     node.acl.policies.put("read", [{"resource": "secret", "name": "*", "actions": ["read"]}])
-    token, url = node.acl.tokens.put("ci", ["read"]).text, f"https://{node.config.api.listen}"
+    token = node.acl.tokens.put("ci", ["read"]).text
+    url = f"https://{node.config.api.listen}"
     assert node.status().to_json()["tls"]["certificate_expires"] == "9999-12-31T23:59:59Z"
     with pytest.raises(UsageError, match="n2 cannot be revoked") as refusal:
         node.members.remove("n2", revoke=True)
@@ -154,8 +155,10 @@ def test_only_an_empty_node_facing_a_cluster_stops_with_wrong_key(cluster: TlsNo
 
 
 def test_member_is_identified_and_probed_with_any_of_the_keys(cluster: TlsNodes) -> None:
-    key, other = load_key_file(cluster.key_file), generate_key_file(cluster.folder / "other.key")
-    address, config = cluster.addresses["n0"], cluster.config("n1")
+    key = load_key_file(cluster.key_file)
+    other = generate_key_file(cluster.folder / "other.key")
+    address = cluster.addresses["n0"]
+    config = cluster.config("n1")
     with pytest.raises(Unreachable, match="is unreachable: connection refused"):
         identify_member(address)
     with ControlPlane.open(cluster.config("n0", raft=Raft(address)), bootstrap=True) as node:
@@ -187,7 +190,8 @@ def test_member_is_found_although_it_closes_its_connections(
     cluster: TlsNodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """A restored node does so when its generation is confirmed, just as other nodes join."""
-    key, address = load_key_file(cluster.key_file), cluster.addresses["n0"]
+    key = load_key_file(cluster.key_file)
+    address = cluster.addresses["n0"]
     with ControlPlane.open(cluster.config("n0", raft=Raft(address)), bootstrap=True):
         close_all_connections_once(monkeypatch, step)
         (peer,) = probe_peers([address], "test", [key], cluster.config("n1"), SystemClock())
@@ -268,7 +272,8 @@ def test_auto_is_refused_until_the_key_of_a_revoked_node_is_changed(cluster: Tls
 
 def test_server_a_year_ahead_joins_and_another_key_exits_with_8(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "cluster", size=2, blocks={"tls": {"auto": True}}) as servers:
-        clocks, second = SkewedClocks(tmp_path / "clocks", ["node-2"]), servers.nodes["node-2"]
+        clocks = SkewedClocks(tmp_path / "clocks", ["node-2"])
+        second = servers.nodes["node-2"]
         clocks.set("node-2", 366 * 86_400)
         second.env |= clocks.env("node-2")
         servers.start()

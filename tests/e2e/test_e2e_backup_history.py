@@ -21,7 +21,8 @@ def test_rolled_back_disk_needs_accept_older_to_back_up(tmp_path: Path) -> None:
     storage = {"type": "local", "name": "far", "path": str(far)}
     backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
     with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:
-        node, image = cluster.nodes["node-1"], tmp_path / "image"
+        node = cluster.nodes["node-1"]
+        image = tmp_path / "image"
 
         def back_up(*words: str) -> subprocess.CompletedProcess[str]:
             """Run a backup, after the node's own backup has finished."""

@@ -144,7 +144,8 @@ def test_manual_backup_waits_for_its_copies(site: Site) -> None:
 
 
 def test_old_backups_are_pruned_after_next_good_one(site: Site) -> None:
-    first, store = json.loads(site.backup().stdout)["archive"], DirectoryStorage("far", site.far)
+    first = json.loads(site.backup().stdout)["archive"]
+    store = DirectoryStorage("far", site.far)
     _wait_for_retention(site, "far")  # This run's pass would delete the old snapshot already.
     real = outline(site.far / first)
     header = replace(real.manifest.header, created_ms=time.time_ns() // 1_000_000 - 40 * DAY_MS)
@@ -243,7 +244,8 @@ def _kill_leader_during_run(site: Site) -> str:
 def test_restore_test_detects_damaged_copy_which_is_then_repaired(site: Site) -> None:
     name = json.loads(site.backup().stdout)["archive"]
     (copy,) = (path for path in site.objects() if path.name == name)
-    data, copies = copy.read_bytes(), {"bucket": copy, "far": site.far / name}
+    data = copy.read_bytes()
+    copies = {"bucket": copy, "far": site.far / name}
     for content, code, verdict in ((data, 0, "passed"), (data[:-1] + b"x", 11, "failed")):
         for item in copies.values():  # restore tests rotate through the destinations
             overwrite(item, content)

@@ -234,7 +234,8 @@ def test_acknowledged_writes_survive_leader_changes(three: ThreeNodes) -> None:
     running = True
 
     def write(writer: int) -> None:
-        number, turn = 0, writer
+        number = 0
+        turn = writer
         while running:
             plane = list(three.nodes.values())[turn % 2]
             name = f"job-{writer}-{number}"

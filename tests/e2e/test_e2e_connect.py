@@ -159,7 +159,8 @@ wait(cp.locks.list)
 if os.fork() == 0:
     sys.stdin.read()
 """
-    command, env = [sys.executable, "-c", program], {**os.environ, "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-c", program]
+    env = {**os.environ, "PYTHONPATH": str(ROOT)}
     with subprocess.Popen(command, stdin=subprocess.PIPE, env=env) as parent:
         assert parent.wait() == 0
         os.kill(list_started_nodes(state)[0], signal.SIGKILL)

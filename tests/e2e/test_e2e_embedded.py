@@ -85,7 +85,8 @@ def test_watch_sees_changes_and_resumes_after_restart(tmp_path: Path) -> None:
 
 def test_watch_iteration_ends_when_node_closes(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path) as plane:
-        loops, asks = plane.watch("jobs/"), plane.watch("jobs/")
+        loops = plane.watch("jobs/")
+        asks = plane.watch("jobs/")
         plane.jobs.put("web", {})
         assert asks.wait(DEADLINE_S) and asks.take()
     assert [change.name for change in loops] == ["web"]

@@ -299,7 +299,8 @@ def count_calls(rows: TableView, payload: bytes, stamp: CallStamp) -> Reply[byte
 
 
 def test_slow_scans_and_time_readers_on_followers_progress_under_load(tmp_path: Path) -> None:
-    cluster, stop = ThreeNodes(tmp_path), Event()
+    cluster = ThreeNodes(tmp_path)
+    stop = Event()
     cluster.extensions = {name: [Extension("t", count_calls)] for name in NAMES}
 
     def call_repeatedly(name: str, payload: bytes, count: int) -> list[int]:
@@ -309,7 +310,8 @@ def test_slow_scans_and_time_readers_on_followers_progress_under_load(tmp_path: 
     try:
         cluster.start()
         cluster.wait_ready()
-        leader, (first, second) = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        (first, second) = cluster.followers()
         with ThreadPoolExecutor(5) as pool:
             load = [pool.submit(call_repeatedly, leader, b"add", 1_000_000) for _ in range(3)]
             try:
@@ -366,7 +368,8 @@ def stage_unfinished_call(cp: ControlPlane) -> None:
 
 def test_unfinished_call_reaches_no_snapshot_watch_or_restore(tmp_path: Path) -> None:
     generate_key_file(tmp_path / "key")
-    archive, extensions = tmp_path / "saved.tar.gz", [Extension("t", count_calls)]
+    archive = tmp_path / "saved.tar.gz"
+    extensions = [Extension("t", count_calls)]
     options: dict[str, Any] = {"data_dir": tmp_path / "data", "key_file": tmp_path / "key"}
     with ControlPlane.open(extensions=extensions, **options) as cp:
         table = cp.extensions["t"]
@@ -387,7 +390,9 @@ def test_unfinished_call_reaches_no_snapshot_watch_or_restore(tmp_path: Path) ->
 
 
 def test_apply_that_fails_or_hangs_only_on_the_leader_harms_no_node(tmp_path: Path) -> None:
-    cluster, is_hanging, may_continue = ThreeNodes(tmp_path), Event(), Event()
+    cluster = ThreeNodes(tmp_path)
+    is_hanging = Event()
+    may_continue = Event()
 
     def apply(rows: TableView, payload: bytes, stamp: CallStamp) -> dict[str, bytes]:
         if current_thread().name == "heroctl-leader-calls":

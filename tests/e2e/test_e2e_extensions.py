@@ -66,7 +66,8 @@ def test_call_that_the_leader_runs_requires_the_extension_everywhere(tmp_path: P
 
 def test_extension_rows_survive_restore_and_hooks_fire(tmp_path: Path) -> None:
     """Without the extension, the rows are preserved and included in the next archive."""
-    key_file, archive = tmp_path / "backup.key", tmp_path / "now.tar.gz"
+    key_file = tmp_path / "backup.key"
+    archive = tmp_path / "now.tar.gz"
     generate_key_file(key_file)
     output: list[object] = []
     restored = Event()
@@ -104,13 +105,13 @@ def test_extension_rows_survive_restore_and_hooks_fire(tmp_path: Path) -> None:
 
 
 def test_older_extension_version_refuses_newer_rows(tmp_path: Path) -> None:
-    newer, arguments = (
-        replace(FLAGS, version=2),
-        "written by version 2, (but )?this node has version 1",
-    )
-    key_file, archive = tmp_path / "backup.key", tmp_path / "now.tar.gz"
+    newer = replace(FLAGS, version=2)
+    arguments = "written by version 2, (but )?this node has version 1"
+    key_file = tmp_path / "backup.key"
+    archive = tmp_path / "now.tar.gz"
     generate_key_file(key_file)
-    old, new = tmp_path / "old", tmp_path / "new"
+    old = tmp_path / "old"
+    new = tmp_path / "new"
     with ControlPlane.open(data_dir=old, key_file=key_file, extensions=[newer]) as plane:
         plane.extensions["flags"].call(b"dark=on")
         plane.snapshot.save(archive)
@@ -124,7 +125,8 @@ def test_older_extension_version_refuses_newer_rows(tmp_path: Path) -> None:
         with ControlPlane.open(data_dir=directory, key_file=key_file, extensions=[newer]) as plane:
             assert plane.extensions["flags"].get("dark") == b"on"
 
-    running, mine = tmp_path / "running", RestoreOptions(confirm_cluster=cluster)
+    running = tmp_path / "running"
+    mine = RestoreOptions(confirm_cluster=cluster)
     with ControlPlane.open(data_dir=running, key_file=key_file, extensions=[FLAGS]) as plane:
         plane.extensions["flags"].call(b"dark=off")
         with pytest.raises(RecoveryError, match=arguments):

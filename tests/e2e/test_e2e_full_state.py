@@ -24,7 +24,8 @@ pytestmark = pytest.mark.slow
 def test_full_cluster_grants_locks_and_makes_backups(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, subject: str
 ) -> None:
-    key_file, far = tmp_path / "key", tmp_path / "far"
+    key_file = tmp_path / "key"
+    far = tmp_path / "far"
     generate_key_file(key_file)
     far.mkdir()
     with ControlPlane.open(data_dir=tmp_path / "data", key_file=key_file, backup=str(far)) as cp:

@@ -139,7 +139,8 @@ def contested(node: SiteMachine, new: SiteMachine) -> SiteMachine:
 
 def delete_uploads_since_recovery(recovered: SiteMachine) -> None:
     """Leave the destination as if the old cluster had not reached it since the recovery."""
-    site, recovered_ns = recovered.site, recovered.config_file.stat().st_mtime_ns
+    site = recovered.site
+    recovered_ns = recovered.config_file.stat().st_mtime_ns
     for path in (*site.list_snapshots(), *site.list_segments()):
         if path.stat().st_mtime_ns > recovered_ns:
             path.unlink()

@@ -113,9 +113,11 @@ class Certificate:
     """A node's explicit certificate, from a CA in the directory where the operator works."""
 
     def __init__(self, node: SiteMachine, valid_hours: int) -> None:
-        self._node, self._ca = node, node.site.directory
+        self._node = node
+        self._ca = node.site.directory
         self._name = node.get("/v1/status")["node"]
-        self.file, self.key_file = node.directory / "node.crt", node.directory / "node.key"
+        self.file = node.directory / "node.crt"
+        self.key_file = node.directory / "node.key"
         self.steps = {"make them readable": self._install_newest}
         issued_at = datetime.now(UTC) + timedelta(days=-NODE_DAYS, hours=valid_hours)
         ca_file = create_ca(self._ca, CLUSTER).cert_file

@@ -73,7 +73,8 @@ def test_documented_setup_reports_nothing_alarming(site: OperatedSite) -> None:
 
 
 def test_new_member_does_not_compare_settings_before_it_has_them(site: OperatedSite) -> None:
-    node, new = site.create_cluster(), site.add_machine()
+    node = site.create_cluster()
+    new = site.add_machine()
     site.constants["heroctl_core.node.shared_config._POLL_S"] = DAY_S
     new.join(node)
     assert "first" in new.list_writes()
@@ -92,7 +93,9 @@ def test_lost_machine_is_removed_by_its_address(site: OperatedSite) -> None:
 
 
 def test_node_that_could_not_join(site: OperatedSite) -> None:
-    node, new, unused = site.create_cluster(), site.add_machine(), site.add_machine()
+    node = site.create_cluster()
+    new = site.add_machine()
+    unused = site.add_machine()
     site.constants[f"{RULES}.READ_ONLY_MS"] = 0
     site.constants["heroctl_core.alerts.alerts.STARTUP_GRACE_S"] = 0
     new.must("join", node.address, "--advertise", unused.address)
@@ -142,7 +145,8 @@ def test_lost_member(site: OperatedSite) -> None:
 @pytest.mark.long
 def test_unexpected_member(site: OperatedSite) -> None:
     node, stranger = create_members(site, 2)
-    old_kit, site.kit = site.kit, site.directory / "new.kit"
+    old_kit = site.kit
+    site.kit = site.directory / "new.kit"
 
     def install_kit() -> None:
         node.must("key", "install", site.kit)
@@ -158,7 +162,8 @@ def test_unexpected_member(site: OperatedSite) -> None:
 @pytest.mark.long
 def test_states_differ_without_a_majority(site: OperatedSite) -> None:
     site.constants["heroctl_core.raft.divergence.CHECK_INTERVAL_S"] = 0.2
-    node, faulty = site.create_cluster(), site.add_machine()
+    node = site.create_cluster()
+    faulty = site.add_machine()
     fault = "heroctl_core.raft.divergence.sha256"
     site.constants[fault] = hashlib.blake2s
     faulty.join(node)
@@ -192,7 +197,8 @@ def test_transfer_to_a_stopped_member(site: OperatedSite) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("mistake", ["name", "address", "port", "key"])
 def test_refused_join(site: OperatedSite, mistake: str) -> None:
-    node, new = site.create_cluster(), site.add_machine()
+    node = site.create_cluster()
+    new = site.add_machine()
     node.must("key", "generate", "other")
     join = ["join", node.address]
     refusal, phrase, command = {

@@ -204,7 +204,8 @@ def restart_with_extension(node: SiteMachine, version: int) -> None:
 
 def test_rows_of_a_newer_extension(site: OperatedSite, node: SiteMachine) -> None:
     node.stop()
-    path, newer = site.directory / "saved.tar.gz", Extension("flags", set_flag, version=2)
+    path = site.directory / "saved.tar.gz"
+    newer = Extension("flags", set_flag, version=2)
     with ControlPlane.open(node.config_file, extensions=[newer]) as plane:
         plane.extensions["flags"].call(b"on")
         plane.snapshot.save(path)
@@ -240,7 +241,8 @@ def test_backups_of_a_newer_release(
     node: SiteMachine, new: SiteMachine, constant: str, value: object, refusal: str
 ) -> None:
     node.kill()
-    constants, name = node.site.constants, f"heroctl_core.snapshot.{constant}"
+    constants = node.site.constants
+    name = f"heroctl_core.snapshot.{constant}"
     constants[name] = value
     phrases = ("install heroctl", "install the heroctl release")
     with new.operate(dict.fromkeys(phrases, lambda: constants.pop(name))) as operator:

@@ -40,7 +40,8 @@ def new(site: OperatedSite) -> SiteMachine:
 
 
 def test_backups_that_moved_away(site: OperatedSite, node: SiteMachine, new: SiteMachine) -> None:
-    former, moved = site.store, site.directory / "moved"
+    former = site.store
+    moved = site.directory / "moved"
     moved.mkdir()
     # Without change segments, only a marker tells the former destination about the move.
     node.share_backups(continuous=None)

@@ -101,7 +101,8 @@ def test_recovery_that_needs_a_former_version(tmp_path_factory: pytest.TempPathF
     with run_minio(tmp_path_factory.mktemp("minio")) as minio:
         server = minio.create_bucket("kept", versions=True)
         with closing(BucketSite(tmp_path_factory.mktemp("site"), server)) as site:
-            node, new = site.create_cluster(), site.add_machine()
+            node = site.create_cluster()
+            new = site.add_machine()
             with node.connect() as client:
                 mistake = client.settings.put("mistake", 1).revision
                 client.request("POST", "/v1/backup/flush", body={})
@@ -168,7 +169,8 @@ def define_target(node: SiteMachine, url: str, token_file: Path | None) -> None:
 
 
 def test_staging_cluster_without_consent_and_then_with_another_token(site: OperatedSite) -> None:
-    node, staging = site.create_cluster(), start_staging_cluster(site)
+    node = site.create_cluster()
+    staging = start_staging_cluster(site)
     ours, theirs = (write_private(site.directory / name, name * 8) for name in ("ours", "theirs"))
     define_target(node, f"http://{staging.api_address}", ours)
     node.share_backups(test_restore={"target": "staging"})
@@ -251,7 +253,8 @@ def test_bucket_errors_on_a_running_node(bucket: BucketSite, proxy: S3Faults) ->
 @pytest.mark.long
 @pytest.mark.parametrize("name", S3_FAULTS)
 def test_bucket_error_in_init(bucket: BucketSite, proxy: S3Faults, name: str) -> None:
-    node, (fault, phrase) = bucket.add_machine(), S3_FAULTS[name]
+    node = bucket.add_machine()
+    (fault, phrase) = S3_FAULTS[name]
     proxy.plan_fault("^PUT", fault, times=100)
     with node.operate({phrase: proxy.clear_faults}) as operator:
         operator.resolve_refusal("cannot store", *node.init_command)
@@ -262,7 +265,8 @@ def test_bucket_error_in_init(bucket: BucketSite, proxy: S3Faults, name: str) ->
 def test_bucket_with_an_unknown_certificate(bucket: BucketSite, *, is_recovery: bool) -> None:
     if is_recovery:
         bucket.create_cluster().kill()
-    node, ca_file = bucket.add_machine(), bucket.server.ca_file
+    node = bucket.add_machine()
+    ca_file = bucket.server.ca_file
     complete = node.recover_command if is_recovery else node.init_command
     command = [word for word in complete if word not in ("--s3-ca-file", ca_file)]
     with node.operate(FILE=ca_file) as operator:
@@ -327,7 +331,8 @@ def start_handwritten_node(site: OperatedSite, **backup: object) -> SiteMachine:
 )
 def test_wrong_restore_test_target(site: OperatedSite, refusal: str, phrase: str) -> None:
     node = start_handwritten_node(site, test_restore={"target": "staging"})
-    staging, token = start_staging_cluster(site), write_private(site.directory / "token", "t" * 32)
+    staging = start_staging_cluster(site)
+    token = write_private(site.directory / "token", "t" * 32)
     allow_restore_tests(staging, token)
     staging.restart()
     url = f"http://{staging.api_address}"
@@ -355,7 +360,8 @@ def test_busy_restore_test_target(site: OperatedSite) -> None:
     site.constants["heroctl_core.recovery.applying.online_target._BUSY_TIMEOUT_S"] = 0
     node = start_handwritten_node(site, test_restore={"target": "staging"})
     held = Breakpoint(site, "heroctl_core.node.restore_test_host.examine_archive")
-    staging, token = start_staging_cluster(site), write_private(site.directory / "token", "t" * 32)
+    staging = start_staging_cluster(site)
+    token = write_private(site.directory / "token", "t" * 32)
     allow_restore_tests(staging, token)
     staging.restart()
     define_target(node, f"http://{staging.api_address}", token)

@@ -107,7 +107,8 @@ class Change:
             file.write(export_ca_certificate(load_key_file(kit), cluster))
 
     def use_token(self, name: str) -> None:
-        address, ca_file = f"https://{self.site.nodes[name].api}", self.site.directory / "ca.crt"
+        address = f"https://{self.site.nodes[name].api}"
+        ca_file = self.site.directory / "ca.crt"
         with Client(address, token=self.token, ca_file=ca_file) as client:
             client.secrets.list()
 

@@ -36,7 +36,9 @@ class Leak:
     """What a former colleague has kept: the kit, two tokens and a machine that is ready to join."""
 
     def __init__(self, cluster: Servers) -> None:
-        self.cluster, self.site, self.kit = cluster, cluster.site, cluster.site.kit
+        self.cluster = cluster
+        self.site = cluster.site
+        self.kit = cluster.site.kit
         with cluster.first.connect() as client:
             client.secrets.put("password", b"old")
             client.acl.policies.put("read", [{"resource": "*", "name": "*", "actions": ["list"]}])
@@ -64,7 +66,8 @@ class Leak:
 
     def restore_and_revoke(self, *command: object) -> None:
         """Restore a state that has the leaked tokens, and run the commands that this prints."""
-        cluster, node = self.cluster, self.cluster.first
+        cluster = self.cluster
+        node = self.cluster.first
         plan = node.must(*command, "--dry-run")
         result = node.must(*command, "--yes", "--confirm-cluster", cluster.name)
         print(result)

@@ -37,7 +37,8 @@ async def list_backward(addresses: list[str]) -> Rows:
 
 def list_while_leader_dies(cluster: LocalCluster, addresses: list[str]) -> Rows:
     """List through the leader, and kill it when the first rows have arrived."""
-    leader, feed = cluster.nodes[cluster.wait_leader()], ResponseParser.feed
+    leader = cluster.nodes[cluster.wait_leader()]
+    feed = ResponseParser.feed
 
     def kill_and_feed(parser: ResponseParser, data: bytes) -> None:
         if b'"items"' in data and threading.current_thread() is threading.main_thread():

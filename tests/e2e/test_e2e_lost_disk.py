@@ -38,7 +38,8 @@ def three(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ThreeNodes
 def test_no_way_of_creating_a_cluster_succeeds(
     three: ThreeNodes, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    address, file = three.addresses["n0"], three.folder / "server.yaml"
+    address = three.addresses["n0"]
+    file = three.folder / "server.yaml"
     config = three.config("n0", raft=Raft(address))
     with pytest.raises(RecoveryError, match="cluster test already exists") as caught:
         ControlPlane.open(config, bootstrap=True)

@@ -160,7 +160,8 @@ def test_node_joins_through_follower(growing: Growing) -> None:
 
 
 def test_node_removed_while_down_stops_on_return(three: ThreeNodes, tmp_path: Path) -> None:
-    name, through = three.followers()[0], three.leader()
+    name = three.followers()[0]
+    through = three.leader()
     old_id = three.nodes[name].status().raft.member_id
     three.stop(name)
     plane = three.nodes[through]
@@ -247,7 +248,8 @@ def test_single_node_changes_address(growing: Growing) -> None:
 def test_leader_transfers_under_load_cause_no_client_error(three: ThreeNodes) -> None:
     with under_load(three, "n0", "n1", "n2") as writing:
         for turn in range(6):
-            before, to = len(writing.acknowledged), f"n{turn % 3}"
+            before = len(writing.acknowledged)
+            to = f"n{turn % 3}"
             # A busy machine may miss one attempt.
             wait(
                 lambda to=to: (

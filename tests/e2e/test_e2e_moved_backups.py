@@ -72,7 +72,9 @@ def write_and_flush(plane: ControlPlane, name: str) -> int:
 def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Moved]:
     directory = tmp_path_factory.mktemp("moved")
     old, new = Site(directory, find_loopback_addresses("old", "new")).machines
-    first, second, file = directory / "first", directory / "second", directory / "shared.yaml"
+    first = directory / "first"
+    second = directory / "second"
+    file = directory / "shared.yaml"
     first.mkdir()
     second.mkdir()
     init(old, first)
@@ -117,7 +119,8 @@ def test_replayed_credentials_replace_those_that_are_refused(moved: Moved) -> No
 def test_every_reader_follows_the_moves(
     moved: Moved, heroctl: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    old, last = moved.old, moved.revisions[-1]
+    old = moved.old
+    last = moved.revisions[-1]
     text = heroctl("backup", "timeline", moved.first, "--key-file", old.kit_file, "-o", "json")
     [timeline] = json.JSONDecoder().raw_decode(text)[0]["timelines"]
     assert timeline["ranges"][-1]["last_revision"] >= last
@@ -144,7 +147,8 @@ def test_newer_destination_is_given_up_only_on_request(
     missing: str,
     code: int,
 ) -> None:
-    loaded, load_snapshot = [], replay.load_snapshot_for_replay
+    loaded = []
+    load_snapshot = replay.load_snapshot_for_replay
     away = (moved.bucket.directory / missing).rename(tmp_path / "away")
     try:
         assert "--allow-older" in heroctl(*moved.build_recover_command(), code=code)
@@ -164,7 +168,8 @@ def test_newer_destination_is_given_up_only_on_request(
 def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: Cli) -> None:
     old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
     with run_minio(tmp_path) as minio:
-        server, keys = minio.create_bucket("kept", versions=True), tmp_path / "s3.keys"
+        server = minio.create_bucket("kept", versions=True)
+        keys = tmp_path / "s3.keys"
         secret = f"AWS_SECRET_ACCESS_KEY={server.secret_access_key}"
         write_atomic(keys, f"AWS_ACCESS_KEY_ID={server.access_key_id}\n{secret}\n".encode())
         url = ("s3://kept/prod/", "--endpoint", server.endpoint_url, "--s3-credentials", keys)
@@ -177,7 +182,8 @@ def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: C
             heroctl("backup", "run", "--addr", f"unix:{old.socket}")
             late = write_and_flush(plane, "late")
         recover = build_dry_run(old, new, *url)
-        snapshots, segments = open_storage(server.storage()), open_segment_storage(server.storage())
+        snapshots = open_storage(server.storage())
+        segments = open_segment_storage(server.storage())
         *older, newest = sorted(each.name for each in snapshots.list())
 
         for name in older:
@@ -203,7 +209,9 @@ def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: C
 
 def test_move_without_continuous_backup_is_not_a_silent_loss(tmp_path: Path, heroctl: Cli) -> None:
     old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
-    first, second, file = tmp_path / "first", tmp_path / "second", tmp_path / "shared.yaml"
+    first = tmp_path / "first"
+    second = tmp_path / "second"
+    file = tmp_path / "shared.yaml"
     first.mkdir()
     second.mkdir()
     init(old, first)
@@ -213,7 +221,8 @@ def test_move_without_continuous_backup_is_not_a_silent_loss(tmp_path: Path, her
         storage = f"{{name: {path.name}, type: local, path: {path}}}"
         text = f"backup: {{enabled: true, continuous: null, storage: {storage}}}"
         write_atomic(file, text.encode())
-        revision, stored = plane.settings.put("place", path.name).revision, {*path.glob("*.gz")}
+        revision = plane.settings.put("place", path.name).revision
+        stored = {*path.glob("*.gz")}
         heroctl("config", "share", file, "--config", old.config_file)
         wait(lambda: {*path.glob("*.gz")} - stored)
         return revision

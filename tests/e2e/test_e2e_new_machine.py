@@ -64,7 +64,8 @@ def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, heroctl: Cli) -> Lost:
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.2)
     site = Site(tmp_path, find_loopback_addresses("old", "new"))
     old, new = site.machines
-    backups, file = tmp_path / "backups", tmp_path / "saved.tar.gz"
+    backups = tmp_path / "backups"
+    file = tmp_path / "saved.tar.gz"
     backups.mkdir()
     monkeypatch.setenv("HEROCTL_CONFIG", str(old.config_file))
     heroctl("init", "--cluster", "prod", "--address", old.raft, "--backup", backups)
@@ -86,7 +87,8 @@ def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, heroctl: Cli) -> Lost:
 def test_file_restore_sets_up_a_freshly_installed_machine(
     lost: Lost, heroctl: Cli, more: tuple[str, ...]
 ) -> None:
-    new, sample = lost.new, lost.new.config_file.read_text()
+    new = lost.new
+    sample = lost.new.config_file.read_text()
     restore = ("snapshot", "restore", lost.file, "--address", new.raft, *AS_PROD, *more)
     assert DESTROYED in heroctl(*restore, code=9)
     heroctl(*restore, DESTROYED, "--dry-run")
@@ -119,7 +121,8 @@ def test_question_at_the_terminal_comes_before_the_plan(lost: Lost) -> None:
 
 
 def test_other_restores_set_up_nothing_and_warn_about_backups(lost: Lost, heroctl: Cli) -> None:
-    new, sample = lost.new, lost.new.config_file.read_text()
+    new = lost.new
+    sample = lost.new.config_file.read_text()
 
     def check_is_copy(*options: object) -> None:
         restore = ("snapshot", "restore", lost.file, "--dry-run", *options)
@@ -162,7 +165,8 @@ def test_url_of_a_snapshot_sets_up_the_machine_too(
 
 
 def test_only_the_nodes_own_key_opens_the_archives_destinations(lost: Lost, heroctl: Cli) -> None:
-    new, key = lost.new, lost.new.directory / "backup.key"
+    new = lost.new
+    key = lost.new.directory / "backup.key"
     new.write_config(
         {
             "cluster": {"name": "prod", "shared": True},
@@ -180,7 +184,8 @@ def test_only_the_nodes_own_key_opens_the_archives_destinations(lost: Lost, hero
 
 
 def test_restarting_production_never_joins_its_clone(lost: Lost, heroctl: Cli) -> None:
-    old, clone = lost.old, lost.new
+    old = lost.old
+    clone = lost.new
     # Production is down for a moment, so no probe can find it.
     plan = heroctl("snapshot", "restore", lost.file, "--dry-run", "-o", "json")
     name = json.JSONDecoder().raw_decode(plan)[0]["cluster"]

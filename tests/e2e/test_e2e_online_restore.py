@@ -39,11 +39,13 @@ def build_archive(cluster: LocalCluster, count: int) -> Path:
     """Write an archive of another cluster with `count` jobs."""
     stamp = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
     fields = {**stamp, "labels": {}, "spec": pack_canonical({"v": f"{count:0400}"})}
-    row, machine = pack(dict(sorted(fields.items()))), StateMachine()
+    row = pack(dict(sorted(fields.items())))
+    machine = StateMachine()
     count_jobs = (("jobs", f"job-{number}", row) for number in range(count))
     machine.load(count_jobs, revision=count, epoch=1, time_ms=1)
     head = ManifestHeader(*("old", CLUSTER_ID, ((1, "0" * 16),), 1, count, 1, 1, 1, 1, "node"))
-    path, key = cluster.directory / f"{count}.tar.gz", load_key_file(cluster.key_file)
+    path = cluster.directory / f"{count}.tar.gz"
+    key = load_key_file(cluster.key_file)
     write_view(path, machine.view(), head, [key], None, cluster.directory, b"")
     return path
 
@@ -153,7 +155,8 @@ def reports_abandoned_restore(cluster: LocalCluster, archive: Path, small: Path)
         cluster.kill(sender)
         assert process.wait(WAIT_S) != 0
     # Avoid the CLI, whose startup may take as long as abandoned rows are kept.
-    query, size = {"confirm_cluster": CLUSTER_ID}, small.stat().st_size
+    query = {"confirm_cluster": CLUSTER_ID}
+    size = small.stat().st_size
     with cluster.nodes[other].client() as client, small.open("rb") as source:
         try:
             client.upload("/v1/snapshot", query, source, size)

@@ -79,7 +79,8 @@ def test_standalone_node_grows_into_a_cluster_and_is_restored(
     tmp_path: Path, key_file: Path
 ) -> None:
     ports = find_free_ports(2)
-    peers, archive = [f"127.0.0.1:{port}" for port in ports], tmp_path / "saved.tar.gz"
+    peers = [f"127.0.0.1:{port}" for port in ports]
+    archive = tmp_path / "saved.tar.gz"
 
     def describe(directory: str, i: int) -> dict[str, Any]:
         return {

@@ -39,7 +39,8 @@ OPERATIONS = {
 # encoding makes some deliberately invalid requests valid.
 NOT_ASKED = [positive_data_acceptance, negative_data_rejection]
 # Examples per operation. All operations together take forty seconds.
-SEEDED_EXAMPLES, RANDOM_EXAMPLES = 20, 5
+SEEDED_EXAMPLES = 20
+RANDOM_EXAMPLES = 5
 # Values that refer to seeded objects, by the name of a parameter or a field.
 REFERENCES = {
     "name": NAME,

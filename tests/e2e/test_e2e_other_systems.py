@@ -225,6 +225,7 @@ with ControlPlane.open(data_dir="state", key_file="key", listen=sys.argv[1], boo
 """
     listen = f"127.0.0.1:{find_free_ports(1)[0]}"
     run_python(tmp_path, build_environment("macos", tmp_path / "site"), program, listen)
-    state, key = tmp_path / "state", tmp_path / "key"
+    state = tmp_path / "state"
+    key = tmp_path / "key"
     with ControlPlane.open(data_dir=state, key_file=key, listen=listen) as node:
         assert [job.name for job in node.jobs.list()] == ["saved"]

@@ -77,7 +77,8 @@ def test_cluster_without_secrets_can_give_up_its_key(config: Path) -> None:
 def test_monitor_ignores_a_key_change_but_not_a_lost_key(
     config: Path, monkeypatch: pytest.MonkeyPatch, *, has_credential: bool
 ) -> None:
-    key_file, credentials = Path("backup.key"), config.with_name("credentials")
+    key_file = Path("backup.key")
+    credentials = config.with_name("credentials")
     if has_credential:
         credentials.mkdir()
         (credentials / key_file).write_bytes(key_file.read_bytes())

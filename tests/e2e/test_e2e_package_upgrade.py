@@ -48,7 +48,8 @@ def is_ready(client: Client) -> bool:
 
 
 def test_server_and_agent_keep_working_after_their_package_is_replaced(tmp_path: Path) -> None:
-    site, output = tmp_path / "site", tmp_path / "output"
+    site = tmp_path / "site"
+    output = tmp_path / "output"
     copy_package(site)
     api_port, raft_port, job_port = find_free_ports(3)
     generate_key_file(tmp_path / "key")

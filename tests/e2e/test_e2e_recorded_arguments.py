@@ -137,7 +137,8 @@ def test_flags_variables_and_the_servers_own_file_take_precedence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ControlPlane.open(**NODE, backup="far").close()
-    own, other = tmp_path / "cluster.key", tmp_path / "other.key"
+    own = tmp_path / "cluster.key"
+    other = tmp_path / "other.key"
     generate_key_file(other)
 
     def resolve(*key_files: Path) -> tuple[tuple[Path, ...], bool]:

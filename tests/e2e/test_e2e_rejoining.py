@@ -37,7 +37,8 @@ def test_only_a_member_beyond_the_former_size_raises_an_alert(
     tmp_path: Path, machines: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b, c, d, extra = Site(tmp_path, find_loopback_addresses(*"abcd", "extra")).machines
-    store, key = tmp_path / "store", ("--key-file", a.kit_file)
+    store = tmp_path / "store"
+    key = ("--key-file", a.kit_file)
     store.mkdir()
     set_up(a, "init", "--cluster", "prod", "--backup", store)
     with ControlPlane.open(a.config_file) as plane:
@@ -48,11 +49,13 @@ def test_only_a_member_beyond_the_former_size_raises_an_alert(
             wait(lambda: list(store.glob("*.tar.gz")))
             wait(lambda: not plane.continuous_backup.flush().behind)
     if machines == "same":
-        first, second = a, b
+        first = a
+        second = b
         monkeypatch.setenv("HEROCTL_CONFIG", str(a.config_file))
         assert run(["snapshot", "restore", "--latest", *CONFIRMED]) == 0
     else:
-        first, second = c, d
+        first = c
+        second = d
         set_up(c, "recover", store, *key, *CONFIRMED)
     with ExitStack() as nodes:
         plane = nodes.enter_context(ControlPlane.open(first.config_file))

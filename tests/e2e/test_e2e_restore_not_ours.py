@@ -36,7 +36,8 @@ def make_site_with_peer(folder: Path, key_file: Path, address: str) -> Site:
 def test_restore_is_refused_until_the_address_is_declared_foreign(
     tmp_path: Path, unrelated_address: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    old = Site(tmp_path / "old")
+    archive = tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
     new = make_site_with_peer(tmp_path / "new", old.key_file, unrelated_address)
@@ -54,7 +55,8 @@ def test_restore_is_refused_until_the_address_is_declared_foreign(
 def test_forced_bootstrap_of_a_running_node_is_refused_too(
     tmp_path: Path, unrelated_address: str
 ) -> None:
-    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    old = Site(tmp_path / "old")
+    archive = tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
         cluster_id = plane.status().raft.cluster_id
@@ -72,8 +74,11 @@ def test_forced_bootstrap_of_a_running_node_is_refused_too(
 
 
 def test_not_ours_overrides_an_unknown_key_but_never_a_quorum(tmp_path: Path) -> None:
-    old, other, archive = Site(tmp_path / "old"), Site(tmp_path / "other"), tmp_path / "old.tar.gz"
-    ours, theirs = old.blocks["raft"]["listen"], other.blocks["raft"]["listen"]
+    old = Site(tmp_path / "old")
+    other = Site(tmp_path / "other")
+    archive = tmp_path / "old.tar.gz"
+    ours = old.blocks["raft"]["listen"]
+    theirs = other.blocks["raft"]["listen"]
     with old.open() as plane:
         plane.snapshot.save(archive)
         new = make_site_with_peer(tmp_path / "beside-old", old.key_file, ours)
@@ -94,7 +99,8 @@ def test_silent_address_needs_not_ours_or_a_forced_bootstrap(
 ) -> None:
     """A stalled node accepts connections, and serves again as soon as it continues."""
     monkeypatch.setattr(probe, "_TIMEOUT_S", 0.1)
-    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    old = Site(tmp_path / "old")
+    archive = tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -113,8 +119,10 @@ def test_silent_address_needs_not_ours_or_a_forced_bootstrap(
 
 def test_directory_that_takes_the_shared_configuration_asks_its_members(tmp_path: Path) -> None:
     """Like the node that `heroctl init` set up, this one has no peers in its server.yaml."""
-    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
-    new, unshared = Site(tmp_path / "new", old.key_file), Site(tmp_path / "copy", old.key_file)
+    old = Site(tmp_path / "old")
+    archive = tmp_path / "old.tar.gz"
+    new = Site(tmp_path / "new", old.key_file)
+    unshared = Site(tmp_path / "copy", old.key_file)
     unshared.write(cluster={"name": "prod"})
     restore = ("snapshot", "restore", archive, "--yes", "--confirm-cluster", "prod")
     with old.open() as plane:

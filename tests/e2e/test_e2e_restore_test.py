@@ -31,7 +31,8 @@ DRILL_TOKEN = "heroctl_0_" + "a" * 43
 def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNode, LocalNode]]:
     """Yield a production node and a staging node whose CA production trusts."""
     directory = tmp_path_factory.mktemp("drill")
-    far, token = directory / "far", directory / "drill.token"
+    far = directory / "far"
+    token = directory / "drill.token"
     far.mkdir()
     token.write_text(f"token drill: revision 7\ntoken: {DRILL_TOKEN}\n")  # From token put.
     token.chmod(0o600)
@@ -181,7 +182,8 @@ def test_cluster_is_never_wiped_to_test_its_own_backup(
     with staging.client() as client:
         client.request("PUT", "/v1/jobs/kept", body={"spec": {}})
     heroctl(staging, "snapshot", "save", str(tmp_path / "own"))
-    archive, key = (tmp_path / "own").read_bytes(), staging.directory.parent / "backup.key"
+    archive = (tmp_path / "own").read_bytes()
+    key = staging.directory.parent / "backup.key"
     with (
         connect_over_tls(staging, DRILL_TOKEN) as client,
         pytest.raises(RecoveryError, match="would wipe the cluster that the archive"),

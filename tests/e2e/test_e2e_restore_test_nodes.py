@@ -38,11 +38,10 @@ def test_second_node_is_busy_during_restore_test(
     staging: ThreeNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise, one test would wipe what the other checks. The refusal precedes the upload."""
-    archive, check = (
-        write_prepared_backup(tmp_path, build_small_state()),
-        restore_test_host.verify_restored_state,
-    )
-    one, other = staging.nodes["n1"].drill_host, staging.nodes["n2"].drill_host
+    archive = write_prepared_backup(tmp_path, build_small_state())
+    check = restore_test_host.verify_restored_state
+    one = staging.nodes["n1"].drill_host
+    other = staging.nodes["n2"].drill_host
     refused = []
 
     def meanwhile(*args: Any) -> Any:
@@ -69,7 +68,8 @@ def test_remaining_nodes_wipe_rows_of_interrupted_test(
     staging: ThreeNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lost node may never return, and production's rows are on every node."""
-    wipe, calls = Lifecycle.wipe, []
+    wipe = Lifecycle.wipe
+    calls = []
 
     def simulate_kill(self: Lifecycle, actor: Any) -> None:
         calls.append(actor)

@@ -106,7 +106,8 @@ def test_rotation_resumes_after_leader_kill(cluster: LocalCluster) -> None:
 
 def test_old_key_file_can_be_removed_after_rotation(tmp_path: Path) -> None:
     """The log still has a row that only the old key opens, which startup must tolerate."""
-    old, new = tmp_path / "old.key", tmp_path / "new.key"
+    old = tmp_path / "old.key"
+    new = tmp_path / "new.key"
     generate_key_file(old)
     generate_key_file(new)
 

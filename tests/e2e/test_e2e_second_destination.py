@@ -18,7 +18,9 @@ def test_writes_at_the_other_destination_are_recovered_or_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
-    near, far, away = tmp_path / "near", tmp_path / "far", tmp_path / "away"
+    near = tmp_path / "near"
+    far = tmp_path / "far"
+    away = tmp_path / "away"
 
     def heroctl(*words: object) -> str:
         capsys.readouterr()

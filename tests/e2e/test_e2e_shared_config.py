@@ -45,7 +45,9 @@ class Site:
 
     def __init__(self, folder: Path, key_file: Path | None = None, cluster: str = "prod") -> None:
         folder.mkdir()
-        self.folder, self.file, self.data_dir = folder, folder / "server.yaml", folder / "data"
+        self.folder = folder
+        self.file = folder / "server.yaml"
+        self.data_dir = folder / "data"
         self.key_file = key_file or folder / "backup.key"
         if key_file is None:
             generate_key_file(self.key_file)
@@ -202,9 +204,11 @@ def test_partial_block_is_merged_on_reload_offline_and_at_startup(
 def test_initial_configuration_is_in_the_first_backup_and_serves_offline_commands(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site, far = Site(tmp_path / "site"), tmp_path / "far"
+    site = Site(tmp_path / "site")
+    far = tmp_path / "far"
     far.mkdir()
-    key, address = load_key_file(site.key_file), site.blocks["raft"]["listen"]
+    key = load_key_file(site.key_file)
+    address = site.blocks["raft"]["listen"]
     initial = SharedConfig(Backup(enabled=True, storage=(Storage("local", "far", path=far),)))
     offline.bootstrap(
         offline.LocalSettings(site.data_dir, node_name="n1", cluster_name="prod", address=address)
@@ -247,7 +251,8 @@ def test_file_that_cannot_be_shared_is_refused(
 def test_file_that_omits_a_shared_setting_is_refused(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    site = Site(tmp_path / "site")
+    file = tmp_path / "shared.yaml"
     with site.open() as plane:
         before = plane.shared_config.share(site.back_up_to("far") | {"alerts": [HOOK]})
         file.write_text('backup: {schedule: "0 4 * * *"}')
@@ -260,7 +265,8 @@ def test_file_that_omits_a_shared_setting_is_refused(
 
 
 def test_file_that_omits_the_default_restore_tests_keeps_them(tmp_path: Path) -> None:
-    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    site = Site(tmp_path / "site")
+    file = tmp_path / "shared.yaml"
     with site.open() as plane:
         backup = site.back_up_to("far")["backup"]
         before = plane.shared_config.share({"backup": backup | {"test_restore": {"enabled": True}}})
@@ -275,7 +281,8 @@ def test_file_that_omits_the_default_restore_tests_keeps_them(tmp_path: Path) ->
 def test_sharing_a_missing_backup_directory_warns(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    site = Site(tmp_path / "site")
+    file = tmp_path / "shared.yaml"
     file.write_text(yaml.safe_dump(site.back_up_to("far", enabled=False)))
     warning = f"far: directory {site.folder / 'far'} does not exist"
     with site.open():
@@ -319,7 +326,8 @@ def test_status_warns_while_a_destination_is_unusable(tmp_path: Path) -> None:
 def test_only_a_changed_destination_outdates_the_kit(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    site = Site(tmp_path / "site")
+    file = tmp_path / "shared.yaml"
     blocks = site.back_up_to("far", enabled=False)
     with site.open():
         for days, is_outdated in ((8, True), (9, False)):
@@ -332,7 +340,8 @@ def test_only_a_changed_destination_outdates_the_kit(
 def test_shown_configuration_can_be_edited_and_shared(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    site = Site(tmp_path / "site")
+    file = tmp_path / "shared.yaml"
     with site.open() as plane:
         plane.shared_config.share(site.back_up_to("far", schedule="0 4 * * *"))
         assert site.run("config", "show", "--shared") == 0
@@ -345,7 +354,8 @@ def test_shown_configuration_can_be_edited_and_shared(
 
 
 def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
-    site, archive = Site(tmp_path / "site"), tmp_path / "old.tar.gz"
+    site = Site(tmp_path / "site")
+    archive = tmp_path / "old.tar.gz"
     with site.open() as plane:
         plane.shared_config.share({"backup": {"retention_days": 1}})
         plane.snapshot.save(archive)
@@ -413,10 +423,8 @@ def test_production_archive_in_staging_never_reaches_its_bucket(
         assert (list_destinations(plane.config), find_warnings(plane)) == (["own"], [])
 
     # Only an empty directory with production's name takes the row, which needs production's key.
-    other_key, other_name = (
-        Site(tmp_path / "key"),
-        Site(tmp_path / "name", production.key_file, "b"),
-    )
+    other_key = Site(tmp_path / "key")
+    other_name = Site(tmp_path / "name", production.key_file, "b")
     for site, reason in ((other_key, "is sealed by key"), (other_name, "no shared configuration")):
         arguments = ("--key-file", production.key_file, "--yes", "--confirm-cluster", cluster_id)
         assert site.run("snapshot", "restore", archive, *arguments) == 0
@@ -437,7 +445,8 @@ def test_secrets_stay_hidden_and_survive_a_key_change(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     caplog.set_level(logging.DEBUG, "heroctl")
-    site, new_key = Site(tmp_path / "site"), tmp_path / "new.key"
+    site = Site(tmp_path / "site")
+    new_key = tmp_path / "new.key"
     with site.open() as plane:
         share_bucket(site, bucket)
         wait_for_backup(plane, bucket.server.directory)

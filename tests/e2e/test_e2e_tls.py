@@ -146,7 +146,8 @@ def test_node_with_another_ca_is_refused(cluster: LocalCluster, tmp_path: Path) 
 
 
 def test_revoked_node_needs_new_certificate(cluster: LocalCluster, tmp_path: Path) -> None:
-    gone, member = cluster.nodes["node-3"], cluster.nodes["node-1"]
+    gone = cluster.nodes["node-3"]
+    member = cluster.nodes["node-1"]
     done = heroctl(
         "cluster", "remove", "node-3", "--revoke", "--yes", "--addr", f"unix:{member.socket}"
     )
@@ -215,7 +216,8 @@ def test_garbage_on_raft_port_does_not_affect_cluster(cluster: LocalCluster) -> 
 def test_raft_port_requires_tls_1_3_and_client_certificate(cluster: LocalCluster) -> None:
     host, _, port = cluster.nodes["node-1"].raft.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     with (
         socket.create_connection((host, int(port)), timeout=10) as plain,
         context.wrap_socket(plain) as tls,

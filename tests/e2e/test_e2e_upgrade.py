@@ -99,7 +99,8 @@ class Writer(threading.Thread):
         nodes = list(self._cluster.nodes.values())
         number = 0
         while not self.ending.is_set():
-            name, request_id = f"job-{number:05d}", new_request_id().hex()
+            name = f"job-{number:05d}"
+            request_id = new_request_id().hex()
             while not self.ending.is_set():
                 number += 1
                 try:
@@ -180,7 +181,8 @@ def test_released_node_sends_every_key_that_is_declared_as_required(
 ) -> None:
     """A key that a released node omits must be `NotRequired`, or the CLI would trust it."""
     monkeypatch.setattr(schemas, "ALWAYS_SENT", object())  # Makes the `Newer` keys optional.
-    checked, differences = [], []
+    checked = []
+    differences = []
     with run_cluster(tmp_path, old) as cluster, cluster.nodes["node-1"].client() as client:
         cluster.wait(lambda: is_backed_up(cluster, "node-1"), "the first backup is done")
         client.jobs.put("web", {"replicas": 1})
@@ -283,7 +285,8 @@ def test_older_release_leaves_change_segments_alone(previous: Path, tmp_path: Pa
         saved = tmp_path / "saved.tar.gz"
         heroctl("snapshot", "save", str(saved))
         head = SegmentHeader(status["cluster_id"], ((1, status["restore_id"]),), 1, 0, 1)
-        segment, old_ones = build_segment_name(head, "ab" * 32), set[str]()
+        segment = build_segment_name(head, "ab" * 32)
+        old_ones = set[str]()
         for config in (near, server.storage()):
             open_segment_storage(config).put_bytes(segment, b"changes")
             for days in (5, 6):
@@ -396,7 +399,8 @@ def test_rolling_upgrade_and_downgrade_lose_no_write(old: Path, tmp_path: Path) 
 
 @pytest.mark.parametrize("previous", ["0.5.0"], indirect=True)
 def test_release_without_shared_configuration_preserves_it(previous: Path, tmp_path: Path) -> None:
-    blocks, archive = {"backup": {"retention_days": 9}}, tmp_path / "shared.tar.gz"
+    blocks = {"backup": {"retention_days": 9}}
+    archive = tmp_path / "shared.tar.gz"
     old = {"PYTHONPATH": str(previous)}
     with ForkedCluster(tmp_path / "cluster", size=1) as cluster:
         cluster.start(bootstrap=True)

@@ -14,7 +14,8 @@ class BlockingAdapter:
     """A proxy for `inner` that runs each coroutine to completion on one event loop."""
 
     def __init__(self, inner: Any, loop: asyncio.AbstractEventLoop) -> None:
-        self._inner, self._loop = inner, loop
+        self._inner = inner
+        self._loop = loop
 
     def __getattr__(self, name: str) -> Any:
         return self._wrap_value(getattr(self._inner, name))

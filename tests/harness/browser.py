@@ -70,7 +70,8 @@ def open_page(
         viewport={"width": width, "height": 900}, color_scheme=scheme
     )
     context.add_cookies(list(cookies))
-    page, errors = context.new_page(), list[str]()
+    page = context.new_page()
+    errors = list[str]()
     page.on("pageerror", lambda error: errors.append(str(error)))
 
     def record_error(message: ConsoleMessage) -> None:

@@ -53,7 +53,8 @@ class Bucket:
     """One destination. `directory` is used for temporary files."""
 
     def __init__(self, directory: Path, name: str = "far") -> None:
-        self.snapshots, self.segments = VersionedStorage(name), VersionedStorage(name)
+        self.snapshots = VersionedStorage(name)
+        self.segments = VersionedStorage(name)
         self.location = Location(self.snapshots, self.segments)
         self._file = directory / f"upload-to-{name}"
 

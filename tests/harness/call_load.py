@@ -227,7 +227,8 @@ class _LoadClient:
         timeout_s = _SHORT_TIMEOUT_S if self.number % 2 else _LONG_TIMEOUT_S
         if node not in self._connections:
             self._connections.setdefault(node, self.nodes.client(node, timeout_s))
-        began_s, revision = time.monotonic(), self._revision
+        began_s = time.monotonic()
+        revision = self._revision
         try:
             response = request(self._connections[node])
         finally:

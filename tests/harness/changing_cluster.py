@@ -96,7 +96,9 @@ class ChangingCluster:
             time_ms=view.time_ms,
             versions=view.versions,
         )
-        other.time_ms, other._keyring, other.stored = self.time_ms, self._keyring, view.revision
+        other.time_ms = self.time_ms
+        other._keyring = self._keyring
+        other.stored = view.revision
         return other
 
     def apply_command(self, command: Command) -> bool:
@@ -115,7 +117,8 @@ class ChangingCluster:
             self.apply_command(self._make_random_command())
 
     def _make_random_command(self) -> Command:
-        rng, name = self.random, f"n{self.random.randrange(NAMES)}"
+        rng = self.random
+        name = f"n{self.random.randrange(NAMES)}"
         kind = rng.choices(range(10), [8, 8, 3, 5, 1, 2, 2, 4, 3, 3])[0]
         match kind:
             case 0:
@@ -154,7 +157,8 @@ class ChangingCluster:
 
     def store_segment(self, *, after: int | None = None) -> str:
         """Store the changes since the last segment, or since `after`, and return the name."""
-        machine, start = self.machine, self.stored if after is None else after
+        machine = self.machine
+        start = self.stored if after is None else after
         journal = machine.journal
         assert journal is not None and journal.floor <= start < machine.revision
         head = SegmentHeader(self.cluster_id, self.lineage, machine.epoch, start, machine.revision)

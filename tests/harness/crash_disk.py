@@ -115,7 +115,9 @@ class CrashDisk(Disk):
         for path, content in self._unlinks:
             if rng.random() < 0.5:
                 path.write_bytes(content)
-        self._writes, self._directory_changes, self._unlinks = [], [], []
+        self._writes = []
+        self._directory_changes = []
+        self._unlinks = []
 
 
 def _undo_rename(source: Path, target: Path) -> None:

@@ -14,7 +14,8 @@ _MARGIN_MS: Final = 45_000  # A longer test that counts snapshots must set its o
 
 def wait_out_default_schedules(clock: Clock) -> None:
     """Wait until a scheduled time has passed if it is imminent."""
-    backup, now_ms = Backup(), clock.time_ms()
+    backup = Backup()
+    now_ms = clock.time_ms()
     lines = (backup.schedule, backup.test_restore.schedule)
     due_ms = min(next(Schedule(line, backup.timezone).iter_due_after(now_ms)) for line in lines)
     if due_ms - now_ms <= _MARGIN_MS:

@@ -136,7 +136,8 @@ def apply_unchecked(machine: StateMachine, kind: int, body: list[Any], number: i
 
 def load_dump(dump: DumpState) -> StateMachine:
     """Return a new machine with the state of a dump, after encoding and decoding it."""
-    machine, view = StateMachine(), dump.view
+    machine = StateMachine()
+    view = dump.view
     machine.register([NOTES])
     machine.load_dump(
         view.rows(),

@@ -68,7 +68,8 @@ def install(offset_file: Path, constants: Mapping[str, object]) -> None:
 
 def _evaluate_alerts_when_read() -> None:
     """Make the status show the alerts of this moment instead of those of a few seconds ago."""
-    evaluate, lock = Alerts._evaluate, threading.Lock()
+    evaluate = Alerts._evaluate
+    lock = threading.Lock()
 
     def read_current(alerts: Alerts) -> tuple[Alert, ...]:
         with lock, suppress(HeroctlError):

@@ -63,7 +63,8 @@ class _FaultContext:
 
 
 def _build_kill(choice: _FaultContext, victims: list[str]) -> Fault:
-    cluster, description = choice.cluster, f"SIGKILL {' '.join(victims)}"
+    cluster = choice.cluster
+    description = f"SIGKILL {' '.join(victims)}"
 
     def end() -> None:
         cluster.start(*victims)
@@ -119,13 +120,15 @@ def _build_one_way_partition(
 
 def _build_bridge_partition(choice: _FaultContext) -> Fault:
     """Build a fault in which two nodes cannot reach each other but reach all others."""
-    a, b = [choice.leader], choice.rng.sample(choice.others, 1)
+    a = [choice.leader]
+    b = choice.rng.sample(choice.others, 1)
     description = f"no link between {a[0]} and {b[0]}"
     return _build_link_cut(choice, "bridge", description, [(a, b), (b, a)])
 
 
 def _build_delay(choice: _FaultContext, nodes: list[str]) -> Fault:
-    network, all_nodes = choice.cluster.network, [choice.leader, *choice.others]
+    network = choice.cluster.network
+    all_nodes = [choice.leader, *choice.others]
     delay_s = choice.rng.choice((0.01, 0.05, 0.2))
 
     def begin() -> None:
@@ -156,7 +159,8 @@ def _build_clock_jump(choice: _FaultContext, victim: str) -> Fault:
 
 
 def _build_disk_loss(choice: _FaultContext, victim: str) -> Fault:
-    cluster, description = choice.cluster, f"{victim} loses its disk"
+    cluster = choice.cluster
+    description = f"{victim} loses its disk"
 
     def end() -> None:
         cluster.start(victim)

@@ -133,7 +133,8 @@ class FaultRun:
         if not self.history.violations:
             self._check_final_state()
         self._check_transactions()
-        report.counts, report.violations = self.history.counts, self.history.violations
+        report.counts = self.history.counts
+        report.violations = self.history.violations
         return report
 
     def _inject_and_undo(self, kinds: tuple[str, ...], began_s: float) -> None:
@@ -213,7 +214,8 @@ class FaultRun:
 
     def _wait_until_all_serve(self, since_s: float) -> float:
         """Wait for a write begun after `since_s` through each running node and kind of caller."""
-        served, nodes = self.history.served_s, self._cluster.nodes
+        served = self.history.served_s
+        nodes = self._cluster.nodes
 
         def format_pending_nodes() -> str:
             running = [name for name, node in nodes.items() if node.process is not None]
@@ -250,7 +252,8 @@ class FaultRun:
 
     def _check_final_state(self) -> None:
         """Check that all nodes have the same final state and that it matches the history."""
-        report, history = self._report, self.history
+        report = self._report
+        history = self.history
         try:
             self._cluster.wait_ready(timeout_s=RECOVERY_S)
             rows = self._cluster.wait(self._fetch_rows_if_equal, "all nodes show the same rows")
@@ -296,7 +299,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="order of the faults")
     options = parser.parse_args(arguments)
     seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
-    clocks, disk = shutil.which("gcc") is not None, os.geteuid() == 0
+    clocks = shutil.which("gcc") is not None
+    disk = os.geteuid() == 0
     kinds = [*KINDS, *MEMBER_KINDS, *(CLOCK_KINDS if clocks else ()), *(DISK_KINDS if disk else ())]
     directory = Path(tempfile.mkdtemp(prefix="heroctl-faults-"))
     command = f"scripts/faults --minutes {options.minutes:g} --nodes {options.nodes} --seed {seed}"

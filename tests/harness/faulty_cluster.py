@@ -202,7 +202,8 @@ class FaultyCluster(ForkedCluster):
 
     def resume(self, name: str) -> None:
         """Resume a node with SIGCONT if it is paused."""
-        node, pauses = self.nodes[name], self._paused.get(name, [])
+        node = self.nodes[name]
+        pauses = self._paused.get(name, [])
         if pauses and pauses[-1][1] == float("inf"):
             pauses[-1] = (pauses[-1][0], time.monotonic())
             if node.process is not None and node.is_running:
@@ -251,7 +252,9 @@ class FaultyCluster(ForkedCluster):
         """
         assert self.disk is not None
         self.disk.fill()
-        number, written_bytes, end_s = 0, 0, time.monotonic() + _FILL_TIMEOUT_S
+        number = 0
+        written_bytes = 0
+        end_s = time.monotonic() + _FILL_TIMEOUT_S
         while not self._reports_full_disk():
             name = list(self.nodes)[number % len(self.nodes)]
             number += 1

@@ -60,7 +60,9 @@ class _ForkedNode(subprocess.Popen[bytes]):
 
     def __init__(self, process: ForkServerProcess) -> None:
         assert process.pid is not None
-        self.args, self.pid, self._process = "heroctl", process.pid, process
+        self.args = "heroctl"
+        self.pid = process.pid
+        self._process = process
         self.returncode: int | None = None
 
     def poll(self) -> int | None:

@@ -119,7 +119,8 @@ def fuzz_in_process(count: int, seed: int) -> dict[str, Any]:
     for _ in range(count // 10):
         fuzzer.send_input()
     gc.collect()
-    memory, began_s = read_resident_bytes(os.getpid()), time.monotonic()
+    memory = read_resident_bytes(os.getpid())
+    began_s = time.monotonic()
     for _ in range(count - count // 10):
         fuzzer.send_input()
     took_s = time.monotonic() - began_s

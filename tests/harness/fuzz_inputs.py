@@ -112,7 +112,8 @@ class Generator:
 
     def value(self, like: object = None) -> Any:
         """Return a JSON value, usually of the same type as `like`."""
-        choice, kind = self.random.choice, type(like) if self.random.random() < 0.8 else None
+        choice = self.random.choice
+        kind = type(like) if self.random.random() < 0.8 else None
         if kind is str:
             return self.text()
         if kind in (int, float):
@@ -163,7 +164,8 @@ class Generator:
 
     def byte_stream(self, token: str) -> bytes:
         """Return one or two pipelined requests with odd headers or damaged framing."""
-        random, data = self.random, b""
+        random = self.random
+        data = b""
         for _ in range(random.randint(1, 2)):
             request = self.request()
             for name in random.sample(_HEADER_NAMES, random.randint(0, 2)):

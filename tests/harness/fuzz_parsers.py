@@ -182,7 +182,8 @@ def _start_server(counts: Counter[str]) -> Iterator[_Server]:
         tempfile.TemporaryDirectory(prefix="heroctl-fuzz-") as directory,
         serve(Path(directory), limit=_UNLIMITED, extensions=extensions) as served,
     ):
-        server, handler = _Server(served, counts), logging.Handler()
+        server = _Server(served, counts)
+        handler = logging.Handler()
         handler.addFilter(server.record)
         logging.getLogger().addHandler(handler)
         try:

@@ -86,7 +86,8 @@ class GenerationChecks:
                 )
 
     def _record_confirmation(self, member: Member) -> None:
-        lineage, folder = member.lineage, member.directory
+        lineage = member.lineage
+        folder = member.directory
         assert folder is not None
         if (
             len(lineage) == 1
@@ -126,7 +127,8 @@ class GenerationChecks:
     def check_end(self, members: Iterable[Member]) -> None:
         """Check that every acknowledged write is in the final state or on some disk."""
         members = list(members)
-        node, survivor = members[0].node, members[0].lineage
+        node = members[0].node
+        survivor = members[0].lineage
         assert node is not None
         for write in self.writes:
             if write.lineage == survivor and node.machine.get("jobs", write.job) is None:

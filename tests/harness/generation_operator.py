@@ -48,7 +48,8 @@ class Operator:
     def save(self) -> None:
         """Save a snapshot through each leader that has a quorum."""
         for member in self._world.running_members:
-            node, directory = member.node, member.directory
+            node = member.node
+            directory = member.directory
             if node is None or not node.leading or not node.has_quorum() or directory is None:
                 continue
             header = directory.header
@@ -98,7 +99,8 @@ class Operator:
 
     def _probe_peers(self, member: Member) -> list[ProbedPeer]:
         """Return the peers that respond to a probe from `member`."""
-        world, peers = self._world, []
+        world = self._world
+        peers = []
         for other in world.running_members:
             directions = {(member.name, other.name), (other.name, member.name)}
             if (
@@ -244,7 +246,8 @@ def _build_header(member: Member, plan: RestorePlan) -> Header:
 
 
 def _describe_member(member: Member) -> str:
-    generations, node = member.generations, member.node
+    generations = member.generations
+    node = member.node
     assert generations is not None
     role = "empty" if node is None else node.suspended or ("votes" if node.may_vote else "asks")
     links = "/".join(restore_id[:4] for restore_id in member.lineage)

@@ -17,9 +17,12 @@ class Flow:
     """
 
     def __init__(self, source: socket.socket, sink: socket.socket, limit_bytes: float) -> None:
-        self.received, self.has_ended = b"", False
-        self._source, self._sink = source, sink
-        self._limit_bytes, self._delivered_bytes = limit_bytes, 0
+        self.received = b""
+        self.has_ended = False
+        self._source = source
+        self._sink = sink
+        self._limit_bytes = limit_bytes
+        self._delivered_bytes = 0
         self._lock = threading.RLock()
         self.thread = threading.Thread(target=self._run, daemon=True)
 

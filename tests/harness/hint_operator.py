@@ -131,7 +131,8 @@ class Operator:
 
     def _is_due(self, problem: Problem) -> bool:
         """Return whether to follow the advice for a problem in the status now."""
-        steps, now_s = self._choose_steps(problem, ()), time.monotonic()
+        steps = self._choose_steps(problem, ())
+        now_s = time.monotonic()
         needs_operator = (
             _NEEDS_DECISION.search(problem.alert or problem.text)
             or (self.situation is not None and self.situation in problem.advice)
@@ -175,7 +176,8 @@ class Operator:
         """Take the steps of one choice. Repeat the `refused` command unless one replaces it."""
         assert problem.advice not in self._followed, f"the advice leads in a circle: {problem}"
         self._followed.add(problem.advice)
-        steps, retry = self._choose_steps(problem, refused), list(refused)
+        steps = self._choose_steps(problem, refused)
+        retry = list(refused)
         assert steps, f"the advice is a dead end: {problem}"
         for step in steps:
             match step:

@@ -32,7 +32,8 @@ class ConnectionFuzzer:
 
     def __post_init__(self) -> None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         outgoing = ssl.MemoryBIO()
         with suppress(ssl.SSLWantReadError):
             context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
@@ -66,7 +67,8 @@ class ConnectionFuzzer:
         sock.close()
 
     def _generate_garbage(self) -> bytes:
-        rng, hello = self.rng, bytearray(self._client_hello)
+        rng = self.rng
+        hello = bytearray(self._client_hello)
         kind = rng.randrange(8)
         if kind == 0:
             return b""

@@ -65,7 +65,8 @@ class _FixedStream(PeerStream):
         return 0
 
     def receive(self) -> bytes | None:
-        data, self._data = self._data, None
+        data = self._data
+        self._data = None
         return data
 
 
@@ -137,10 +138,8 @@ class PeerInputFuzzer:
 
     def _send_peer_frame(self) -> None:
         if self._world is None or self._world_inputs >= _WORLD_INPUTS:
-            self._world, self._world_inputs = (
-                _create_world_with_leader(self.rng.randrange(2**32)),
-                0,
-            )
+            self._world = _create_world_with_leader(self.rng.randrange(2**32))
+            self._world_inputs = 0
         self._world_inputs += 1
         node = self.rng.choice(self._world.nodes)
         data = codec.pack_frame(self._generate_frame())
@@ -244,7 +243,8 @@ class PeerInputFuzzer:
 
     def _corrupt_bytes(self, data: bytes) -> bytes:
         """Corrupt data by flipping, truncating, duplicating, inserting or changing its length."""
-        rng, corrupted = self.rng, bytearray(data)
+        rng = self.rng
+        corrupted = bytearray(data)
         for _ in range(rng.choice((1, 1, 1, 2, 8))):
             at = rng.randrange(len(corrupted) or 1)
             mutation = rng.randrange(5)

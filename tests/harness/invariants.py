@@ -36,7 +36,8 @@ def check_confirms_nothing(node: RaftNode) -> Iterator[None]:
         acknowledged = {m: (f.answered_seq, node.core.match_index(m)) for m, f in followers.items()}
         return acknowledged, copy(node.freshness), node.elections.contact_s
 
-    before, excused_s = read_confirmations(), node.elections.excused_s
+    before = read_confirmations()
+    excused_s = node.elections.excused_s
     yield
     if read_confirmations() != before:
         raise Violation(f"{node.member_id[:4]} took a partial frame as a confirmation")
@@ -115,7 +116,8 @@ class Invariants:
         if (term, node.member_id) in self._elected:
             return
         self._elected.add((term, node.member_id))
-        entries, first = node.log.load(node.log.entries), node.log.entries[0][1]
+        entries = node.log.load(node.log.entries)
+        first = node.log.entries[0][1]
         for index, (data, at, seen_term) in self.entries.items():
             if index <= first or seen_term >= term:
                 continue

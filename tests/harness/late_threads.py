@@ -16,7 +16,9 @@ def delay_background_threads(patch: pytest.MonkeyPatch) -> None:
 
     A test that reads the result of background work without waiting for it then usually fails.
     """
-    run, wait, never = threading.Thread.run, threading.Event.wait, threading.Event()
+    run = threading.Thread.run
+    wait = threading.Event.wait
+    never = threading.Event()
     delays = random.Random(0)
 
     def delay() -> None:

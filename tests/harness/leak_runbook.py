@@ -126,8 +126,10 @@ class Servers:
         """Lose every node, and provide one empty machine at the address of the first."""
         self.site.close()
         machine = self.site.add_machine()
-        machine.address, machine.api_address = self.first.address, self.first.api_address
-        self.first, self.nodes = machine, [machine]
+        machine.address = self.first.address
+        machine.api_address = self.first.api_address
+        self.first = machine
+        self.nodes = [machine]
 
     def _install_kit(self) -> None:
         for node in self.nodes:

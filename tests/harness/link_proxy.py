@@ -127,11 +127,13 @@ class LinkProxy:
     ) -> None:
         self._writers.add(writer)
         try:
-            dialer, proxy = writer.get_extra_info("peername"), writer.get_extra_info("sockname")
+            dialer = writer.get_extra_info("peername")
+            proxy = writer.get_extra_info("sockname")
             source = find_dialing_node(dialer[1], proxy[1], self._pids())
             if source is None or source == target:
                 return  # The dialer has exited, or a node dialed its own address.
-            outbound, inbound = self._links[source, target], self._links[target, source]
+            outbound = self._links[source, target]
+            inbound = self._links[target, source]
             await outbound.is_open.wait()
             host, _, port = self._targets[target].rpartition(":")
             target_reader, target_writer = await asyncio.open_connection(host, int(port))

@@ -24,7 +24,8 @@ class ListLoad:
     """A writer and a reader that run from start() until stop()."""
 
     def __init__(self, client: Client, history: CallHistory, *, rows: int = 2500) -> None:
-        self._client, self._history = client, history
+        self._client = client
+        self._history = history
         first, last = _EDGES
         self._names = [first, *(f"{PREFIX}m{number:06}" for number in range(rows - 2)), last]
         self.acknowledged_revision = 0

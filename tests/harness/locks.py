@@ -115,10 +115,12 @@ def find_overlapping_holders(lines: list[list[str]]) -> list[str]:
     spans: dict[int, Span] = {}
     for kind, *rest in lines:
         if kind == "held":
-            fence, at_s = int(rest[0]), float(rest[1])
+            fence = int(rest[0])
+            at_s = float(rest[1])
             first_s, last_s = spans.get(fence, (at_s, at_s))
             spans[fence] = min(first_s, at_s), max(last_s, at_s)
-    violations, until_s = [], 0.0
+    violations = []
+    until_s = 0.0
     for fence, (first_s, last_s) in sorted(spans.items()):
         if first_s <= until_s:
             violations.append(
@@ -155,7 +157,8 @@ def run(
         for name in NAMES:
             workers.send_signal(name, signal.SIGUSR1)
         wait(lambda: workers.read_lines().count(["rests"]) == len(NAMES), _TIMEOUT_S)
-        final_count, lines = workers.read_counter(), workers.read_lines()
+        final_count = workers.read_counter()
+        lines = workers.read_lines()
     finally:
         workers.close()
     steps = Counter(kind for kind, *_ in lines)

@@ -67,7 +67,8 @@ class MemoryLog(LogState):
             raise ValueError(f"term {term} after term {self.term}")
         if (term, vote) == (self.term, self.vote):
             return
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
         self._dirty = True
         self.sync()
 

@@ -301,7 +301,8 @@ def serve(
     """Serve an in-memory node whose spool and socket are in `directory`."""
     spool = directory / "spool"
     spool.mkdir()
-    node, path = MemoryNode(spool, clock=clock, extensions=extensions), directory / "heroctl.sock"
+    node = MemoryNode(spool, clock=clock, extensions=extensions)
+    path = directory / "heroctl.sock"
     address = f"127.0.0.1:{find_free_ports(1)[0]}"
     with ApiServer(
         node,

@@ -59,7 +59,8 @@ def open_node(
     kind: str, directory: Path, extensions: Sequence[Extension] = ()
 ) -> Iterator[ControlPlane]:
     """Open a node of that kind in `directory`/node, and serve its API on its Unix socket."""
-    data_dir, key_file = directory / "node", directory / "key"
+    data_dir = directory / "node"
+    key_file = directory / "key"
     if kind == "real":
         generate_key_file(key_file)
         with ControlPlane.open(

@@ -40,7 +40,8 @@ class OperatedSite:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.store, self.kit = directory / "store", directory / "kit"
+        self.store = directory / "store"
+        self.kit = directory / "kit"
         self.store.mkdir()
         self.writes: set[str] = set()
         self.constants = dict(fast_timers.SHORT_INTERVALS)
@@ -97,7 +98,8 @@ class SiteMachine:
         self.key_file = self.directory / "backup.key"
         self.data_dir = self.directory / "data"
         port = _find_raft_port()
-        self.address, self.api_address = f"127.0.0.1:{port}", f"127.0.0.1:{port - 1}"
+        self.address = f"127.0.0.1:{port}"
+        self.api_address = f"127.0.0.1:{port - 1}"
         self.recover_command: tuple[object, ...] = ("recover", site.store)
         self.init_command: tuple[object, ...] = (
             *("init", "--cluster", CLUSTER, "--backup", site.store),

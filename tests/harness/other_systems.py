@@ -56,7 +56,9 @@ def imitate_macos() -> None:
     """Imitate macOS. Each F_FULLFSYNC appends a byte to the file $FULL_SYNCS, if that is set."""
     import fcntl
 
-    control, get_option, set_mode = fcntl.fcntl, socket.socket.getsockopt, os.fchmod
+    control = fcntl.fcntl
+    get_option = socket.socket.getsockopt
+    set_mode = os.fchmod
     peer_credentials = socket.SO_PEERCRED
 
     def control_file(fd: int, command: int, *arguments: Any) -> Any:

@@ -24,7 +24,8 @@ from typing import Final, NamedTuple
 MTU_BYTES: Final = 1500
 _UPLINK_BUFFER_S: Final = 0.1
 _PACKETS_PER_READ: Final = 64
-_SYN, _ACK = 0x02, 0x10
+_SYN = 0x02
+_ACK = 0x10
 
 Route = tuple[int, int]  # The numbers of the sending and the receiving machine.
 
@@ -101,7 +102,9 @@ class PacketRouter:
                 self._route(self._devices.index(device), os.read(device, MTU_BYTES))
 
     def _route(self, source: int, packet: bytes) -> None:
-        version, protocol, target = packet[0] >> 4, packet[9], packet[19] - 1
+        version = packet[0] >> 4
+        protocol = packet[9]
+        target = packet[19] - 1
         if version != 4 or target not in range(len(self._devices)):
             return
         if protocol == socket.IPPROTO_TCP:

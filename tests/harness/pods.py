@@ -47,8 +47,10 @@ class Pod:
     """
 
     def __init__(self, directory: Path, name: str = "app-0") -> None:
-        self._directory, self._name = directory, name
-        self.volume, self.secrets = directory / name, directory / "secrets"
+        self._directory = directory
+        self._name = name
+        self.volume = directory / name
+        self.secrets = directory / "secrets"
         self.volume.mkdir()
         self.secrets.mkdir(exist_ok=True)
         app = name.rpartition("-")[0]

@@ -132,7 +132,8 @@ def write_prepared_backup(
         for name, table in tables.items()
     ]
     keyring = Section("keyring", 1, [(KEYRING_KEY, KEYRING.export())])
-    lineage, time_ms = ((1, "r1"),), machine.time_ms
+    lineage = ((1, "r1"),)
+    time_ms = machine.time_ms
     header = ManifestHeader(
         "prod", "c" * 32, lineage, 1, machine.revision, 9, 1, created_ms, time_ms, "node-1"
     )

@@ -82,7 +82,8 @@ def find_commands(text: str) -> Iterator[list[str]]:
     """Yield the words between each `heroctl` and the end of its clause."""
     text = _NOT_A_COMMAND.sub(" ", text).replace(" 2>", " >")
     for start in _START.finditer(text):
-        words, position = [], start.end()
+        words = []
+        position = start.end()
         while match := _WORD.match(text, position):
             word = match[1] if match[1].endswith("...") else match[1].rstrip(".,:")
             words.append(word or match[1])

@@ -42,8 +42,10 @@ class RealProxy(ExitStack):
     def __init__(self, program: str, directory: Path, *, has_certificate: bool = True) -> None:
         super().__init__()
         directory.mkdir(exist_ok=True)
-        self.kind, self.directory = program.removeprefix("conda-"), directory
-        self.file, self.writer_log = directory / "routes", directory / "writer.log"
+        self.kind = program.removeprefix("conda-")
+        self.directory = directory
+        self.file = directory / "routes"
+        self.writer_log = directory / "writer.log"
         self.http_port, self.https_port = find_free_ports(2)
         self._env = {"PATH": os.environ["PATH"], "HOME": str(directory)}
         self.file.write_text("" if self.kind == "nginx" else "(no_routes) {\n}\n")
@@ -89,7 +91,8 @@ class RealProxy(ExitStack):
                 connection.connect()
                 if tls:
                     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-                    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+                    context.check_hostname = False
+                    context.verify_mode = ssl.CERT_NONE
                     connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
                 connection.request("GET", path, headers={"Host": host})
                 response = connection.getresponse()

@@ -97,7 +97,8 @@ class RaftBench:
         machine = StateMachine()
         if kept.dump is not None:
             stored = disk.stored[kept.dump.name]
-            machine, configuration = load_dump(machine, stored.state), stored.configuration
+            machine = load_dump(machine, stored.state)
+            configuration = stored.configuration
         node = self.nodes[letter] = self.node(
             letter,
             log=kept,  # type: ignore[arg-type]
@@ -162,7 +163,8 @@ class RaftBench:
         for _ in range(200):
             if not self.sent:
                 return
-            waiting, self.sent = self.sent, []
+            waiting = self.sent
+            self.sent = []
             for source, target, frame in waiting:
                 if target in self.nodes and not {source, target} & set(cut):
                     self.nodes[target].receive(source, to_wire_form(frame))

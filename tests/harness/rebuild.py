@@ -21,7 +21,8 @@ def check_rebuild_demo(*options: str) -> str:
         timeout=500,
         env=os.environ | {"PYTHONPATH": str(ROOT)},
     )
-    output, machines = done.stdout, ["new-1", "new-2", "new-3"]
+    output = done.stdout
+    machines = ["new-1", "new-2", "new-3"]
     assert done.returncode == 0, done.stderr + output[-2000:]
     assert _list_commands(output, "Set up three machines") == ["init", "join", "join"]
     assert _list_commands(output, "Recover on three") == ["recover", "join", "join"]

@@ -28,7 +28,8 @@ class Relay(ThreadingHTTPServer):
 
     def __init__(self, upstream: str) -> None:
         super().__init__(("127.0.0.1", 0), _RelayHandler)
-        self.upstream, self.address = upstream, f"127.0.0.1:{self.server_port}"
+        self.upstream = upstream
+        self.address = f"127.0.0.1:{self.server_port}"
         self.singles: list[str] = []
         self.batches: list[list[str]] = []
         self.batch_faults: list[int] = []
@@ -49,7 +50,9 @@ class _RelayHandler(BaseHTTPRequestHandler):
         pass
 
     def relay_request(self) -> None:
-        relay, path, fault = self.server, self.path, 0
+        relay = self.server
+        path = self.path
+        fault = 0
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if path == "/v1/batch":
             relay.batches.append([write["path"] for write in json.loads(body)["writes"]])

@@ -118,7 +118,8 @@ class InMemoryReplicator:
             if fault is not None:
                 future.set_exception(fault)
             else:
-                self.machine, self._current_machine = self._current_machine or self.machine, None
+                self.machine = self._current_machine or self.machine
+                self._current_machine = None
                 future.set_result(self._index)
         return future
 
@@ -256,7 +257,8 @@ class InMemoryReplicator:
         return find_holder(self.machine, name)
 
     def _drop_expired_locks(self) -> None:
-        now, machine = self._clock.monotonic_s(), self.machine
+        now = self._clock.monotonic_s()
+        machine = self.machine
         if machine.leases and (
             expired := self._leases.collect_expired(machine.leases, now, self._listens_since_s)
         ):
@@ -300,7 +302,8 @@ class InMemoryReplicator:
             self._stalled = []
 
     def _apply_command(self, command: bytes, future: Future[Outcome]) -> None:
-        self.machine, self._current_machine = self._current_machine or self.machine, None
+        self.machine = self._current_machine or self.machine
+        self._current_machine = None
         self._index += 1
         self._time_ms = max(self._time_ms, self._clock.time_ms())
         try:
@@ -340,6 +343,7 @@ class InMemoryReplicator:
     def _stop(self, fault: HeroctlError) -> None:
         with self._lock:
             self._fault = self._fault or fault
-            stalled, self._stalled = self._stalled or [], None
+            stalled = self._stalled or []
+            self._stalled = None
         for future in stalled:
             future.set_exception(OutcomeUnknown("the replicator stopped before it answered"))

@@ -184,7 +184,8 @@ def _run_backup_model(
     kind: type[BackupModel | RequestsModel], world: str, seed: int, without: str | None
 ) -> Run:
     with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory, remove_rule(without):
-        model, violation = kind(seed, Path(directory)), None
+        model = kind(seed, Path(directory))
+        violation = None
         try:
             model.run()
         except DEFECTS as error:
@@ -200,7 +201,8 @@ def run_site(world: str, seed: int, without: str | None = None) -> Run:
     from .simulated_site import open_site
 
     model = AgreementModel if world == "agreement" else OperationsModel
-    stats, violation = Counter[str](), None
+    stats = Counter[str]()
+    violation = None
     with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory, remove_rule(without):
         try:
             with open_site(f"{seed} site", Path(directory)) as site:
@@ -283,7 +285,8 @@ def run_rollouts(seed: int, without: str | None = None) -> Run:
 
 def run_job_history(kind: type[JobWorld], seed: int, without: str | None = None) -> Run:
     """Run jobs through one random history of changes and faults."""
-    world, violation = kind(seed), None
+    world = kind(seed)
+    violation = None
     logging.disable(logging.CRITICAL)  # Agents and writers log the faults that are injected here.
     try:
         with remove_job_rule(without):

@@ -55,7 +55,8 @@ class SimulatedAgent:
         rows = {
             r.name.removeprefix(ALLOCATIONS_PREFIX): r for r in cp.settings.list(ALLOCATIONS_PREFIX)
         }
-        restored, listed = cp.restored_revision(), set()
+        restored = cp.restored_revision()
+        listed = set()
         for job, row in rows.items():
             allocation = Allocation.from_json(job, row.value)
             if self.name in allocation.machines:
@@ -71,7 +72,8 @@ class SimulatedAgent:
     def execute_orders(self) -> None:
         self._executed = dict(self.orders)
         for job, order in self.orders.items():
-            old, new = self.running.pop(job, None), order.version
+            old = self.running.pop(job, None)
+            new = order.version
             if (old and old.digest) != (new and new.digest):
                 self.events += [f"stop {job} {old.spec.image} on {self.name}"] if old else []
                 self.events += [f"start {job} {new.spec.image} on {self.name}"] if new else []
@@ -79,7 +81,8 @@ class SimulatedAgent:
                 self.running[job] = new
 
     def report(self, cp: ControlPlane) -> None:
-        node, restored = cp.nodes.get(self.name, consistency="stale"), cp.restored_revision()
+        node = cp.nodes.get(self.name, consistency="stale")
+        restored = cp.restored_revision()
         for job, order in self.orders.items():
             name = f"{RUNNING_PREFIX}{self.name}/{job}"
             row = cp.settings.get(name, default=None, consistency="stale")
@@ -95,10 +98,12 @@ class SimulatedAgent:
         cp.nodes.heartbeat(self.name)
 
     def _describe(self, job: str, order: Order) -> ReplicaReport:
-        version, running = order.version, self.running.get(job)
+        version = order.version
+        running = self.running.get(job)
         if version is None:
             return ReplicaReport(order.revision, is_gone=running is None)
-        spec, has_started = version.spec, running is not None and running.digest == version.digest
+        spec = version.spec
+        has_started = running is not None and running.digest == version.digest
         crashes = spec.image == "crash" and self.name in spec.env.get("ON", self.name)
         is_ready = has_started and not crashes and spec.image != "hang"
         executed = self._executed.get(job)
@@ -121,7 +126,9 @@ class SimulatedFleet:
     """A node, its scheduler and the agents `a`, `b` and `c`. A step takes one simulated second."""
 
     def __init__(self, cp: ControlPlane, directory: Path) -> None:
-        self.cp, self.now_s, self.events = cp, 0.0, list[str]()
+        self.cp = cp
+        self.now_s = 0.0
+        self.events = list[str]()
         self._archive = directory / "backup.tar.gz"
         self.agents: dict[str, SimulatedAgent] = {}
         self.replace_scheduler()
@@ -175,7 +182,8 @@ class SimulatedFleet:
             revision = self.cp.revision
             self.step()
             if revision == self.cp.revision:
-                events, self.events[:] = list(self.events), []
+                events = list(self.events)
+                self.events[:] = []
                 return events
         raise AssertionError("the scheduler does not settle")
 

@@ -308,14 +308,16 @@ class BackupHistory:
         self.production = cluster
 
     def _create_cluster(self) -> BackupWriter:
-        cluster_id, lineage = self.random.randbytes(16).hex(), ((1, self._draw_id()),)
+        cluster_id = self.random.randbytes(16).hex()
+        lineage = ((1, self._draw_id()),)
         return BackupWriter(self.site, cluster_id, lineage, self._draw_release(), self._draw_skew())
 
     def _restore(
         self, source: TrueState, *, is_forced: bool = False, release: Release | None = None
     ) -> BackupWriter:
         """Start a new generation from `source`, as recovery/planning/plan.py does."""
-        release, view = release or self._draw_release(), source.view
+        release = release or self._draw_release()
+        view = source.view
         ends = [source, *(self.site.list_ends() if release == "current" else ())]
         generation = 1 + max(each.lineage[-1][0] for each in ends)
         lineage = (*source.lineage, (generation, self._draw_id()))

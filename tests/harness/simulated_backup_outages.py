@@ -58,7 +58,9 @@ class OutageChecks:
         self, request: RecoveryRequest, wanted: Sequence[TrueState], usual: tuple[str, int] | None
     ) -> None:
         """Check one request. `usual` is the state that it gives while everything is readable."""
-        random, site, outage = self._random, self._history.site, Outage()
+        random = self._random
+        site = self._history.site
+        outage = Outage()
         names = [each.name for each in site.objects if each.copies and not each.is_hidden]
         for _ in range(random.randint(1, 2) if names else 0):
             outage.add_random_problem(random, [each.name for each in self._locations], names)

@@ -137,7 +137,8 @@ class BackupWriter:
             view.rows(), revision=revision, epoch=epoch, time_ms=time_ms, versions=view.versions
         )
         self.machine.journal = Journal(revision)
-        self._parent, self._pending = None, []
+        self._parent = None
+        self._pending = []
 
     def revert(self, image: TrueState) -> None:
         """Boot from a disk image that was taken at an earlier state of this epoch."""
@@ -147,7 +148,8 @@ class BackupWriter:
 
     def write(self) -> TrueState:
         """Change one row to a value that no other state has."""
-        number, machine = next(self.site.numbers), self.machine
+        number = next(self.site.numbers)
+        machine = self.machine
         time_ms = self._entry_time.next_timestamp_ms(
             self.clock_ms, self.site.now_ms / 1000, machine.time_ms
         )
@@ -168,10 +170,13 @@ class BackupWriter:
 
     def flush(self, buckets: Sequence[Bucket]) -> None:
         """Store the pending changes, if there are any, as one segment."""
-        states, self._pending = self._pending, []
+        states = self._pending
+        self._pending = []
         if not states:
             return
-        machine, after, key = self.machine, states[0].view.revision - 1, self.site.keys[-1]
+        machine = self.machine
+        after = states[0].view.revision - 1
+        key = self.site.keys[-1]
         assert machine.journal is not None
         head = SegmentHeader(self.cluster_id, self.lineage, machine.epoch, after, machine.revision)
         piece = ChangeSegment(
@@ -192,7 +197,9 @@ class BackupWriter:
         if self.release != "0.5.0":
             run = Run(self.clock_ms, self.clock_ms, "node-1", "m1", accepts_older=accepts_older)
             self._create_monitor().prepare_snapshot(run)
-        state, key, file = self.write(), self.site.keys[-1], self.site.directory / "snapshot"
+        state = self.write()
+        key = self.site.keys[-1]
+        file = self.site.directory / "snapshot"
         view = state.view
         header = ManifestHeader(
             cluster_name=CLUSTER,
@@ -234,7 +241,8 @@ class BackupWriter:
         self.site.objects.append(stored)
 
     def _advance(self, known: Sequence[tuple[int, int]]) -> None:
-        view, now_ms = self.machine.view(), self.clock_ms
+        view = self.machine.view()
+        now_ms = self.clock_ms
         revision = choose_unused_revision(now_ms, [(view.revision, now_ms), *known])
         self.load(view, revision, view.epoch + 1, view.time_ms)
 

@@ -62,7 +62,8 @@ class BackupModel:
 
     def _check_restores(self) -> None:
         """Draw the history and check `--latest`, `--at` and `--before`."""
-        history, random = self._history, self._random
+        history = self._history
+        random = self._random
         for _ in range(random.randint(*_EVENTS)):
             history.advance()
         truth = history.truth
@@ -89,7 +90,8 @@ class BackupModel:
             self._check(RecoveryRequest(), history.truth[-1:])
 
     def _check_idle_rehearsal(self) -> None:
-        history, wanted = self._history, self._history.truth[-1:]
+        history = self._history
+        wanted = self._history.truth[-1:]
         history.rehearse_while_idle()
         self._check(RecoveryRequest(), wanted, is_running=True)
         at_ms = history.site.now_ms
@@ -115,7 +117,8 @@ class BackupModel:
         is_running: bool,
     ) -> tuple[str, int] | None:
         """Return the timeline and the revision of the result, or None after a refusal."""
-        history, site = self._history, self._history.site
+        history = self._history
+        site = self._history.site
         repository = BackupRepository(
             [bucket.location for bucket in site.buckets],
             CLUSTER,
@@ -166,7 +169,8 @@ class BackupModel:
         if request.at_ms is not None:  # Nothing stored may show whether writes followed.
             return any("stored changes end at" in line for line in possible_loss)
         # It must be the latest state of which the destinations have any trace.
-        truth, ends = self._history.truth, self._history.site.list_ends()
+        truth = self._history.truth
+        ends = self._history.site.list_ends()
         return not any(end.number > found.number and end in truth for end in ends)
 
     def _is_restorable(self, state: TrueState, keys: Sequence[BackupKey]) -> bool:
@@ -192,7 +196,8 @@ class BackupModel:
         history = self._history
         if len(wanted) != 1 or keys != history.site.keys:
             return False
-        [state], doubts = wanted, set(history.doubts)
+        [state] = wanted
+        doubts = set(history.doubts)
         if not self._is_restorable(state, keys):
             return False
         if request.at_ms is not None:

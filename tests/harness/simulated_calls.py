@@ -37,7 +37,8 @@ from .weakened import NodeComponents
 
 T = TypeVar("T")
 
-NAME, TABLE = "sim", "ext-sim"
+NAME = "sim"
+TABLE = "ext-sim"
 ACTIONS: Final = {"add": 6, "take": 3, "claim": 2, "count": 2, "time": 3, "revision": 3, "large": 2}
 LARGE_KEYS: Final = "rstuv"
 LARGE_ROW_BYTES: Final = 132_000  # Each row is a part, so the leader needs two iterations.
@@ -156,7 +157,9 @@ class _Replicator:
     """The part of `Replicator` that calls need, for a node without threads."""
 
     def __init__(self, node: RaftNode) -> None:
-        self._node, self.propose, self.time_ms = node, node.propose, node.time_ms
+        self._node = node
+        self.propose = node.propose
+        self.time_ms = node.time_ms
 
     @property
     def machine(self) -> object:
@@ -206,7 +209,8 @@ class CallWorld(World):
             if self.without == "call-wait":
                 vars(host.node.leader_calls)["_has_applied_log"] = lambda: True
             raft: Any = _Replicator(host.node)
-            writer, reader = CommandWriter(raft, self.rng.randbytes), StateReader(raft, 5.0)
+            writer = CommandWriter(raft, self.rng.randbytes)
+            reader = StateReader(raft, 5.0)
             self._queues[host.node] = _SteppedQueue(
                 extensions, raft, writer, reader, host.clock.monotonic_s
             )
@@ -272,7 +276,9 @@ class CallWorld(World):
             self._start_attempt(call, node)
 
     def _start_attempt(self, call: Call, node: RaftNode) -> None:
-        call.attempts, call.attempt_s, call.node = call.attempts + 1, self.now_s, node
+        call.attempts = call.attempts + 1
+        call.attempt_s = self.now_s
+        call.node = node
         command = CallExtension(NAME, 1, call.payload)
         call.future = self._queues[node].enqueue(command, OPERATOR, call.request_id).future
 
@@ -320,7 +326,8 @@ class CallWorld(World):
         if isinstance(outcome, Applied):
             reported, _, time_ms = (outcome.result or b"").decode().partition(" ")
         else:
-            reported, time_ms = outcome.message.split()[-1], ""
+            reported = outcome.message.split()[-1]
+            time_ms = ""
         if reported != seen:
             self.violation = f"a call saw {reported}, but the rows had {seen}"
         if time_ms:

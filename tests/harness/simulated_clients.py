@@ -116,7 +116,8 @@ class Clients:
         """Check that a stale read returns a past state that is no older than reported."""
         self.stats["stale reads"] += 1
         key = f"job-{self.rng.randrange(KEYS)}"
-        revision, age_s = node.machine.revision, compute_staleness_s(node, node.clock.monotonic_s())
+        revision = node.machine.revision
+        age_s = compute_staleness_s(node, node.clock.monotonic_s())
         if read_job_value(node.machine, key) != self.applications.value_at(key, revision):
             raise Violation(f"a stale read of {key} shows what revision {revision} never had")
         at = bisect_right(self._acknowledged_at_s, now_s - age_s / 0.9 - STALENESS_SLACK_S)
@@ -224,7 +225,8 @@ class Clients:
             for call in self.open:
                 if not call.is_attempt_done and now_s - call.attempt_s > CALL_DEADLINE_S:
                     raise Violation(f"{call.kind.value} {call.number} never ended")
-        failed, self._failed = self._failed, []
+        failed = self._failed
+        self._failed = []
         for call in failed:
             if give_up or call.attempts == ATTEMPTS:
                 self._abandon_call(call)
@@ -239,7 +241,8 @@ class Clients:
         call.node = node
         if call.kind is Kind.READ:
             call.started = self._next_timestamp()  # A failed read has no effect.
-        call.attempts, call.attempt_s = call.attempts + 1, now_s
+        call.attempts = call.attempts + 1
+        call.attempt_s = now_s
         self._count_outcome(call, "tried again")
         self._start_attempt(call)
 

@@ -101,7 +101,8 @@ class GenerationWorld:
         member.run_action(member.boot)
 
     def _maybe_inject_fault(self) -> None:
-        rng, chance = self.rng, self.rng.random()
+        rng = self.rng
+        chance = self.rng.random()
         down = [m for m in self.members.values() if m.generations is None]
         if chance < 0.006 and self.running_members:
             self.stats["crashes"] += 1
@@ -120,11 +121,13 @@ class GenerationWorld:
     # -- Clients
 
     def _propose_write(self, member: Member) -> None:
-        node, lineage = member.node, member.lineage
+        node = member.node
+        lineage = member.lineage
         if node is None:
             return
         self._write_count += 1
-        name, request_id = f"job-{self._write_count}", self.rng.getrandbits(128).to_bytes(16)
+        name = f"job-{self._write_count}"
+        request_id = self.rng.getrandbits(128).to_bytes(16)
         command = encode(
             Envelope(request_id, self.time_ms(), "sim", "sim", PutJob(name, b"\x01", {}, None))
         )

@@ -47,7 +47,8 @@ class VirtualClock:
     def monotonic_s(self) -> float:
         # This inlines `_elapsed_s`, because it is the most frequent call in the simulation.
         self.lag_s = lag_s = self.lag_s + CLOCK_READ_S
-        now_s, until_s = self.world.now_s, self.busy_until_s
+        now_s = self.world.now_s
+        until_s = self.busy_until_s
         since_s = (now_s if now_s > until_s else until_s) + lag_s - self._rate_changed_at_s
         return self.origin_s + self._elapsed_at_change_s + since_s * self.rate
 
@@ -57,7 +58,8 @@ class VirtualClock:
     @property
     def now_s(self) -> float:
         """The simulation time plus the time that the current iteration has taken so far."""
-        now_s, until_s = self.world.now_s, self.busy_until_s
+        now_s = self.world.now_s
+        until_s = self.busy_until_s
         return (now_s if now_s > until_s else until_s) + self.lag_s
 
     def time_ms(self) -> int:
@@ -74,7 +76,8 @@ class VirtualClock:
 
     def end_iteration(self) -> None:
         """End an iteration, and keep the node busy for the time that it took."""
-        self.busy_until_s, self.lag_s = self.now_s, 0.0
+        self.busy_until_s = self.now_s
+        self.lag_s = 0.0
 
 
 @dataclass(slots=True, eq=False)

@@ -36,7 +36,8 @@ class JobChecks:
     store: JobStore
 
     def __init__(self, hosts: Sequence[JobHost], proxies: Sequence[JobProxy]) -> None:
-        self._hosts, self._proxies = hosts, proxies
+        self._hosts = hosts
+        self._proxies = proxies
         self.stats: Counter[str] = Counter()
         self.unheld: set[tuple[str, str]] = set()  # machines and jobs whose stops need not wait
         self.floors: dict[str, int] = {}  # the ready replicas that a bad change must leave
@@ -64,7 +65,8 @@ class JobChecks:
         self._check_floor(config.job)
         port = config.host_ports["http"]
         is_served = any(each.find_listener(port) for each in self._hosts if each.name == host.name)
-        upstream, stops_first = f"{host.address}:{port}", not config.version.spec.may_overlap
+        upstream = f"{host.address}:{port}"
+        stops_first = not config.version.spec.may_overlap
         is_unready = host.monotonic() < host.unready_s[config.name] + _STOP_DELAY_S
         if is_served or (host.name, config.job) in self.unheld or (stops_first and is_unready):
             return

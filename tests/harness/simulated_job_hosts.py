@@ -56,24 +56,26 @@ class JobHost:
     """A machine. For its agent, it is the driver, port pool, clock and directory of orders."""
 
     def __init__(self, store: JobStore, name: str, observer: Any, ports: Iterator[int]) -> None:
-        self.name, self.address = name, f"10.0.0.{ord(name)}"
-        self.link, self.is_full, self.clock_offset_s = StoreLink(), False, 1e9
+        self.name = name
+        self.address = f"10.0.0.{ord(name)}"
+        self.link = StoreLink()
+        self.is_full = False
+        self.clock_offset_s = 1e9
         self.files: dict[str, bytes] = {}
         self.instances: dict[str, Instance] = {}
         self.unhealthy_versions = {"hang"}
         self.unready_s: dict[str, float] = {}  # each instance's last start or failed check
         self.agent: StoreClient | None = None
-        self._store, self._observer, self._ports, self._boot_id = (
-            store,
-            observer,
-            ports,
-            next(ports),
-        )
+        self._store = store
+        self._observer = observer
+        self._ports = ports
+        self._boot_id = next(ports)
 
     def start_agent(self) -> None:
         self.stop_agent()
         self.agent, this = StoreClient(self._store, self.link, self), cast("Any", self)
-        stored, client = orders.OrderStore(self.name, this), cast("Any", self.agent)
+        stored = orders.OrderStore(self.name, this)
+        client = cast("Any", self.agent)
         loops = AgentLoops(
             client, self.name, stored, {"process": this}, this, self, str(self._boot_id)
         )
@@ -81,7 +83,8 @@ class JobHost:
 
     def stop_agent(self) -> None:
         if self.agent is not None:
-            self.agent.is_alive, self.agent = False, None
+            self.agent.is_alive = False
+            self.agent = None
 
     def power_off(self) -> None:
         self.stop_agent()
@@ -92,7 +95,8 @@ class JobHost:
     def clone(self) -> JobHost:
         """Return a machine that is switched off, and has a copy of this one's disk."""
         twin = JobHost(self._store, self.name, self._observer, self._ports)
-        twin.files, twin.instances = dict(self.files), dict(self.instances)
+        twin.files = dict(self.files)
+        twin.instances = dict(self.instances)
         twin.power_off()
         return twin
 
@@ -164,8 +168,12 @@ class JobProxy:
     """A proxy without certificates, so it rejects every file with a TLS route, and its writer."""
 
     def __init__(self, store: JobStore, name: str, hosts: Sequence[JobHost]) -> None:
-        self._store, self.name, self._hosts = store, name, hosts
-        self.link, self.is_broken, self.is_cut_off_by_load = StoreLink(), False, False
+        self._store = store
+        self.name = name
+        self._hosts = hosts
+        self.link = StoreLink()
+        self.is_broken = False
+        self.is_cut_off_by_load = False
         self.firewalled: set[str] = set()
         self.upstreams: dict[str, Sequence[str]] = {}  # by host name
         self.last_resorts: set[str] = set()  # the upstreams that were last loaded as lapsed
@@ -197,7 +205,8 @@ class JobProxy:
     def load(self, sites: Sequence[Site]) -> None:
         if self.is_broken or any(site.tls for site in sites):
             raise HeroctlError("the reload failed")
-        previous, self.upstreams = self.upstreams, {site.host: site.paths[0][1] for site in sites}
+        previous = self.upstreams
+        self.upstreams = {site.host: site.paths[0][1] for site in sites}
         for machine in self._state.table.machines.values():
             self.last_resorts -= {f"{machine.address}:{port}" for *_, port in machine.endpoints}
             self.last_resorts |= {f"{machine.address}:{port}" for *_, port in machine.lapsed}
@@ -228,7 +237,8 @@ def simulate_system_calls(loop: EventLoop) -> Iterator[None]:
     # Caching these pure functions makes a seed much faster.
     versions: dict[str, JobVersion] = {}
     digests: dict[int, tuple[JobVersion, str]] = {}  # The version keeps its id from being reused.
-    parse, compute_digest = JobVersion.from_json, vars(JobVersion)["digest"].fget
+    parse = JobVersion.from_json
+    compute_digest = vars(JobVersion)["digest"].fget
 
     def parse_version(job: str, document: object) -> JobVersion:
         key = repr(document)

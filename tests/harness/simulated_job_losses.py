@@ -114,7 +114,8 @@ class LossWorld(JobWorld):
 
     def _check_service(self) -> None:
         for job in JOBS:
-            healthy, status = self._list_healthy(job), self.checks.read_status(job)
+            healthy = self._list_healthy(job)
+            status = self.checks.read_status(job)
             for proxy in self.proxies:
                 is_reached = not healthy.keys().isdisjoint(proxy.upstreams[job])
                 if healthy and proxy is not self._dead_proxy and not is_reached:

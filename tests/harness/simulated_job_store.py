@@ -25,7 +25,8 @@ class EventLoop:
     """A queue of calls. It also serves as the `time` module of the code under test."""
 
     def __init__(self, dice: random.Random) -> None:
-        self.dice, self.now_s = dice, 0.0
+        self.dice = dice
+        self.now_s = 0.0
         self.process: StoreClient | None = None  # whose call is running
         self._calls: list[tuple[float, int, Callable[[], object], StoreClient | None]] = []
         self._sequence = count()
@@ -52,8 +53,12 @@ class JobStore:
     """The cluster's rows, each under the revision of its last write. It is also its own view."""
 
     def __init__(self, loop: EventLoop, on_write: Callable[[str, Any], None]) -> None:
-        self.loop, self._on_write = loop, on_write
-        self.revision, self.restored_revision, self.epoch, self.is_up = 1, 0, 0, True
+        self.loop = loop
+        self._on_write = on_write
+        self.revision = 1
+        self.restored_revision = 0
+        self.epoch = 0
+        self.is_up = True
         self.tables: dict[str, dict[str, int]] = {table: {} for table in TABLES}
         self.rows: dict[int, Any] = {}
         self.clients: list[StoreClient] = []
@@ -133,7 +138,9 @@ class StoreTable:
     """The methods of `cp.jobs`, `cp.nodes` and the other services that the orchestrator calls."""
 
     def __init__(self, client: StoreClient, table: str) -> None:
-        self._reach, self._store, self._table = client.reach, client.store, table
+        self._reach = client.reach
+        self._store = client.store
+        self._table = table
 
     def get(self, name: str, default: Any = _REQUIRED, **_: object) -> Any:
         if (row := self._reach().find(self._table, name)) is None and default is _REQUIRED:
@@ -179,7 +186,10 @@ class StoreClient:
     """One process's `Client` or `ControlPlane`. The process ends when `is_alive` is cleared."""
 
     def __init__(self, store: JobStore, link: StoreLink, host: Any = None) -> None:
-        self.store, self.link, self.host, self.is_alive = store, link, host, True
+        self.store = store
+        self.link = link
+        self.host = host
+        self.is_alive = True
         self.controllers: list[StoreController] = []
         self.jobs, self.nodes, self.settings, self.secrets, self.ingress = (
             StoreTable(self, table) for table in TABLES

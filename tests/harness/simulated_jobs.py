@@ -35,11 +35,9 @@ class JobWorld:
 
     def __init__(self, seed: int) -> None:
         self.dice = random.Random(seed)
-        self.loop, self.hosts, self.proxies = (
-            EventLoop(self.dice),
-            list[JobHost](),
-            list[JobProxy](),
-        )
+        self.loop = EventLoop(self.dice)
+        self.hosts = list[JobHost]()
+        self.proxies = list[JobProxy]()
         self.checks = JobChecks(self.hosts, self.proxies)
         self.store = self.checks.store = JobStore(self.loop, self.checks.check_write)
         self._numbers = count(20_000)
@@ -87,7 +85,9 @@ class JobWorld:
 
     def _act(self) -> None:
         dice = self.dice
-        job, host, proxy = dice.choice(JOBS), dice.choice(self.hosts[:3]), dice.choice(self.proxies)
+        job = dice.choice(JOBS)
+        host = dice.choice(self.hosts[:3])
+        proxy = dice.choice(self.proxies)
         choices: list[tuple[Callable[..., _Undo], object]] = [
             *[(self._update, job)] * 5,
             *[(self._put_bad_change, job)] * 4,
@@ -368,7 +368,8 @@ class JobWorld:
         proxy.is_cut_off_by_load = True
 
         def reconnect() -> None:
-            proxy.is_cut_off_by_load, proxy.link.is_connected = False, True
+            proxy.is_cut_off_by_load = False
+            proxy.link.is_connected = True
             proxy.start_writer()
 
         return reconnect

@@ -93,9 +93,12 @@ class KeyLinks(Links):
 
     def _exchange_hellos(self, source: Member, target: Member) -> None:
         assert isinstance(source, KeyMember) and isinstance(target, KeyMember)
-        world, local, trust = self._world, source.running.build_hello(), source.trust
+        world = self._world
+        local = source.running.build_hello()
+        trust = source.trust
         if is_redial := (key_id := source.redials.pop(target.name, "")) in trust.alternatives:
-            local, trust = replace(local, key_id=key_id), trust.alternatives[key_id]
+            local = replace(local, key_id=key_id)
+            trust = trust.alternatives[key_id]
         elif not world.faults_stopped and world.rng.random() < 0.05 and trust.newer_ids:
             world.stats["faked refusals"] += 1
             source.redials[target.name] = trust.newer_ids[0]
@@ -171,7 +174,8 @@ class KeyWorld(GenerationWorld):
         return stages == {KeyStage.DONE} and self.checks.has_converged(self.machines)
 
     def _maybe_inject_fault(self) -> None:
-        chance, machine = self.rng.random(), self.rng.choice(self.machines)
+        chance = self.rng.random()
+        machine = self.rng.choice(self.machines)
         if chance < 0.008 and machine.generations is not None:
             self.stats[f"crashes at {machine.keys.state.get_stage(KITS[self._kit].key_id)}"] += 1
             machine.stop()
@@ -186,7 +190,8 @@ class KeyWorld(GenerationWorld):
             machine.wipe()
 
     def _operate(self) -> None:
-        machine, kit = self.rng.choice(self.machines), KITS[self._kit]
+        machine = self.rng.choice(self.machines)
+        kit = KITS[self._kit]
         if self.rng.random() > 0.08:
             return
         if machine.kit != kit:
@@ -201,7 +206,8 @@ class KeyWorld(GenerationWorld):
 
     def _finish(self, machine: KeyMember, kit: BackupKey) -> None:
         """Take one step of `heroctl key finish`."""
-        node, state = machine.node, machine.keys.get_latest_state()
+        node = machine.node
+        state = machine.keys.get_latest_state()
         assert node is not None
         if not node.leadership.has_applied_all_committed() or not node.has_quorum():
             return
@@ -233,7 +239,8 @@ class KeyWorld(GenerationWorld):
         GenerationWorld._run_iteration(self, member)
 
     def _check_keys(self, member: KeyMember) -> None:
-        state, record = member.keys.state, read_key_record(member.machine)
+        state = member.keys.state
+        record = read_key_record(member.machine)
         if member.node is None:
             return
         if _AGE[state.presented] > self._announced:

@@ -123,8 +123,11 @@ class Links:
 
     def _exchange_hellos(self, source: Member, target: Member) -> None:
         """Exchange hellos, let each side classify the other, and connect them if they are peers."""
-        acceptor, dialer, world = target.running, source.running, self._world
-        dialer_hello, acceptor_hello = dialer.build_hello(), acceptor.build_hello()
+        acceptor = target.running
+        dialer = source.running
+        world = self._world
+        dialer_hello = dialer.build_hello()
+        acceptor_hello = acceptor.build_hello()
         classifications = (
             world.fencing.classify(acceptor_hello, dialer_hello),
             world.fencing.classify(dialer_hello, acceptor_hello),

@@ -18,7 +18,8 @@ _PROBE_INTERVAL_S: Final = 0.5  # The pause between two rounds of calls.
 
 def run_until_recovered(world: World) -> None:
     """Run until the cluster serves through every member and every call has finished."""
-    healed_at_s, probed_at_s = world.now_s, 0.0
+    healed_at_s = world.now_s
+    probed_at_s = 0.0
     world.clients.served.clear()
     while _list_members_not_serving(world) or not _has_converged(world):
         if world.now_s > healed_at_s + RECOVERY_DEADLINE_S:

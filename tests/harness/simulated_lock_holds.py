@@ -36,11 +36,15 @@ class NamedHolder:
     """A process that renews its own lock, changes its TTL, hangs, and repeats failed calls."""
 
     def __init__(self, group: LockClients, lock: str, number: int) -> None:
-        self.group, self.number, self.fence = group, number, 0
+        self.group = group
+        self.number = number
+        self.fence = 0
         self.requests: list[Future[Any]] = []
-        self._lock, self._name = lock, f"sim-{number}"
+        self._lock = lock
+        self._name = f"sim-{number}"
         self._rate: float = group.rng.uniform(0.9, 1.1)
-        self._renewed_s, self._ttl_s = -math.inf, 0.0
+        self._renewed_s = -math.inf
+        self._ttl_s = 0.0
         self._greenlet = greenlet(self._run)
 
     def believes_it_holds_lock(self, now_s: float) -> bool:
@@ -60,7 +64,8 @@ class NamedHolder:
             self._simulation.switch()
 
     def _run(self) -> None:
-        rng, ttl_s = self.group.rng, max(HOLD_TTLS_S)
+        rng = self.group.rng
+        ttl_s = max(HOLD_TTLS_S)
         while True:
             self.sleep(rng.uniform(4, 12) if rng.random() < 0.05 else rng.uniform(0.1, 0.8))
             is_release = self.believes_it_holds_lock(self._now_s) and rng.random() < 0.1
@@ -82,13 +87,16 @@ class NamedHolder:
         self.group.stats["hold released"] += locks.release(self._lock, holder=self._name)
 
     def _hold(self, locks: Locks, ttl_s: float) -> None:
-        started_s, old_ttl_s, stats = self._now_s * self._rate, self._ttl_s, self.group.stats
+        started_s = self._now_s * self._rate
+        old_ttl_s = self._ttl_s
+        stats = self.group.stats
         self._ttl_s = min(old_ttl_s, ttl_s)
         try:
             lock = locks.hold(self._lock, holder=self._name, ttl_s=ttl_s)
         except LockHeld:
             return
-        self._renewed_s, self._ttl_s = started_s, ttl_s
+        self._renewed_s = started_s
+        self._ttl_s = ttl_s
         if lock.revision == self.fence:
             stats["hold shortened" if ttl_s < old_ttl_s else "hold renewed"] += 1
             if self.group.rules.trusts_old_ttl:

@@ -73,7 +73,8 @@ class _Contender:
             take = TakeLock(_LOCK, self.lease, self.name, 60_000)
             envelope = self.envelope or self.world.lock_clients.encode_command(self.node, take)
             with suppress(HeroctlError):
-                self.attempt, self.envelope = self.node.propose(*envelope), envelope
+                self.attempt = self.node.propose(*envelope)
+                self.envelope = envelope
         elif self.attempt.done():
             outcome = self.attempt.exception() or self.attempt.result()
             self.attempt, self.fence = None, outcome.revision if isinstance(outcome, Applied) else 0
@@ -133,8 +134,10 @@ def check_fifo_order(world: LockWorld) -> None:
 
     if rng.random() < 0.7:  # Only a lock that changes hands quickly leads to invitations.
         world.network.conditions = world.network.conditions._replace(latency_s=(0, 0.002))
-    terms, deadline_s = [node.core.term for node in nodes], world.now_s + _DEADLINE_S
-    holder, newcomer = create("holder"), create("newcomer")
+    terms = [node.core.term for node in nodes]
+    deadline_s = world.now_s + _DEADLINE_S
+    holder = create("holder")
+    newcomer = create("newcomer")
     while not holder.fence and world.now_s < deadline_s:
         holder.take()
         world.step()
@@ -147,7 +150,8 @@ def check_fifo_order(world: LockWorld) -> None:
         if world.now_s > deadline_s:
             raise Violation("a waiter was never served")
         if release_s is not None and world.now_s >= release_s:
-            release_s, quitter = None, line.pop(rng.randrange(len(line)))
+            release_s = None
+            quitter = line.pop(rng.randrange(len(line)))
             if quitter.session and rng.random() < 0.8:
                 quitter.node.admin_requests.renew_leases([make_withdrawal(quitter.waiter)], ())
             holder.release()

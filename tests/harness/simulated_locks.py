@@ -79,7 +79,8 @@ class LockClient:
 
     def step(self, now_s: float, node: RaftNode) -> None:
         """Perform the actions that are due, sending any request through `node`."""
-        rng, local_s = self.group.rng, now_s * self.rate
+        rng = self.group.rng
+        local_s = now_s * self.rate
         if now_s < self.sleeps_until_s:
             return
         if rng.random() < 0.002:
@@ -108,7 +109,8 @@ class LockClient:
             self.group.stats["released"] += 1
             self.group.propose(node, DropLocks([[LOCK, lease]]))
         elif fate < 0.11:  # The process dies, and a new one replaces it.
-            self.until_s, self.lease = -math.inf, b""
+            self.until_s = -math.inf
+            self.lease = b""
             self.group.stats["died"] += 1
         else:
             future = node.admin_requests.renew_leases([self.lease], ())
@@ -151,7 +153,8 @@ class LockClient:
             outcome = None if error else taking.future.result()
             from_s = local_s if rules.counts_from_response else taking.sent_s
             if isinstance(outcome, Applied) and local_s < from_s + rules.trust_s:
-                self.pending_acquire, self.until_s = None, from_s + rules.trust_s
+                self.pending_acquire = None
+                self.until_s = from_s + rules.trust_s
                 self.waits_since_s = local_s
                 self.group.record_grant(self, outcome.revision)
             elif error is None or getattr(error, "reason", "") != "outcome_unknown":
@@ -214,7 +217,8 @@ class LockClients:
 
     def step(self, world: LockWorld) -> None:
         """Step every process, and check that at most one believes it holds the lock."""
-        nodes, now_s = world.nodes, world.now_s
+        nodes = world.nodes
+        now_s = world.now_s
         processes: list[LockClient | NamedHolder] = [*self.all, *self.named]
         for locker in processes if nodes else ():
             locker.step(now_s, self.rng.choice(nodes))
@@ -273,7 +277,8 @@ class LockWorld(World):
     def _suspend_random_host(self) -> None:
         """Suspend a process, or its whole machine, in which case the monotonic clock stops too."""
         if up := [h for h in self.hosts.values() if h.node is not None and not h.clock.busy]:
-            host, slept_s = self.rng.choice(up), self.rng.uniform(0.5, 9)
+            host = self.rng.choice(up)
+            slept_s = self.rng.uniform(0.5, 9)
             host.clock.lag_s += slept_s
             host.clock.end_iteration()
             if self.rng.random() < 0.3:
@@ -290,7 +295,8 @@ class LockWorld(World):
 
     def check_lock_is_released(self) -> None:
         """Stop all faults and lock clients, and check that the lock is released in time."""
-        self.faults_stopped, self.network.conditions = True, RELIABLE
+        self.faults_stopped = True
+        self.network.conditions = RELIABLE
         self.faults.repair_all()
         self.operators.open.clear()
         began_s = elected_s = self.now_s
@@ -314,7 +320,8 @@ class LockWorld(World):
             ]
             sleeps = self.hosts[leader.member_id].clock.busy
             if leader.core.term != term or pending_renewals or sleeps:
-                term, elected_s = leader.core.term, self.now_s
+                term = leader.core.term
+                elected_s = self.now_s
             if (
                 leader.machine.get(LOCKS, LOCK) is None
                 and leader.leadership.has_applied_all_committed()
@@ -339,20 +346,26 @@ def run_world(seed: int, rules: LockRules, voters: int, seconds: float) -> tuple
     violation = None
     try:
         if seed % 3 == 2:
-            view, snapshot_ms, due_s = world.nodes[0].machine.view(), 0, seconds / 4
+            view = world.nodes[0].machine.view()
+            snapshot_ms = 0
+            due_s = seconds / 4
             for _ in world.run_with_faults(seconds / 2):
                 if world.nodes and world.now_s > due_s:
-                    view, due_s = world.nodes[0].machine.view(), math.inf
+                    view = world.nodes[0].machine.view()
+                    due_s = math.inf
                     snapshot_ms = int(world.now_s * 1000)
-            revision, now_ms = view.revision, ORIGIN_MS + int(world.now_s * 1000)
+            revision = view.revision
+            now_ms = ORIGIN_MS + int(world.now_s * 1000)
             if rules.raises_revision:
                 revision = choose_unused_revision(now_ms, [(revision, ORIGIN_MS + snapshot_ms)])
-            before, pause_s = world, lockers.longest_ttl_s * rules.waits_after_restore
+            before = world
+            pause_s = lockers.longest_ttl_s * rules.waits_after_restore
             world = LockWorld(
                 seed + 1_000_000, voters, parts=rules.parts, now_s=before.now_s,
                 restored=(view, revision), opens_s=before.now_s + pause_s,
             )  # fmt: skip
-            world.lock_clients, world.stats = lockers, before.stats
+            world.lock_clients = lockers
+            world.stats = before.stats
             before.close()
             world.stats["restored"] += 1
         for _ in world.run_with_faults(seconds):

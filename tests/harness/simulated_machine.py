@@ -102,7 +102,8 @@ class WatchedMachine(StateMachine):
     _position = (0, 0)
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
-        before, (index, number) = self.revision, self._position
+        before = self.revision
+        (index, number) = self._position
         self._position = (stamp.index, number + 1 if stamp.index == index else 0)
         outcome = super().apply(command, stamp)
         if self.watched is not None:

@@ -113,7 +113,8 @@ class Member:
 
     def reopen(self) -> None:
         self.close_generation()
-        directory, generations = self.open_directory, self.generations
+        directory = self.open_directory
+        generations = self.generations
         directory.reload()
         if directory.header is not None:
             self.running_node = self._open_node(directory, directory.header)
@@ -167,7 +168,9 @@ class Member:
 
     def stop(self) -> None:
         """Kill the process and keep its disk."""
-        directory, self.directory, self.generations = self.directory, None, None
+        directory = self.directory
+        self.directory = None
+        self.generations = None
         if self.running_node is not None:
             self.world.forget(self.running_node)
             self.running_node.stop(lambda: NodeFault("crash"))
@@ -220,10 +223,12 @@ class Member:
     def _open_node(self, directory: DataDirectory, header: Header) -> RaftNode:
         world = self.world
         disk = self.get_disk(header)
-        machine, configuration = StateMachine(), header.members
+        machine = StateMachine()
+        configuration = header.members
         if disk.log.dump is not None:
             stored = disk.dumps.stored[disk.log.dump.name]
-            machine, configuration = load_dump(machine, stored.state), stored.configuration
+            machine = load_dump(machine, stored.state)
+            configuration = stored.configuration
         machine.register(self.running.settings.extensions)
         return RaftNode(
             directory.member_id,

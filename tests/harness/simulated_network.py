@@ -75,7 +75,9 @@ class Network:
 
     def send(self, source: str, target: str, boots: int, frame: list[object], at_s: float) -> None:
         """Send a frame at `at_s`, unless the link is cut or the frame is dropped."""
-        rng, conditions, link = self.rng, self.conditions, (source, target)
+        rng = self.rng
+        conditions = self.conditions
+        link = (source, target)
         chance = rng.random()
         if link in self.cut or link in self.dead_until_s or chance < conditions.lost:
             return
@@ -99,7 +101,8 @@ class Network:
         self, link: tuple[str, str], boots: int, frame: list[object], at_s: float
     ) -> float:
         """Queue a frame behind the link's backlog, and return when its last byte is sent."""
-        limit, sent_s = self.slow_links[link], max(at_s, self._busy_until_s.get(link, 0.0))
+        limit = self.slow_links[link]
+        sent_s = max(at_s, self._busy_until_s.get(link, 0.0))
         has_data = frame[0] in ("prop", "inst") or (frame[0] == "ae" and bool(frame[5]))
         if has_data:
             end_s = min(sent_s + limit.large_frame_s, at_s + _BACKLOG_MAX_S, limit.until_s)

@@ -63,7 +63,8 @@ class NetworkFaults:
     def _split_in_half(self) -> None:
         members = list(self.world.hosts)
         self.world.rng.shuffle(members)
-        left, right = members[: len(members) // 2], members[len(members) // 2 :]
+        left = members[: len(members) // 2]
+        right = members[len(members) // 2 :]
         self._cut_links([way for a in left for b in right for way in ((a, b), (b, a))], "splits")
 
     def _cut_links(self, links: Iterable[tuple[str, str]], counter: str) -> None:
@@ -104,10 +105,8 @@ class NetworkFaults:
     def _kill_connections(self) -> None:
         """Make some or all open connections lose their frames, as a firewall restart does."""
         world = self.world
-        share, until_s = (
-            world.rng.choice((0.2, 0.2, 1.0)),
-            world.now_s + compute_silence_timeout_s(1.0),
-        )
+        share = world.rng.choice((0.2, 0.2, 1.0))
+        until_s = world.now_s + compute_silence_timeout_s(1.0)
         for link in permutations(world.hosts, 2):
             if world.rng.random() < share:
                 world.network.dead_until_s.setdefault(link, until_s)
@@ -126,7 +125,8 @@ class NetworkFaults:
 
     def _limit_bandwidth(self) -> None:
         """Slow down the links from or to the leader for a few seconds."""
-        world, rng = self.world, self.world.rng
+        world = self.world
+        rng = self.world.rng
         if leader := world.leader():
             limit = SlowLink(world.now_s + rng.uniform(1.0, 5.0), rng.choice((0.1, 1.5, 4.5)))
             is_uplink = rng.random() < 0.7

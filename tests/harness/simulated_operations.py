@@ -70,7 +70,8 @@ class OperationsModel:
         self._had_outage = False  # A restore may then have missed the node's own bookkeeping.
 
     def run(self) -> None:
-        site, random = self._site, self._random
+        site = self._site
+        random = self._random
         let_time_pass(2)  # The first snapshot is automatic.
         self._check_backups_continue()
         for event in random.choices([*_EVENT_WEIGHTS], [*_EVENT_WEIGHTS.values()], k=_EVENTS):
@@ -115,7 +116,8 @@ class OperationsModel:
         """Store a file that HeroCtl did not write, perhaps under the name of a future backup."""
         node = self._machine.node
         position = node.continuous_backup.position()
-        cluster_id, lineage = position.cluster_id, position.lineage
+        cluster_id = position.cluster_id
+        lineage = position.lineage
         revision = node.revision + self._random.choice((30, 10**6))
         digest = self._random.randbytes(32).hex()
         header = SegmentHeader(cluster_id, lineage, position.epoch, revision - 1, revision)
@@ -185,7 +187,8 @@ class OperationsModel:
 
     def undo_write(self) -> None:
         """Restore the state before the last write."""
-        kept, revision = {*self._stored}, self._machine.node.revision
+        kept = {*self._stored}
+        revision = self._machine.node.revision
         self._check_backups_continue()
         self._stored = kept
         self._restore_production(f"--online --before {revision + 1}")
@@ -244,7 +247,8 @@ class OperationsModel:
         return self._random.choice(sorted(self._buckets.values()))
 
     def _draw_bucket_trouble(self) -> None:
-        chance, bucket = self._random.random(), self._draw_bucket()
+        chance = self._random.random()
+        bucket = self._draw_bucket()
         if chance < 0.1:
             self._site.record(f"{bucket} is slow")
             self._site.slow.add(bucket)
@@ -275,7 +279,8 @@ class OperationsModel:
 
     def _recover_machine(self, options: str) -> tuple[SiteMachine, str]:
         """Run `recover` on a new machine, perhaps with the URL of an outdated recovery kit."""
-        site, machine = self._site, self._site.add_machine()
+        site = self._site
+        machine = self._site.add_machine()
         bucket = self._random.choice(
             sorted({*self._buckets.values(), *self._former_buckets} - site.down)
         )
@@ -359,7 +364,8 @@ class OperationsModel:
 
     def _check_backups_continue(self) -> None:
         """Check that a new write is stored at every reachable destination."""
-        name, backup = self._write(), self._machine.node.continuous_backup
+        name = self._write()
+        backup = self._machine.node.continuous_backup
         reachable = {*self._list_reachable_destinations()}
         if not self._site.is_continuous:
             self._check_snapshot_is_stored()

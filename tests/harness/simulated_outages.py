@@ -73,7 +73,8 @@ class Outage:
         self, random: Random, destinations: Sequence[str], names: Sequence[str]
     ) -> None:
         """Add a problem with one destination, or with one of the objects in `names`."""
-        kind, destination = random.choice(_KINDS), random.choice(destinations)
+        kind = random.choice(_KINDS)
+        destination = random.choice(destinations)
         if kind != "objects":
             self.kinds[destination] = kind
             return
@@ -96,7 +97,8 @@ class Outage:
         """Return a view of one storage, which holds change segments if `prefix` is "changes"."""
 
         def fail(operation: str, name: str) -> None:
-            where, kind = storage.name, self.kinds.get(storage.name)
+            where = storage.name
+            kind = self.kinds.get(storage.name)
             if kind == "hangs":
                 self.hung[where] += 1
                 raise HangingRequest(f"endless wait: {operation} at {where}")

@@ -198,7 +198,8 @@ class SiteMachine:
 
     def run(self, command: str) -> CommandResult:
         """Run `heroctl COMMAND` without a terminal."""
-        stdout, stderr = io.StringIO(), io.StringIO()
+        stdout = io.StringIO()
+        stderr = io.StringIO()
         os.environ["HEROCTL_CONFIG"] = str(self._config_file)
         with redirect_stdout(stdout), redirect_stderr(stderr):
             code = main.run(shlex.split(command))

@@ -120,7 +120,8 @@ class UpkeepModel:
         if not (names := self._list_intact_names()):
             return
         name = self._random.choice(names[-3:] if self._random.random() < 0.6 else names)
-        is_lost, count = self._random.random() < 0.4, self._random.randint(1, 2)
+        is_lost = self._random.random() < 0.4
+        count = self._random.randint(1, 2)
         self._spoil_copies(name, self._random.sample(_DESTINATIONS, count), is_lost=is_lost)
         if self._random.random() < 0.5:
             self.verify()
@@ -205,7 +206,8 @@ class UpkeepModel:
                 self._fail(f"no repair: {destination} has {promised} of {self._last_write}")
 
     def _check(self) -> None:
-        cluster, times = self._cluster, self._list_repair_snapshot_times()
+        cluster = self._cluster
+        times = self._list_repair_snapshot_times()
         if any(later - earlier < _HOUR_S * 1000 for earlier, later in pairwise(times)):
             self._violations.append("too many snapshots: self-repair took two within an hour")
         for destination, damage in list_damage(cluster.backups).items():
@@ -219,7 +221,8 @@ class UpkeepModel:
 
     def _check_promise(self) -> None:
         """Restore from one destination, and compare the result with what the status promises."""
-        safety, destination = self._cluster.read_safety(), self._random.choice(_DESTINATIONS)
+        safety = self._cluster.read_safety()
+        destination = self._random.choice(_DESTINATIONS)
         locations = [
             Location(self._storages[name, ""], self._storages[name, "changes"])
             for name in _DESTINATIONS

@@ -77,10 +77,13 @@ class UpkeepCluster:
 
     def start(self) -> None:
         """Create the services. As after a change of leader, only disk and records are kept."""
-        replicator, backups, clock = self.replicator, self.backups, self._clock
+        replicator = self.replicator
+        backups = self.backups
+        clock = self._clock
         replicator.machine.ensure_journal()
         own = Location(DirectoryStorage(f"local@{_NODE}", self._directory / "backups"))
-        locations, counters = self._open_locations("upload"), BackupCounters()
+        locations = self._open_locations("upload")
+        counters = BackupCounters()
         spool = Spool(self._directory / "unsent")
         collisions = CollisionCheck(replicator, backups, locations, self.name, [KEY], clock)
         senders = [
@@ -132,8 +135,11 @@ class UpkeepCluster:
     def verify(self) -> None:
         """Do what `heroctl backup verify` does."""
         self._writer.update_lag()
-        replicator, backups, block = self.replicator, self.backups, self._config.backup
-        names, now_ms = [storage.name for storage in block.storage], self._clock.time_ms()
+        replicator = self.replicator
+        backups = self.backups
+        block = self._config.backup
+        names = [storage.name for storage in block.storage]
+        now_ms = self._clock.time_ms()
         recorder = damage_recorder.DamageRecorder(
             lambda: damage_recorder.read_expectations(
                 backups, replicator.status(), names, self._writer.lags
@@ -152,7 +158,8 @@ class UpkeepCluster:
     def read_safety(self) -> Safety:
         """Return what the status, the metrics, the alerts and the console show."""
         self._writer.update_lag()
-        now_ms, storages = self._clock.time_ms(), self._config.backup.storage
+        now_ms = self._clock.time_ms()
+        storages = self._config.backup.storage
         uploads = LagSummary(self._writer.lags, (), now_ms, leads=True, has_leader=True)
         evidence = read_evidence(self.backups, self.replicator.status().lineage[-1].number)
         return derive_safety(evidence, storages, uploads, now_ms)

@@ -117,10 +117,12 @@ class World:
             return
         except ArchiveError as error:
             raise Violation(f"{host.member_id[:4]} cannot start again: {error}") from error
-        machine, configuration = self._new_machine(), host.initial
+        machine = self._new_machine()
+        configuration = host.initial
         if log.dump is not None:
             stored = host.dumps.stored[log.dump.name]
-            machine, configuration = load_dump(machine, stored.state), stored.configuration
+            machine = load_dump(machine, stored.state)
+            configuration = stored.configuration
         host.node = self.parts.node(
             host.member_id,
             log=log,  # type: ignore[arg-type]
@@ -277,7 +279,8 @@ class World:
         self.stats.update(self.invariants.count_committed_changes())
 
     def _maybe_start_client_call(self, node: RaftNode) -> None:
-        chance, share = self.rng.random(), min(0.1, 0.25 / len(self.hosts))
+        chance = self.rng.random()
+        share = min(0.1, 0.25 / len(self.hosts))
         if chance < share:
             self.clients.call(node, self.now_s)
         elif chance < share * 1.5:

@@ -26,7 +26,8 @@ class Site(LocalCluster):
     """A group of machines, each with a directory and a Raft address."""
 
     def __init__(self, directory: Path, addresses: Mapping[str, str]) -> None:
-        self.directory, self.machines = directory, []
+        self.directory = directory
+        self.machines = []
         for name, raft in addresses.items():
             host, port = raft.rsplit(":", 1)
             (directory / name).mkdir(parents=True, exist_ok=True)

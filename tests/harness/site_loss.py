@@ -157,7 +157,8 @@ def _restore_and_check(
         return SiteLossResult(
             description, acknowledged, written, 0.0, restore_s, [process.stdout + process.stderr]
         )
-    restored, revision = load_state_machine(first.data_dir), read_restored_revision(first.data_dir)
+    restored = load_state_machine(first.data_dir)
+    revision = read_restored_revision(first.data_dir)
     rows = restored.view().items("jobs", PREFIX)
     jobs = {name: int(unpack(unpack(row)["spec"])["count"]) for name, row in rows}
     violations = find_wrong_jobs(written, revision, jobs)
@@ -178,7 +179,8 @@ def find_state_differences(
     for data_dir in data_dirs:
         original = load_state_machine(data_dir, revision)
         if original.revision == revision:  # Otherwise this node had not reached the revision.
-            actual, expected = restored.fingerprints(), original.fingerprints()
+            actual = restored.fingerprints()
+            expected = original.fingerprints()
             kinds = (actual.keys() | expected.keys()) - _NOT_COMPARED
             return [
                 f"{kind} differ from the original at revision {revision}"
@@ -197,7 +199,8 @@ def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMach
     with closing(DataDirectory.open_existing(data_dir)) as directory:
         assert directory.header is not None
         if revision is None:
-            path, header = directory.generation_directory, directory.header
+            path = directory.generation_directory
+            header = directory.header
             return read_stored_state(path, header, include_uncommitted=True).machine
         machine = StateMachine()
         log_directory = directory.generation_directory / "log"
@@ -261,7 +264,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
     directory = Path(tempfile.mkdtemp(prefix="heroctl-burn-"))
     print(f"scripts/burn --runs {options.runs} --seed {seed}; in {directory}", flush=True)
-    failures, longest_s, pause_s = 0, 0.0, _PAUSE_S * (options.at_once - 1)
+    failures = 0
+    longest_s = 0.0
+    pause_s = _PAUSE_S * (options.at_once - 1)
     (directory / "provider").mkdir()
     with s3_server(directory / "provider") as bucket, ThreadPoolExecutor(options.at_once) as pool:
 

@@ -114,7 +114,8 @@ class FailingCalls:
     def wrap(self, call: Callable[..., Any]) -> Callable[..., Any]:
         def count_and_call(*arguments: Any, **keywords: Any) -> Any:
             with self._lock:
-                number, self.count = self.count, self.count + 1
+                number = self.count
+                self.count = self.count + 1
             if self._at is not None and (number >= self._at if self._stays else number == self._at):
                 raise OSError(self._error, os.strerror(self._error))
             return call(*arguments, **keywords)
@@ -200,7 +201,8 @@ def corrupt_files(directory: Path, places: int, rng: random.Random) -> Counter[s
     """Flip a bit in and truncate each file of a stopped node, at `places` random offsets."""
     acknowledged = run_workload(directory, 60)
     with closing(DataDirectory.open_existing(directory)) as data:
-        header, generation = data.header, data.generation_directory
+        header = data.header
+        generation = data.generation_directory
     assert header is not None
     counts: Counter[str] = Counter()
     paths = sorted([*(generation / "log").iterdir(), *(generation / "dumps").iterdir()])
@@ -208,7 +210,8 @@ def corrupt_files(directory: Path, places: int, rng: random.Random) -> Counter[s
         original = path.read_bytes()
         used = len(original.rstrip(b"\0")) + 64
         for _ in range(places):
-            at, bit = rng.randrange(min(used, len(original))), rng.randrange(8)
+            at = rng.randrange(min(used, len(original)))
+            bit = rng.randrange(8)
             flipped = original[:at] + bytes([original[at] ^ 1 << bit]) + original[at + 1 :]
             for changed in (flipped, original[:at]):
                 path.write_bytes(changed)

@@ -93,7 +93,8 @@ class UnsyncedVoteLog(HookedMemoryLog):
     """A log that persists the term and vote only together with the next entries."""
 
     def set_term(self, term: int, vote: str | None) -> None:
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
 
 
 class NonDeduplicatingMachine(WatchedMachine):

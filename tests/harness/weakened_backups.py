@@ -46,7 +46,8 @@ def _trust_repeated_denial(
     sender: SegmentSender, _previous: object, segment: progress.SpooledSegment
 ) -> bool:
     """Count a segment as stored if it is denied twice while a newer one is accepted (0.8.0)."""
-    storage, spool = sender._storage, sender._spool
+    storage = sender._storage
+    spool = sender._spool
     uploaded_early = vars(sender).setdefault("uploaded_early", set())
     if segment in uploaded_early:
         return True

@@ -147,7 +147,8 @@ def _make_node_class(manager_class: type[LeaseManager]) -> type[RaftNode]:
 
 def _commit_restore_and_drop_locks(rows: StateRows, body: list[Any]) -> None:
     staging.commit_restore(rows, body)
-    rows.tables[LOCKS], rows.leases = Table(LOCKS), {}
+    rows.tables[LOCKS] = Table(LOCKS)
+    rows.leases = {}
 
 
 class _LockDroppingMachine(WatchedMachine):

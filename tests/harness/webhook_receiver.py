@@ -41,7 +41,8 @@ def run_webhook_receiver(
 
     Its URL contains a secret, as the webhook URLs of chat services do.
     """
-    receiver, finished = WebhookReceiver(status=status), Event()
+    receiver = WebhookReceiver(status=status)
+    finished = Event()
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:

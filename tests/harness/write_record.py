@@ -46,7 +46,8 @@ class Writers:
 
     def __init__(self, clients: Iterable[Callable[[], Client]], *, pause_s: float = 0.0) -> None:
         """Create the threads. `pause_s` is the pause between two writes of a client."""
-        self._stopped, self._failed = threading.Event(), threading.Event()
+        self._stopped = threading.Event()
+        self._failed = threading.Event()
         self._pause_s = pause_s
         self._written: list[list[Write]] = []
         self._threads = []
@@ -92,7 +93,8 @@ class Writers:
                 count += 1
                 job = f"{PREFIX}{number}-{count % JOBS}"
                 value = None if count % _DELETED_EACH == 0 and count > JOBS else count
-                path, body = build_path("jobs", job), {"spec": {"count": count}}
+                path = build_path("jobs", job)
+                body = {"spec": {"count": count}}
                 try:
                     response = (
                         client.request("DELETE", path)

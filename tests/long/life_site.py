@@ -29,7 +29,8 @@ from tests.system.namespaces import HUB_IP, Namespaces
 T = TypeVar("T")
 
 USER = "operator-1"
-BUCKET, SECOND_BUCKET = "heroctl-backups", "heroctl-far"
+BUCKET = "heroctl-backups"
+SECOND_BUCKET = "heroctl-far"
 BUCKET_CA = "/etc/ssl/minio.crt"
 DISK_SIZE = "600m"
 POLL_S = 1.0
@@ -94,7 +95,8 @@ class LifeSite:
         self.nodes = []
         for _ in range(3):
             number = len(self.ips) + 1
-            directory, share = self._directory / f"machine-{number}", self._directory / "share"
+            directory = self._directory / f"machine-{number}"
+            share = self._directory / "share"
             machine = self._stack.enter_context(
                 booted(directory, size=DISK_SIZE, share=share, image=self._image)
             )

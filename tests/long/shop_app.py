@@ -13,7 +13,8 @@ from celery import Celery, signals
 from flask import Flask
 from kombu.exceptions import OperationalError
 
-VERSION, MACHINE = os.environ["VERSION"], os.environ["HEROCTL_MACHINE"]
+VERSION = os.environ["VERSION"]
+MACHINE = os.environ["HEROCTL_MACHINE"]
 if VERSION == "broken":
     raise RuntimeError("this release cannot start")
 

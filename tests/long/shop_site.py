@@ -52,7 +52,9 @@ class ShopSite:
     """Three nodes, and the machines and proxies that are added to them until `stack` closes."""
 
     def __init__(self, cluster: ForkedCluster, directory: Path, stack: ExitStack) -> None:
-        self.cluster, self.directory, self._stack = cluster, directory, stack
+        self.cluster = cluster
+        self.directory = directory
+        self._stack = stack
         self.traffic = ShopTraffic(directory / "tasks.log")
         self.machines: dict[str, LocalAgent] = {}
         self.proxies: dict[str, RealProxy] = {}

@@ -90,7 +90,8 @@ class ShopTraffic:
 
     def wait_for_web(self, version: str, machines: set[str]) -> None:
         """Wait until each of `machines` has queued another order in `version`."""
-        first, expected = len(self._responses), {("queued", name, version) for name in machines}
+        first = len(self._responses)
+        expected = {("queued", name, version) for name in machines}
         wait(
             lambda: expected <= {(e.kind, e.machine, e.version) for e in self._responses[first:]},
             every_s=POLL_S,

@@ -26,7 +26,8 @@ def test_only_a_large_kit_needs_upgraded_members(tmp_path: Path) -> None:
         change.wait_for_voters(2)
         assert "cannot check" in change.run("b", "key", "confirm", change.old_kit)
 
-        key, large = load_key_file(change.kit), tmp_path / "large"
+        key = load_key_file(change.kit)
+        large = tmp_path / "large"
         large.touch(0o600)
         earlier = [key, *(generate_key() for _ in range(60))]
         large.write_bytes(format_key_file(combine_keys(generate_key(), earlier)))

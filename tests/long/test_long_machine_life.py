@@ -210,7 +210,8 @@ def install_secrets(site: LifeSite, *machines: Machine) -> None:
 
 def extend_shared_config(site: LifeSite, shared: Any) -> Any:
     """Add a chat channel, a second bucket and a directory, and shorten the backup interval."""
-    server, backup = site.minio.server, shared["backup"]
+    server = site.minio.server
+    backup = shared["backup"]
     (bucket,) = backup["storage"]
     bucket["access_key_id"] = server.access_key_id
     bucket["secret_access_key"] = server.secret_access_key

@@ -39,8 +39,10 @@ def switch_over(site: PatroniSite) -> None:
 
 def fail_leading_node(site: PatroniSite, fault: signal.Signals) -> None:
     primary, _ = site.wait_for_roles()
-    cluster, token = site.cluster, site.read_leader_lock().revision
-    node, name = cluster.nodes["node-3"], cluster.status("node-3")["node"]
+    cluster = site.cluster
+    token = site.read_leader_lock().revision
+    node = cluster.nodes["node-3"]
+    name = cluster.status("node-3")["node"]
     with node.client() as client:
         wait(
             lambda: client.request("POST", "/v1/cluster/transfer-leader", body={"to": name}),
@@ -58,7 +60,8 @@ def fail_leading_node(site: PatroniSite, fault: signal.Signals) -> None:
 
 def restore_online(site: PatroniSite) -> None:
     primary, _ = site.wait_for_roles()
-    token, archive = site.read_leader_lock().revision, site.directory / "online.tar.gz"
+    token = site.read_leader_lock().revision
+    archive = site.directory / "online.tar.gz"
     with expect_no_restart(primary), site.cluster.nodes["node-3"].client() as client:
         client.snapshot.save(archive)
         client.snapshot.restore(archive, confirm_cluster=site.cluster.name)
@@ -95,8 +98,10 @@ def lose_quorum_in_failsafe_mode(site: PatroniSite) -> None:
 
 def restore_offline(site: PatroniSite) -> None:
     """Destroy and restore all nodes. In client mode, failsafe mode keeps the primary running."""
-    cluster, token = site.cluster, site.read_leader_lock().revision
-    node, archive = cluster.nodes["node-3"], site.directory / "offline.tar.gz"
+    cluster = site.cluster
+    token = site.read_leader_lock().revision
+    node = cluster.nodes["node-3"]
+    archive = site.directory / "offline.tar.gz"
     hosts = site.databases if site.is_embedded else []
     with node.client() as client:
         client.snapshot.save(archive)

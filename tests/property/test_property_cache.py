@@ -29,7 +29,8 @@ class Cluster:
     """A model of the cluster's history and watch stream; see docs/reference/http.md."""
 
     def __init__(self) -> None:
-        self.epoch, self.revision = 1, 0
+        self.epoch = 1
+        self.revision = 0
         self.rows: dict[tuple[int, int], Rows] = {(1, 0): {}}  # By epoch and revision.
         self.changes: dict[int, dict[str, int | None]] = {}  # By revision.
 
@@ -73,7 +74,8 @@ def test_cache_always_matches_revision_of_its_cursor(
     rounds: list[tuple[list[dict[str, int | None]], Rows | str | None, int]],
 ) -> None:
     """Each event is also atomic for concurrent readers."""
-    cluster, contents = Cluster(), CacheContents[int]()
+    cluster = Cluster()
+    contents = CacheContents[int]()
     for writes, happens, count in [*rounds, ([], None, 1000)]:
         for changes in writes:
             cluster.write(changes)
@@ -82,7 +84,8 @@ def test_cache_always_matches_revision_of_its_cursor(
         contents.begin_stream()
         stream = cluster.stream(contents.cursor, forgot=happens == "forgot")
         for output in islice(stream, count):
-            read, before = contents.rows, contents.rows.copy()
+            read = contents.rows
+            before = contents.rows.copy()
             output(contents)
             assert len(read.items() ^ before.items()) <= 2  # one row: its old and its new value
             if contents.cursor is not None:

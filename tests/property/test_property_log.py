@@ -42,7 +42,8 @@ class LogModel:
 
     def load(self, state: State) -> None:
         index, term, rows, self.term, self.vote, self.dump = state
-        self.anchor, self.rows = (index, term), dict(rows)
+        self.anchor = (index, term)
+        self.rows = dict(rows)
 
 
 def read_state(log: RaftLog) -> State:

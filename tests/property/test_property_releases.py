@@ -109,7 +109,8 @@ def metric_histories(draw: st.DrawFn) -> History:
     """Draw samples as a service sends them: in regular steps, sometimes late or repeated."""
     numbers = st.integers(-300, 300).map(lambda n: n / 4) | st.floats(allow_nan=False) | st.just(7)
     step = st.sampled_from([60_000, 60_000, 60_000, 1, -60_000, 0, 3_600_000])
-    version, time_ms = draw(st.integers(1, 2)), NOW_MS
+    version = draw(st.integers(1, 2))
+    time_ms = NOW_MS
     found: History = []
     for index in range(draw(st.integers(2, 30))):
         time_ms += draw(step)

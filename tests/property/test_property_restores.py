@@ -55,7 +55,8 @@ def restore_into_empty(archive: Path, data_dir: Path) -> View:
     directory = DataDirectory.open_existing(data_dir)
     try:
         assert directory.header is not None
-        generation, header = directory.generation_directory, directory.header
+        generation = directory.generation_directory
+        header = directory.header
         return read_stored_state(generation, header, include_uncommitted=True).machine.view()
     finally:
         directory.close()
@@ -66,7 +67,8 @@ def restore_into_empty(archive: Path, data_dir: Path) -> View:
 def test_any_state_survives_save_and_restore(
     history: list[tuple[bytes, Stamp]], values: dict[str, bytes]
 ) -> None:
-    machine, keyring = machine_with_notes(), Keyring.create()
+    machine = machine_with_notes()
+    keyring = Keyring.create()
     write(machine, PutKeyring(keyring.wrap(KEY), None))
     for name, value in values.items():
         write(machine, PutSecret(name, keyring.seal(name, value), {}, None))
@@ -75,7 +77,8 @@ def test_any_state_survives_save_and_restore(
     view = machine.view()
     facts = ("prod", "ab" * 16, ((1, "a1"),), 1, view.revision, 9, 1, NOW_MS, NOW_MS, "n")
     with TemporaryDirectory() as name:
-        archive, directory = Path(name) / "snap.tar.gz", Path(name)
+        archive = Path(name) / "snap.tar.gz"
+        directory = Path(name)
         write_view(
             archive, view, ManifestHeader(*facts), [KEY], keyring, directory, machine.audit.head()
         )

@@ -15,7 +15,8 @@ from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 
-OURS, THEIRS = "a1" * 16, "b2" * 16
+OURS = "a1" * 16
+THEIRS = "b2" * 16
 START_MS = 1_797_390_000_000
 HALF_DAY_MS = DAY_MS // 2
 
@@ -91,7 +92,8 @@ def test_nothing_is_deleted_automatically_after_clock_went_back(
     behind_ms = START_MS - min(ages) * HALF_DAY_MS - CLOCK_SKEW_MS - 1000 - back * HALF_DAY_MS
     newest = build_archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
-    names, policy = history | {newest}, RetentionPolicy(retention_days, 1)
+    names = history | {newest}
+    policy = RetentionPolicy(retention_days, 1)
     facts = RetentionFacts(Owner("c1", OURS), verified=names, last_run=run)
     for now_ms in (behind_ms, START_MS):
         plan = plan_retention(names, policy, now_ms, facts)

@@ -52,7 +52,9 @@ def test_recovery_window_stays_restorable(
     every_h: int, policy: RetentionPolicy, days: int, failed: set[int]
 ) -> None:
     """This holds with rare, short-lived or unverified snapshots, and storage stays bounded."""
-    snapshots, verified, segments = set[str](), set[str](), dict[str, ListedObject]()
+    snapshots = set[str]()
+    verified = set[str]()
+    segments = dict[str, ListedObject]()
     for hour in range(0, days * 24, CUT_H):
         now_ms = START_MS + hour * HOUR_MS
         if hour:

@@ -18,7 +18,8 @@ from heroctl_core.crypto.stream import decrypt_chunks as open_stream
 from heroctl_core.errors import Damaged
 from tests.harness.example_counts import scale_examples
 
-KEY, BINDING = bytes(range(32)), bytes(32)
+KEY = bytes(range(32))
+BINDING = bytes(32)
 SEALED_CHUNK = CHUNK_BYTES + TAG_BYTES
 EDGES = sorted({max(0, full * CHUNK_BYTES + near) for full in (0, 1, 2) for near in (-1, 0, 1)})
 

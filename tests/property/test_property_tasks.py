@@ -80,7 +80,8 @@ class World:
 
     def lose(self, process: Process) -> None:
         """Kill the holder, or pause it so that it later still believes it holds the lock."""
-        self.holder, self.free_ms = None, self.now_ms + TTL_MS
+        self.holder = None
+        self.free_ms = self.now_ms + TTL_MS
         self.killed += 1
         if self.random.random() < 0.5:
             self.processes[process.number] = Process(process.number)
@@ -105,13 +106,15 @@ class World:
             if run is not None:
                 self.begun[run.due_ms, run.attempt] += 1
                 length_ms = self.random.choice([1, 1, 30, 600]) * 1000
-                process.run, process.busy_ms = run, self.now_ms + length_ms
+                process.run = run
+                process.busy_ms = self.now_ms + length_ms
         elif self.holder is not process:
             process.fence = 0
 
     def end(self, process: Process, run: TaskRun) -> None:
         assert self.record is not None
-        process.known, process.run = self.record, None
+        process.known = self.record
+        process.run = None
         self.write(
             process,
             record_run_result(self.record, replace(run, state=TaskRunState.DONE, ended_ms=1)),
@@ -122,7 +125,8 @@ class World:
 
 def simulate_and_check(plan: TaskPlan, seed: int, hours: int) -> World:
     """Simulate `hours` hours, check the invariants, and return the world."""
-    world, end_ms = World(plan, Random(seed)), START_MS + hours * HOUR_MS
+    world = World(plan, Random(seed))
+    end_ms = START_MS + hours * HOUR_MS
     while world.now_ms < end_ms + HOUR_MS:
         world.step()
     assert set(world.begun.values()) == {1}  # each attempt has one process

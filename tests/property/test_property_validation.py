@@ -103,7 +103,8 @@ def keep_cipher_text_genuine(kind: int, body: list[Any]) -> list[Any]:
         return [[_keep_operation_genuine(operation) for operation in body[0]]]
     body = body.copy()
     for position, field in enumerate(KINDS[kind].__match_args__):
-        value, genuine = body[position], EXAMPLE_BODIES[kind][position]
+        value = body[position]
+        genuine = EXAMPLE_BODIES[kind][position]
         if field in CIPHER_FIELDS and isinstance(value, bytes | bytearray):
             is_secret = kind == c.PutSecret.kind and find_name_error(body[0]) is None
             body[position] = KEYRING.seal(body[0], b"value") if is_secret else genuine

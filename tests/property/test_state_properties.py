@@ -67,7 +67,8 @@ def test_every_kind_has_a_strategy() -> None:
 @given(histories)
 def test_equal_commands_give_equal_machines(history: list[tuple[bytes, Stamp]]) -> None:
     """Two machines that apply the same list have equal outcomes, rows and fingerprints."""
-    one, two = machine_with_notes(), machine_with_notes()
+    one = machine_with_notes()
+    two = machine_with_notes()
     assert run(one, history) == run(two, history)
     assert read_contents(one) == read_contents(two)
     assert one.dump().serialize_requests() == two.dump().serialize_requests()
@@ -93,7 +94,8 @@ def test_rejected_transaction_changes_nothing(
 ) -> None:
     machine = machine_with_notes()
     run(machine, history)
-    before, events = read_contents(machine), machine.history.read_after(0, 10**6)
+    before = read_contents(machine)
+    events = machine.history.read_after(0, 10**6)
     if isinstance(machine.apply(*transaction), Rejected):
         assert read_contents(machine)[3:] == before[3:]
         assert machine.revision == before[0]
@@ -116,7 +118,8 @@ def test_rejected_transaction_changes_nothing(
 def test_loading_rows_reproduces_the_machine(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    source, target = machine_with_notes(), machine_with_notes()
+    source = machine_with_notes()
+    target = machine_with_notes()
     run(source, before)
     view = source.view()
     source.load(list(view.rows()), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
@@ -130,7 +133,8 @@ def test_loading_rows_reproduces_the_machine(
 def test_online_restore_replaces_rows_and_references(
     archived: list[tuple[bytes, Stamp]], running: list[tuple[bytes, Stamp]]
 ) -> None:
-    source, target = machine_with_notes(), machine_with_notes()
+    source = machine_with_notes()
+    target = machine_with_notes()
     run(source, archived)
     run(target, running)
     view = source.view()
@@ -171,7 +175,8 @@ def apply_now(machine: StateMachine, command: Command) -> None:
 def test_raft_snapshot_carries_the_whole_state(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    source, target = machine_with_notes(), machine_with_notes()
+    source = machine_with_notes()
+    target = machine_with_notes()
     run(source, before)
     dump = source.dump()
     target.load_dump(
@@ -193,10 +198,12 @@ def test_raft_snapshot_carries_the_whole_state(
 def test_view_is_unaffected_by_later_commands(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    machine, undisturbed = machine_with_notes(), machine_with_notes()
+    machine = machine_with_notes()
+    undisturbed = machine_with_notes()
     run(machine, before)
     view = machine.view()
-    rows, prints = list(view.rows()), [view.fingerprint(kind) for kind in view.kinds]
+    rows = list(view.rows())
+    prints = [view.fingerprint(kind) for kind in view.kinds]
     run(machine, after)
     assert list(view.rows()) == rows
     assert [view.fingerprint(kind) for kind in view.kinds] == prints
@@ -264,7 +271,8 @@ def test_decimals_have_a_scale(number: int, scale: int) -> None:
 def test_unordered_samples_keep_last_value_per_time(
     batches: list[list[tuple[int, int]]],
 ) -> None:
-    machine, expected = machine_with_notes(), {}
+    machine = machine_with_notes()
+    expected = {}
     start_ms = NOW_MS - NOW_MS % 21_600_000
     for i, batch in enumerate(batches):
         pairs = [[start_ms + at, number / 1000] for at, number in batch]

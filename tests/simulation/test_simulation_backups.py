@@ -11,7 +11,9 @@ from tests.harness.weakened_backups import BACKUPS_WITHOUT
 
 SEEDS = 10
 ONCE_FAILED = (120, 144, 151, 798, 822)
-WRONG, REFUSED, SPLIT = "wrong state", "needless refusal", "two clusters"
+WRONG = "wrong state"
+REFUSED = "needless refusal"
+SPLIT = "two clusters"
 # After a change to the model, find new seeds with: scripts/simulate --seeds 500 --without RULE
 CAUGHT_BY = {
     "backup-replaces": (100002, REFUSED),

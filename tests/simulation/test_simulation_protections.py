@@ -31,7 +31,8 @@ class Stage:
     def of(cls, voters: int, parts: NodeComponents) -> Stage:
         """Return a cluster with a leader and up-to-date followers."""
         world = World(seed=7, voters=voters, parts=parts)
-        world.faults_stopped, world.network.conditions = True, RELIABLE
+        world.faults_stopped = True
+        world.network.conditions = RELIABLE
         stage = cls(world)
         stage.until(lambda: stage.leader() is not None)
         stage.wait(1.0)

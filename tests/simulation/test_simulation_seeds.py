@@ -90,7 +90,8 @@ def test_excused_stalls_and_early_snapshots_keep_all_invariants(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Every node counts as embedded, and a follower that missed any entry gets a new snapshot."""
-    create_detector, shortcut = StallDetector.__init__, Mock(wraps=catch_up.SnapshotShortcut)
+    create_detector = StallDetector.__init__
+    shortcut = Mock(wraps=catch_up.SnapshotShortcut)
 
     def create_patient_detector(self: StallDetector, node: RaftNode, _: object) -> None:
         create_detector(self, node, lambda member: 0.0 if member in node.connected else math.inf)

@@ -105,7 +105,8 @@ def test_lost_disk_is_restored_from_the_destination(backed_up: LocalCluster) -> 
 
 
 def test_embedded_node_restores_a_snapshot_and_keeps_it_after_a_restart(tmp_path: Path) -> None:
-    key_file, archive = tmp_path / "backup.key", tmp_path / "snapshot.tar.gz"
+    key_file = tmp_path / "backup.key"
+    archive = tmp_path / "snapshot.tar.gz"
     generate_key_file(key_file)
     with ControlPlane.open(data_dir=tmp_path / "data", key_file=key_file) as plane:
         plane.jobs.put("kept", {})

@@ -261,7 +261,8 @@ def _serve_registry(image: Path) -> Iterator[str]:
                 super().handle()
 
         def do_GET(self) -> None:
-            status, body = 200, b"{}"
+            status = 200
+            body = b"{}"
             if self.path.startswith("/v2/app/manifests/"):
                 body = (image / "manifest.json").read_bytes()
             elif self.path.startswith("/v2/app/blobs/sha256:"):

@@ -83,7 +83,8 @@ class Containers:
 
     def run(self, *words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command and return its result."""
-        command, env = [*self.command_prefix, *map(str, words)], os.environ | self.env
+        command = [*self.command_prefix, *map(str, words)]
+        env = os.environ | self.env
         return subprocess.run(
             command, capture_output=True, text=True, check=False, env=env, input=stdin
         )
@@ -123,7 +124,8 @@ def containers(folder: Path, settings: str = "") -> Iterator[Containers]:
 
 def build_image(engine: Containers, checkout: Path) -> None:
     """Build the image `heroctl` from the unchanged Containerfile with the manual's command."""
-    runtime, tools = engine.folder / "runtime", engine.folder / "tools"
+    runtime = engine.folder / "runtime"
+    tools = engine.folder / "tools"
     _copy_base_files(runtime)
     _create_base_directories(tools)
     copy = engine.folder / "Copy"

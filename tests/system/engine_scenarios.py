@@ -91,7 +91,8 @@ def test_container_is_created_again_after_a_failed_start(site: EngineSite) -> No
 
 def test_taken_port_is_replaced_and_the_data_and_secrets_are_kept(site: EngineSite) -> None:
     site.deploy("db", "1", **DATABASE)
-    port, ((container, _),) = site.find_port("db"), site.identify("db")
+    port = site.find_port("db")
+    ((container, _),) = site.identify("db")
     site.stop_agent()
     site.run("stop", "-t", "0", container)
     with wait(lambda: try_listen(port)):

@@ -143,7 +143,8 @@ def run_engine_site(engine: str, directory: Path) -> Iterator[EngineSite]:
         cluster = stack.enter_context(ForkedCluster(directory / "cluster", size=1))
         cluster.start(bootstrap=True)
         cluster.wait_ready()
-        address, token_file = cluster.nodes["node-1"].api, cluster.make_token()
+        address = cluster.nodes["node-1"].api
+        token_file = cluster.make_token()
         client = stack.enter_context(Client(address, token_file=token_file))
         proxy = stack.enter_context(RealProxy("nginx", directory / "proxy"))
         proxy.start_writer(address, token_file.read_text().strip(), "--name=edge")
@@ -176,7 +177,8 @@ def _import_images(engine: Path, archive: Path) -> None:
         tar.add("/usr/bin/busybox", "bin/busybox")
         for tool in ("sh", "httpd", "cat"):
             link = tarfile.TarInfo(f"bin/{tool}")
-            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
+            link.type = tarfile.SYMTYPE
+            link.linkname = "busybox"
             tar.addfile(link)
     for name, volume in {"app": None, "data": "/data", "nested": "/db/data/"}.items():
         options = [f"--change=VOLUME {volume}"] if volume else []
@@ -197,10 +199,8 @@ def _run_docker(directory: Path) -> Iterator[list[str]]:
     """Run a Docker daemon with its files in the private /run, and yield its client's command."""
     directory.mkdir()
     (directory / "daemon.json").write_text('{"deprecated-key-path": "/run/docker-key.json"}')
-    host, cgroup = (
-        "--host=unix:///run/docker-test.sock",
-        Path(f"heroctl-test-{os.urandom(4).hex()}"),
-    )
+    host = "--host=unix:///run/docker-test.sock"
+    cgroup = Path(f"heroctl-test-{os.urandom(4).hex()}")
     client = [f"{DOCKER}/usr/bin/docker", f"--config={directory}", host]
     command = [f"{DOCKER}/usr/sbin/dockerd", host, f"--config-file={directory}/daemon.json"]
     command += ["--data-root=/run/docker-data", "--storage-driver=vfs", "--iptables=false"]

@@ -25,9 +25,12 @@ from tests.harness.polling import wait
 from tests.harness.s3_server import S3Server
 
 ROOT = Path(__file__).resolve().parents[2]
-CONFIG, KEY = "/etc/heroctl/server.yaml", "/etc/heroctl/backup.key"
-KIT, BUCKET_CA = "/root/kit.txt", "/etc/ssl/minio.crt"
-START, STOP = "sudo systemctl start heroctl-server", "sudo systemctl stop heroctl-server"
+CONFIG = "/etc/heroctl/server.yaml"
+KEY = "/etc/heroctl/backup.key"
+KIT = "/root/kit.txt"
+BUCKET_CA = "/etc/ssl/minio.crt"
+START = "sudo systemctl start heroctl-server"
+STOP = "sudo systemctl stop heroctl-server"
 GENERATE_KEY = f"openssl rand -base64 32 > {KEY}\nchmod 600 {KEY}"
 AUTOMATIC_BACKUP = """
 backup:
@@ -81,7 +84,9 @@ class GuideSite(ABC):
         self.ips: dict[Machine, str] = {}
         self.kit = b""
         self.automatic_backup = AUTOMATIC_BACKUP.format(bucket=bucket, ca_file=BUCKET_CA)
-        self._directory, self._network, self._bucket = directory, network, bucket
+        self._directory = directory
+        self._network = network
+        self._bucket = bucket
         self._numbers = count(1)
         self._running: dict[Machine, ExitStack] = {}
 
@@ -107,9 +112,11 @@ class GuideSite(ABC):
 
     def boot(self, ip: str | None = None) -> Machine:
         """Boot a machine on which HeroCtl was just installed, by default at an unused address."""
-        number, stack = next(self._numbers), ExitStack()
+        number = next(self._numbers)
+        stack = ExitStack()
         machine = stack.enter_context(booted(self._directory / f"machine-{number}"))
-        self._running[machine], self.ips[machine] = stack, ip or f"10.93.0.{number}"
+        self._running[machine] = stack
+        self.ips[machine] = ip or f"10.93.0.{number}"
         self._network.attach(machine.pid, self.ips[machine])
         stack.callback(self._network.detach, machine.pid)
         dependencies = Path(sysconfig.get_path("purelib")).relative_to(ROOT)

@@ -90,7 +90,8 @@ class Machine:
         `answers` maps a part of each question that may appear to the line that is typed then.
         """
         keyboard, terminal = pty.openpty()
-        screen, unused = "", dict(answers)
+        screen = ""
+        unused = dict(answers)
         process = subprocess.Popen(
             self._enter(command), stdin=terminal, stdout=terminal, stderr=terminal,
             env=ENVIRONMENT, start_new_session=True,
@@ -126,7 +127,8 @@ def booted(
         share: A directory that the machine sees as /share.
         image: A machine that is switched off, whose disk the new one starts with.
     """
-    disk, groups = directory / "disk", directory / "groups"
+    disk = directory / "disk"
+    groups = directory / "groups"
     with ExitStack() as stack:
         stack.enter_context(_mounted(disk, "-t", "tmpfs", "-o", f"size={size}", "disk"))
         stack.enter_context(_mounted(groups, "-t", "cgroup2", "cgroup2"))

@@ -59,7 +59,8 @@ class Namespaces:
 
     def attach(self, pid: int, ip: str) -> None:
         """Connect the network namespace of a process to the bridge, with the address `ip`."""
-        port, inside = f"port{pid}", ("nsenter", f"--target={pid}", "--net")
+        port = f"port{pid}"
+        inside = ("nsenter", f"--target={pid}", "--net")
         link = ["link", "add", "wire", "netns", str(pid), "type", "veth"]
         run("ip", *link, "peer", "name", port, "netns", self._hub)
         run("ip", "-n", self._hub, "link", "set", port, "master", "bridge", "up")

@@ -41,14 +41,16 @@ class Database:
     def __init__(self, directory: Path, name: str, store: dict[str, Any]) -> None:
         self.name = name
         self._data_dir = directory / name
-        self._config_file, self._log_file = directory / f"{name}.yml", directory / f"{name}.log"
+        self._config_file = directory / f"{name}.yml"
+        self._log_file = directory / f"{name}.log"
         self._env = os.environ | {"PYTHONPATH": str(directory / "packages")}
         self._bin_dir = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
         self._port, self._api_port = find_free_ports(2)
         self._config_file.write_text(json.dumps(self._build_config(store)))
 
     def _build_config(self, store: dict[str, Any]) -> dict[str, Any]:
-        api, address = f"127.0.0.1:{self._api_port}", f"127.0.0.1:{self._port}"
+        api = f"127.0.0.1:{self._api_port}"
+        address = f"127.0.0.1:{self._port}"
         return {
             "scope": "demo",
             "name": self.name,
@@ -144,7 +146,9 @@ class PatroniSite:
     """The databases and their HeroCtl cluster."""
 
     def __init__(self, directory: Path, cluster: LocalCluster, mode: str) -> None:
-        self.directory, self.cluster, self.is_embedded = directory, cluster, mode == "embed"
+        self.directory = directory
+        self.cluster = cluster
+        self.is_embedded = mode == "embed"
         self.servers = ["node-3"] if self.is_embedded else list(cluster.nodes)
         stores = self._start_witness() if self.is_embedded else self._start_servers()
         self.databases = [
@@ -218,7 +222,8 @@ def run_site(directory: Path, mode: str) -> Iterator[PatroniSite]:
     shutil.copy(EXAMPLE / "heroctl.py", package / "dcs")
     with ExitStack() as stack:
         cluster = stack.enter_context(ForkedCluster(directory / "nodes", name="heroctl"))
-        site, stopped = PatroniSite(directory, cluster, mode), threading.Event()
+        site = PatroniSite(directory, cluster, mode)
+        stopped = threading.Event()
         for database in site.databases:
             database.start()
             stack.callback(database.print_log)

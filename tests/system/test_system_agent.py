@@ -32,7 +32,8 @@ class SharedSite:
     """A site that starts when a test needs it, and runs until it is closed."""
 
     def __init__(self, directories: pytest.TempPathFactory) -> None:
-        self._directories, self._resources = directories, ExitStack()
+        self._directories = directories
+        self._resources = ExitStack()
         self._site: Site | None = None
 
     def get(self) -> Site:
@@ -84,7 +85,8 @@ def run_cli(site: Site, *words: object) -> str:
 
 
 def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(site: Site) -> None:
-    old, mark = find_web_version(site), len(site.journal.read())
+    old = find_web_version(site)
+    mark = len(site.journal.read())
     holder = site.client.locks.get("controller/scheduler").holder
     (scheduler,) = (name for name in site.cluster.nodes if name in holder)
     with site.send_requests("web.test") as answers:
@@ -104,7 +106,8 @@ def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(si
 
 
 def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: Site) -> None:
-    old, mark = find_web_version(site), len(site.journal.read())
+    old = find_web_version(site)
+    mark = len(site.journal.read())
     containers = {item["Id"] for item in site.inspect("-web-").values()}
     with site.send_requests("web.test") as answers:
         put_web(site, "crash-on-m2")
@@ -222,7 +225,9 @@ def test_imported_compose_service_runs(site: Site, tmp_path: Path) -> None:
 def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
     site: Site, tmp_path: Path
 ) -> None:
-    client, cluster, snapshot = site.client, site.cluster, tmp_path / "snapshot.tar.gz"
+    client = site.client
+    cluster = site.cluster
+    snapshot = tmp_path / "snapshot.tar.gz"
     client.secrets.put("password", "one", metadata={"jobs": "api"})
     site.put("api", "1", "m2", secrets={"PASSWORD": "password"})
     site.put("db", "1", "m1", volumes=VOLUMES)
@@ -244,7 +249,9 @@ def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
     wait(lambda: site.request("new.test") == "1", every_s=0.2)
     assert site.journal.read("db")[-2:] == ["stop db m1 1", "start db m2 1"]
     wait(lambda: len(site.engine.must("podman", "ps", "-aq").split()) == 5, every_s=2)
-    identities, events, steps = site.read_identities(), site.journal.read(), site.count_steps()
+    identities = site.read_identities()
+    events = site.journal.read()
+    steps = site.count_steps()
 
     def check_nothing_changed() -> None:
         site.wait_for_reports()
@@ -274,7 +281,8 @@ def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
         wait(lambda: site.journal.read() == events, every_s=0.2)
         (container,) = site.inspect("-api-").values()
         assert "PASSWORD=two" in container["Config"]["Env"]
-        identities, steps = site.read_identities(), steps + 1
+        identities = site.read_identities()
+        steps = steps + 1
 
         run_cli(site, *restore, "--force-bootstrap")
         cluster.start()

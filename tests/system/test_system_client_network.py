@@ -44,7 +44,8 @@ def cp(request: pytest.FixtureRequest, cluster: EmulatedCluster) -> Iterator[Any
 def test_writes_are_applied_once_on_slow_narrow_and_dead_links(
     cluster: EmulatedCluster, cp: Any
 ) -> None:
-    network, links = cluster.network, cluster.client_links
+    network = cluster.network
+    links = cluster.client_links
     cp.jobs.put("web", {"step": 1})
     network.shape(links, rtt_s=1.1)
     cp.jobs.put("web", {"step": 2})

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.system
 def test_file_and_its_resolved_form_become_the_same_job(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    original, resolved = compose_project.write(tmp_path), tmp_path / "resolved.json"
+    original = compose_project.write(tmp_path)
+    resolved = tmp_path / "resolved.json"
     resolved.write_text(json.dumps(resolve_project(tmp_path, **compose_project.ENVIRONMENT)))
     for name, value in compose_project.ENVIRONMENT.items():
         monkeypatch.setenv(name, value)

@@ -90,7 +90,8 @@ def _create_cluster(directory: Path) -> LocalCluster:
 
 
 def _seed_long_names(served: ServedNode) -> None:
-    node, operator = served.node, served.client()
+    node = served.node
+    operator = served.client()
     seed_backups(node, days=3, far=CopyState.FAILED)
     seed_restore_tests(node)
     seed_metrics(node)

@@ -74,7 +74,8 @@ def test_kubernetes_manifest_matches_schema(document: dict[str, Any], kubernetes
     ids=["server", "embedded", "restore"],
 )
 def test_pod_has_the_settings_that_pod_security_restricted_requires(pod: dict[str, Any]) -> None:
-    context, (container,) = pod["spec"]["securityContext"], pod["spec"]["containers"]
+    context = pod["spec"]["securityContext"]
+    (container,) = pod["spec"]["containers"]
     assert context["runAsNonRoot"] and context["seccompProfile"] == {"type": "RuntimeDefault"}
     assert container["securityContext"] == {
         "allowPrivilegeEscalation": False,

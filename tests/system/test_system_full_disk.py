@@ -268,7 +268,8 @@ def is_intact(path: Path, key: BackupKey) -> bool:
 
 
 def test_rewrap_on_full_disk_keeps_old_archive(stopped: Stopped) -> None:
-    (old, new), path = stopped.keys, stopped.archive
+    (old, new) = stopped.keys
+    path = stopped.archive
 
     def unchanged() -> None:
         assert is_intact(path, old)
@@ -278,9 +279,11 @@ def test_rewrap_on_full_disk_keeps_old_archive(stopped: Stopped) -> None:
 
 
 def test_rewrap_at_full_destination_keeps_one_archive(stopped: Stopped) -> None:
-    (old, new), directory = stopped.keys, stopped.archive.parent / "copies"
+    (old, new) = stopped.keys
+    directory = stopped.archive.parent / "copies"
     directory.mkdir()
-    storage, found = DirectoryStorage("copies", directory), outline(stopped.archive)
+    storage = DirectoryStorage("copies", directory)
+    found = outline(stopped.archive)
     name = build_archive_record(found).name
     storage.put(name, stopped.archive, build_metadata(found))
 

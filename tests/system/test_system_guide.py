@@ -166,10 +166,13 @@ def _check_automatic_backup(site: GuideSite) -> None:
 
 
 def _check_retention_and_restore_tests(site: GuideSite) -> None:
-    staging, token, ca = site.boot(), "/etc/heroctl/drill.token", "/etc/heroctl/staging.crt"
+    staging = site.boot()
+    token = "/etc/heroctl/drill.token"
+    ca = "/etc/heroctl/staging.crt"
     site.type(staging, f"heroctl init --cluster staging --address {site.ips[staging]}")
     add_settings(staging, f"drill: {{may_be_wiped: true, token_file: {token}}}")
-    secret, certificate = staging.must("openssl rand -base64 32"), staging.must("heroctl tls ca")
+    secret = staging.must("openssl rand -base64 32")
+    certificate = staging.must("heroctl tls ca")
     for machine in (staging, *site.nodes):
         write_private(machine, token, secret.encode())
         machine.must(f"chown heroctl {token}")

@@ -114,7 +114,8 @@ class Host:
     """An application server that runs the page's files in `directory`."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.port = directory, find_free_ports(1)[0]
+        self.directory = directory
+        self.port = find_free_ports(1)[0]
         self.client = Client(f"unix:{directory}/state/heroctl.sock").within(TIMEOUT_S)
         self.request: Callable[[str], str | None] = self._send_http_request
         for name, text in (*FILE.findall(PAGE.read_text()), *APPLICATION.items()):

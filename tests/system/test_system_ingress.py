@@ -131,7 +131,8 @@ def setup(shared: Setup) -> Iterator[Setup]:
 
 
 def test_requests_follow_hosts_and_path_segments(setup: Setup) -> None:
-    cp, proxy = setup.cp, setup.proxy
+    cp = setup.cp
+    proxy = setup.proxy
     long_host = ".".join(["a" * 60] * 4)
     put_route(cp, "shop", "web", "shop.example.test")
     put_route(cp, "api", "api", "shop.example.test", "/api")
@@ -159,7 +160,8 @@ def test_requests_follow_hosts_and_path_segments(setup: Setup) -> None:
 
 
 def test_lapsed_replica_serves_while_no_other_is_ready(setup: Setup) -> None:
-    cp, proxy = setup.cp, setup.proxy
+    cp = setup.cp
+    proxy = setup.proxy
     put_report(cp, "slow", LOOPBACK, busy=setup.backends["web"])
     replica = ReplicaReport(lapsed=(Endpoint(JOB_PORT, setup.backends["web"]),))
     cp.nodes.put_status("slow", MachineReport(("process",), {"busy": replica}).to_json())
@@ -170,7 +172,8 @@ def test_lapsed_replica_serves_while_no_other_is_ready(setup: Setup) -> None:
 
 
 def test_odd_route_fields_match_literally_and_break_nothing(setup: Setup) -> None:
-    cp, proxy = setup.cp, setup.proxy
+    cp = setup.cp
+    proxy = setup.proxy
     put_route(cp, 'odd"; }', "web", "odd.test")
     for number, path in enumerate([*ODD_PATHS, "/h/i", "/j%0A%7D", "/k%00", "/l%FF"]):
         put_route(cp, f"odd-{number}", "api", "odd.test", path)
@@ -229,7 +232,8 @@ def test_replica_that_refuses_connections_gets_no_traffic(setup: Setup) -> None:
 
 
 def test_route_newer_than_the_backup_still_serves(setup: Setup) -> None:
-    cp, proxy = setup.cp, setup.proxy
+    cp = setup.cp
+    proxy = setup.proxy
     cp.snapshot.save(snapshot := proxy.directory / "snapshot")
     put_report(cp, "n4", LOOPBACK, new=setup.backends["api"])
     put_route(cp, "new", "new", "new.test")
@@ -255,7 +259,8 @@ def test_unnamed_writer_survives_a_route_without_a_certificate(tmp_path: Path) -
 
 def test_unnamed_writer_with_only_tls_routes_notices_a_failed_load(tmp_path: Path) -> None:
     with run_setup("nginx", tmp_path, is_http_port_taken=True) as setup:
-        cp, proxy = setup.cp, setup.proxy
+        cp = setup.cp
+        proxy = setup.proxy
         wait(lambda: "for redirects to HTTPS" in proxy.writer_log.read_text(), 60)
         put_route(cp, "plain", "web", "plain.test")
         wait(lambda: "route plain: the proxy did not load" in proxy.writer_log.read_text(), 60)
@@ -265,7 +270,8 @@ def test_unnamed_writer_with_only_tls_routes_notices_a_failed_load(tmp_path: Pat
 
 def test_route_that_another_site_shadows_is_reported_until_it_serves(tmp_path: Path) -> None:
     with run_setup("nginx", tmp_path, "--name=edge") as setup:
-        proxy, main = setup.proxy, setup.proxy.directory / "main"
+        proxy = setup.proxy
+        main = setup.proxy.directory / "main"
         original = main.read_text()
         listen = f"listen {LOOPBACK}:{proxy.http_port};"
         other = f"server {{ {listen} server_name shop.test; return 200 other; }}"
@@ -284,7 +290,8 @@ def test_route_that_another_site_shadows_is_reported_until_it_serves(tmp_path: P
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_taken_port_affects_only_the_route_that_needs_it(program: str, tmp_path: Path) -> None:
     with run_setup(program, tmp_path, "--name=edge") as setup:
-        cp, proxy = setup.cp, setup.proxy
+        cp = setup.cp
+        proxy = setup.proxy
         with socket.create_server((LOOPBACK, proxy.https_port)):
             with proxy.send_requests("steady.test"):
                 put_route(cp, "secure", "web", "secure.test", tls=True)

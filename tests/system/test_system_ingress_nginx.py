@@ -129,7 +129,8 @@ def test_ipv6_port_is_given_up_while_another_program_has_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nginx = Nginx(tmp_path)
-    writer, sites = nginx.open_writer(is_registered=True), [nginx.build_site("shop.test")]
+    writer = nginx.open_writer(is_registered=True)
+    sites = [nginx.build_site("shop.test")]
     nginx.open_writer(reloads=False).load(sites)
     assert "[::]" in nginx.file.read_text()
     with socket.create_server(("::1", nginx.http_port), family=socket.AF_INET6) as other:

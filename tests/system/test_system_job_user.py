@@ -69,7 +69,8 @@ def run_to_end(driver: ProcessDriver, data_dir: Path, config: InstanceConfig) ->
 def test_job_runs_as_nobody_outside_the_data_directory(data_dir: Path) -> None:
     script = f"""id -u >> /dev/stdout; id -G; touch "$PWD/file" "$VOLUME_DATA/file"
     test -x {data_dir} || echo private"""
-    driver, config = build_driver(data_dir), build_config(script, **VOLUMES)
+    driver = build_driver(data_dir)
+    config = build_config(script, **VOLUMES)
     output = run_to_end(driver, data_dir, config)
     assert output.split() == [str(NOBODY.pw_uid), str(NOBODY.pw_gid), "private"]
     assert (data_dir / "processes" / config.name / "pid").stat().st_uid == 0
@@ -80,7 +81,8 @@ def test_job_runs_as_nobody_outside_the_data_directory(data_dir: Path) -> None:
 
 
 def test_job_has_a_writable_home_unless_its_spec_names_another(data_dir: Path) -> None:
-    driver, script = build_driver(data_dir), 'test -w "$HOME" && echo writable || echo "$HOME"'
+    driver = build_driver(data_dir)
+    script = 'test -w "$HOME" && echo writable || echo "$HOME"'
     assert run_to_end(driver, data_dir, build_config(script)) == "writable\n"
     assert run_to_end(driver, data_dir, build_config(script, env={"HOME": "/x"})) == "/x\n"
 
@@ -96,7 +98,8 @@ def test_environment_applies_only_to_the_unprivileged_command(data_dir: Path) ->
 
 def test_unreachable_program_or_directory_is_named_with_the_user(data_dir: Path) -> None:
     (program := data_dir / "program").symlink_to("/bin/true")
-    driver, config = build_driver(data_dir), build_config("", command=[str(program)])
+    driver = build_driver(data_dir)
+    config = build_config("", command=[str(program)])
     driver.create(config, {})
     with pytest.raises(DriverError, match=r"program: Permission denied \(as the user nobody"):
         driver.start(config)

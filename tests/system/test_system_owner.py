@@ -15,7 +15,8 @@ def test_file_swapped_for_hard_link_is_not_chowned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The directory's owner links in root's file between the check and the chown."""
-    mine, roots = tmp_path / "folder" / "mine", tmp_path / "roots"
+    mine = tmp_path / "folder" / "mine"
+    roots = tmp_path / "roots"
     mine.parent.mkdir()
     write_atomic(mine, b"")
     write_atomic(roots, b"")

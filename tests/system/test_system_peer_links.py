@@ -61,7 +61,8 @@ def assert_no_dials_while_idle(cluster: EmulatedCluster) -> None:
     first_seen_s: dict[int, float] = {}
 
     def is_quiet() -> bool:
-        dials, now = cluster.network.count_dials(cluster.peer_links), time.monotonic()
+        dials = cluster.network.count_dials(cluster.peer_links)
+        now = time.monotonic()
         return now - first_seen_s.setdefault(dials, now) > 15
 
     wait(is_quiet, every_s=0.5)
@@ -179,7 +180,8 @@ def test_mixed_cluster_accepts_notices_and_replaced_connections(
 ) -> None:
     release = install_release(LATEST, cluster.directory / "release")
     names = list(cluster.nodes)
-    old, new = names[:old_count], names[old_count:]
+    old = names[:old_count]
+    new = names[old_count:]
     for name in old:
         cluster.nodes[name].env["PYTHONPATH"] = str(release)
     start(cluster)

@@ -95,7 +95,8 @@ class StatefulSet:
         (self._secrets / "s3.id").write_text(s3.access_key_id)
         (self._secrets / "s3.secret").write_text(s3.secret_access_key)
         ports = find_free_ports(2 * size)
-        self.ports, self.raft_ports = ports[:size], ports[size:]
+        self.ports = ports[:size]
+        self.raft_ports = ports[size:]
 
     def run(self, number: int, replicas: int = 3) -> AbstractContextManager[Popen[bytes]]:
         *_, manifest = yaml.safe_load_all(
@@ -127,7 +128,8 @@ class StatefulSet:
 
 
 def test_standalone_service_reads_its_generated_key_again(tmp_path: Path) -> None:
-    (pod,), (port,) = create_pods(tmp_path, "fastapi_service"), find_free_ports(1)
+    (pod,) = create_pods(tmp_path, "fastapi_service")
+    (port,) = find_free_ports(1)
     with pod.run(*UVICORN, port):
         send_request(port, "/jobs/web", '{"replicas": 3}')
     with pod.run(*UVICORN, port):
@@ -214,7 +216,8 @@ def test_statefulset_grows_and_shrinks_as_documented(tmp_path: Path, s3: S3Serve
 def test_clustered_example_starts_twice(
     tmp_path: Path, example: str, command: Sequence[str], path: str
 ) -> None:
-    pods, ports = create_pods(tmp_path, example, 3), find_free_ports(6)
+    pods = create_pods(tmp_path, example, 3)
+    ports = find_free_ports(6)
     peers = [f"127.0.0.1:{port}" for port in ports[3:]]
     for file in tmp_path.glob("app-*/*.py"):
         text = re.sub(r"(?m)^PEERS = .*", f"PEERS = {peers}", file.read_text())
@@ -237,7 +240,8 @@ def test_clustered_example_starts_twice(
 def test_client_example_reaches_its_cluster(
     tmp_path: Path, example: str, command: str, path: str
 ) -> None:
-    (pod,), (port, api, raft) = create_pods(tmp_path, example), find_free_ports(3)
+    (pod,) = create_pods(tmp_path, example)
+    (port, api, raft) = find_free_ports(3)
     config = tmp_path / "server.yaml"
     blocks = {name: {"listen": f"127.0.0.1:{n}"} for name, n in (("api", api), ("raft", raft))}
     config.write_text(yaml.safe_dump({"node": {"data_dir": str(tmp_path / "state")}, **blocks}))

@@ -75,10 +75,8 @@ def well(day: int) -> tuple[list[Archive], list[str]]:
 
 def renamed(day: int) -> tuple[list[Archive], list[str]]:
     """Model a destination renamed after day 3, so that the records have both names."""
-    old, new = (
-        make_daily_archives(min(day, 3), far=CopyState.OK),
-        make_daily_archives(day, away=CopyState.OK),
-    )
+    old = make_daily_archives(min(day, 3), far=CopyState.OK)
+    new = make_daily_archives(day, away=CopyState.OK)
     return [*new, *old], ["far" if day <= 3 else "away"]
 
 

@@ -216,7 +216,8 @@ def test_timeline_and_verify_cover_every_stored_object(lost: LostCluster, tmp_pa
 
 
 def test_exported_state_restores_without_the_bucket(lost: LostCluster, tmp_path: Path) -> None:
-    node, archive = first_node(lost.backups.configure(tmp_path / "export")), tmp_path / "a.tar.gz"
+    node = first_node(lost.backups.configure(tmp_path / "export"))
+    archive = tmp_path / "a.tar.gz"
     heroctl(node, "snapshot", "export", "--at", lost.time_after_a, archive)
     with ForkedCluster(tmp_path / "new", size=1, name=CLUSTER) as cluster:
         shutil.copy(lost.backups.key_file, cluster.key_file)

@@ -38,7 +38,8 @@ def run_isolated_node(
 
 def test_restore_test_passes_on_remote_staging_cluster(tmp_path: Path) -> None:
     """As in the manual, staging has an https address and its own CA."""
-    token, far = tmp_path / "drill.token", tmp_path / "far"
+    token = tmp_path / "drill.token"
+    far = tmp_path / "far"
     token.write_text("let-me-test\n")
     token.chmod(0o600)
     far.mkdir()

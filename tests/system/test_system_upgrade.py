@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 
 # The first job must serve throughout. The second is rolled out after each step, to show that the
 # scheduler, the agent and the writer have acted. To save time, it does not drain and has no load.
-WEB, PROBE = "web", "probe"
+WEB = "web"
+PROBE = "probe"
 
 
 def test_upgrade_with_a_rollback_loses_nothing_and_restarts_no_job(tmp_path: Path) -> None:
@@ -105,7 +106,8 @@ def check_new_features(site: UpgradeSite) -> None:
     assert site.client.locks.release("primary", holder="db-1")
 
     ledger = LEDGER.bind(site.client)
-    before, called = ledger.get(TOTAL), ledger.call(CountBookings())
+    before = ledger.get(TOTAL)
+    called = ledger.call(CountBookings())
     calls, revision = called.result
     assert before.calls <= calls <= ledger.get(TOTAL).calls and revision == called.revision
 

@@ -72,7 +72,8 @@ class Service:
         directory.mkdir(exist_ok=True)
         (directory / "tables.py").write_text(TABLES)
         (directory / "service.py").write_text(SERVICE)
-        self.state, self.port = directory / "state", find_free_ports(1)[0]
+        self.state = directory / "state"
+        self.port = find_free_ports(1)[0]
         self.client = Client(f"unix:{self.state}/heroctl.sock").within(60)
         self.process = subprocess.Popen(
             [sys.executable, "-m", *command.format(port=self.port).split()],

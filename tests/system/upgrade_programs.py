@@ -73,7 +73,8 @@ def write_until_signal(records: str, writers: Mapping[str, Callable[[str], Any]]
 
     def repeat(name: str) -> None:
         for number in count():
-            key, began_s = f"{name}/{os.getpid()}-{number}", time.time()
+            key = f"{name}/{os.getpid()}-{number}"
+            began_s = time.time()
             revision = writers[name](key).revision
             with open(records, "a") as file:
                 file.write(json.dumps([key, revision, began_s, time.time()]) + "\n")
@@ -100,7 +101,8 @@ def run_node(records: str, config_file: str) -> None:
 
     def book(key: str) -> Any:
         # Unlike a client, an embedded node leaves the retry after an election to its caller.
-        request_id, end_s = new_request_id(), time.monotonic() + _TIMEOUT_S
+        request_id = new_request_id()
+        end_s = time.monotonic() + _TIMEOUT_S
         while True:
             try:
                 return LEDGER.bind(cp).call(Book(key), request_id=request_id)

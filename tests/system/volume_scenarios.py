@@ -115,7 +115,8 @@ def test_newly_declared_volume_hides_no_row_even_after_a_failed_copy_or_rollback
             raise DriverError("no space left on device")
         return execute(engine, arguments, *more, **options)
 
-    old, new = db.create("app", "1"), db.create("nested", "2")
+    old = db.create("app", "1")
+    new = db.create("nested", "2")
     with monkeypatch.context() as patch, pytest.raises(DriverError, match="cannot copy data"):
         patch.setattr(ContainerEngine, "execute", fail_copy)
         db.driver.start(new)

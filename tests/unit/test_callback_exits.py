@@ -34,7 +34,8 @@ def test_cache_continues(served: ServedNode, caplog: pytest.LogCaptureFixture) -
 
 
 def test_other_watches_are_still_notified(served: ServedNode) -> None:
-    notified, watches = threading.Event(), served.node.watches
+    notified = threading.Event()
+    watches = served.node.watches
     with watches.open("settings/", notify=leave), watches.open("jobs/", notify=notified.set):
         served.node.settings.put("a", 1)
         served.node.jobs.put("a", {})

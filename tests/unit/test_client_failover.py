@@ -67,7 +67,8 @@ def test_client_fails_over_from_a_node_without_quorum(
 ) -> None:
     """That node did nothing, so even a non-retryable write may be sent to the next."""
     for method in ("POST", "PUT"):  # A PUT creates a token, so it is not safe to repeat.
-        first, second = node(answer), node(OK)
+        first = node(answer)
+        second = node(OK)
         with connect_to_first_reachable([first.address, second.address]) as client:
             assert client.request(method, "/v1/acl/tokens/ci").body == {"revision": 1}
 
@@ -107,7 +108,8 @@ def test_write_does_not_fail_over_from_tcp_to_a_socket(frozen: str) -> None:
 def test_rejection_and_overload_do_not_cause_failover(
     answer: bytes, error: type[HeroctlError], node: Callable[..., ScriptedNode]
 ) -> None:
-    first, second = node(*[answer] * (CLI_OVERLOAD_RETRIES + 1)), node(OK)
+    first = node(*[answer] * (CLI_OVERLOAD_RETRIES + 1))
+    second = node(OK)
     with (
         connect_to_first_reachable([first.address, second.address]) as client,
         pytest.raises(error),

@@ -92,7 +92,8 @@ def test_workarounds_name_only_private_names_that_the_engine_uses() -> None:
 def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
     def build_config(number: int) -> model.Config:
         """Return a configuration in which every block depends on `number`."""
-        path, name = Path(f"/{number}"), f"n{number}"
+        path = Path(f"/{number}")
+        name = f"n{number}"
         backup: Any = {field.name: (number,) for field in fields(model.Backup)}
         backup["storage"] = (model.Storage("local", name, path=path),)
         tls = model.Tls(path, path, path) if number == 1 else model.Tls(path, auto=True)

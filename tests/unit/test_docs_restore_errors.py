@@ -17,7 +17,8 @@ from heroctl_core import errors
 from heroctl_core.errors import HeroctlError
 
 ROOT = Path(__file__).parents[2]
-CORE, CLI = ROOT / "heroctl_core", ROOT / "heroctl_cli"
+CORE = ROOT / "heroctl_core"
+CLI = ROOT / "heroctl_cli"
 SAVING = {"writer.py"}
 CODE = [
     *(CORE / "recovery").rglob("*.py"),

@@ -74,7 +74,8 @@ def test_suspending_gc_neither_freezes_nor_unfreezes_objects(
 
 
 def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> None:
-    original_s, priority = sys.getswitchinterval(), interpreter.GilPriority()
+    original_s = sys.getswitchinterval()
+    priority = interpreter.GilPriority()
     try:
         sys.setswitchinterval(0.004)
         priority.record_lag(0.02, 0.0)
@@ -93,7 +94,8 @@ def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> Non
 
 
 def test_application_keeps_the_short_interval_that_it_chose_while_the_node_was_starved() -> None:
-    original_s, priority = sys.getswitchinterval(), interpreter.GilPriority()
+    original_s = sys.getswitchinterval()
+    priority = interpreter.GilPriority()
     try:
         sys.setswitchinterval(0.004)
         priority.record_lag(0.2, 0.0)

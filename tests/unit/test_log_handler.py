@@ -44,7 +44,8 @@ def test_every_line_is_written_or_reported_as_dropped(*, blocking: bool) -> None
     # The pipe starts full, so the handler cannot report any drop before the test reads from it.
     filler_bytes = os.write(write_fd, b"\n" * fcntl.fcntl(write_fd, fcntl.F_GETPIPE_SZ))
     os.set_blocking(write_fd, blocking)
-    handler, count = attach_handler(write_fd), 2000
+    handler = attach_handler(write_fd)
+    count = 2000
     with ThreadPoolExecutor(1) as pool, os.fdopen(read_fd) as reader:
         pool.submit(lambda: [log.info("%04d%s", n, "x" * 995) for n in range(count)]).result(60)
         dropped = log_handler.count_dropped_lines()
@@ -52,7 +53,8 @@ def test_every_line_is_written_or_reported_as_dropped(*, blocking: bool) -> None
         assert f"dropped {dropped} log lines" in log_handler.list_drop_warnings()[0]
 
         reader.read(filler_bytes)
-        written, reported = [], 0
+        written = []
+        reported = 0
         while len(written) + reported < count:
             line = reader.readline()
             if report := re.match(r"dropped (\d+) log lines", line):

@@ -31,7 +31,8 @@ def set_time(monkeypatch: pytest.MonkeyPatch, module: ModuleType, now_s: float) 
 def test_a_dedicated_process_trims_its_heap_often_and_collects_a_small_one_every_hour(
     monkeypatch: pytest.MonkeyPatch, is_shared: bool, blocks: int, collections: int, trims: int
 ) -> None:
-    collector, glibc = Mock(), Mock()
+    collector = Mock()
+    glibc = Mock()
     monkeypatch.setattr(interpreter, "gc", collector)
     monkeypatch.setattr(interpreter, "_call_glibc", glibc)
     monkeypatch.setattr(interpreter, "sys", Mock(getallocatedblocks=lambda: blocks))
@@ -50,7 +51,8 @@ def test_watchers_share_only_recently_decoded_changes(
     monkeypatch: pytest.MonkeyPatch, age_s: float, is_kept: bool
 ) -> None:
     monkeypatch.setattr(subjects.WatchableCollections, "change", lambda *_: object())
-    collections, event = subjects.WatchableCollections([]), (1, "settings", "a", b"", False)
+    collections = subjects.WatchableCollections([])
+    event = (1, "settings", "a", b"", False)
     set_time(monkeypatch, subjects, 0)
     first = collections.shared_change(1, event, 1)
     set_time(monkeypatch, subjects, age_s)

@@ -16,7 +16,8 @@ SCRIPTS = Path(__file__).parents[2] / "scripts"
 
 def find_missing_sections(function: Callable[..., object]) -> Iterator[str]:
     """Yield the sections that the signature of `function` needs and its docstring lacks."""
-    signature, docstring = inspect.signature(function), inspect.getdoc(function) or ""
+    signature = inspect.signature(function)
+    docstring = inspect.getdoc(function) or ""
     lines = set(docstring.splitlines())
     if set(signature.parameters) - {"self", "cls"} and "Args:" not in lines:
         yield "Args"

@@ -104,7 +104,8 @@ def test_surface_lists_undocumented_attributes_of_control_plane_and_clients() ->
 def test_deprecated_look_calls_its_replacement(
     plane: ControlPlane, monkeypatch: pytest.MonkeyPatch, part: str, replacement: str
 ) -> None:
-    owner, calls = getattr(plane, part), []
+    owner = getattr(plane, part)
+    calls = []
     with monkeypatch.context() as patch, pytest.deprecated_call(match=replacement) as caught:
         patch.setattr(owner, replacement, lambda: calls.append(replacement))
         owner.look()

@@ -65,13 +65,12 @@ def test_password_may_contain_quotes(tmp_path: Path) -> None:
 def test_systemd_credential_takes_precedence_and_may_be_group_readable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own, credentials = tmp_path / "own", tmp_path / "credentials"
+    own = tmp_path / "own"
+    credentials = tmp_path / "credentials"
     own.mkdir()
     credentials.mkdir()
-    path, handed_in = (
-        write_secret_file(own, b"own", 0o440),
-        write_secret_file(credentials, b"handed in", 0o440),
-    )
+    path = write_secret_file(own, b"own", 0o440)
+    handed_in = write_secret_file(credentials, b"handed in", 0o440)
     assert is_secret_file_exposed(path)
     with pytest.raises(FileFault, match="mode 0440"):
         read_secret(path)

@@ -37,7 +37,9 @@ def test_calls_run_in_parallel_and_pass_on_their_errors() -> None:
 
 
 def test_shutdown_cancels_queued_calls_and_refuses_new_ones() -> None:
-    started, may_end, pool = threading.Event(), threading.Event(), DaemonThreadPool(1)
+    started = threading.Event()
+    may_end = threading.Event()
+    pool = DaemonThreadPool(1)
     running = pool.submit(lambda: (started.set(), may_end.wait(30))[1])
     queued = pool.submit(print)
     assert started.wait(30)

@@ -105,7 +105,8 @@ def test_old_command_writes_the_same_row_on_old_and_new_nodes() -> None:
 
 @pytest.mark.process
 def test_rows_from_an_older_snapshot_are_upgraded(tmp_path: Path) -> None:
-    key, archive = tmp_path / "key", io.BytesIO()
+    key = tmp_path / "key"
+    archive = io.BytesIO()
     generate_key_file(key)
     with ControlPlane.open(data_dir=tmp_path / "old", key_file=key, extensions=[V1]) as cp:
         for command in (Add("a", 5), Add("b", 7), Add("c", 1), Reset("c")):
@@ -223,7 +224,8 @@ def test_row_that_cannot_be_read_back_is_not_written(tmp_path: Path) -> None:
 
 @pytest.mark.process
 def test_file_in_the_wrong_mode_is_refused(tmp_path: Path) -> None:
-    key, path = tmp_path / "key", tmp_path / "archive"
+    key = tmp_path / "key"
+    path = tmp_path / "archive"
     generate_key_file(key)
     with (
         ControlPlane.open(data_dir=tmp_path / "node", key_file=key, socket=True) as node,

@@ -227,7 +227,8 @@ class Tagged:
 
 
 def test_field_that_cannot_be_stored_is_refused_once_it_matters() -> None:
-    extension, value = TypedExtension("tags", lambda *_: {}, command_type=Tagged), Tagged()
+    extension = TypedExtension("tags", lambda *_: {}, command_type=Tagged)
+    value = Tagged()
     assert extension.encode_command(value) == pack_canonical({})
     value.tags.append("new")
     with pytest.raises(Invalid, match=r"deque\[str\] cannot be stored"):

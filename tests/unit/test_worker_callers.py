@@ -97,13 +97,15 @@ def test_callers_of_release_0_6_count_while_the_node_has_users(tmp_path: Path) -
 
 
 def test_program_cannot_hide_a_module_of_another_programs_extension(tmp_path: Path) -> None:
-    shop, reports = tmp_path.resolve() / "shop", tmp_path.resolve() / "reports"
+    shop = tmp_path.resolve() / "shop"
+    reports = tmp_path.resolve() / "reports"
     for directory in (shop, reports):
         directory.mkdir()
         (directory / "rules.py").write_text("PRICE = 1")
     (shop / "tables.py").write_text("import rules")
     imported = [str(shop / "tables.py"), str(shop / "rules.py")]
-    service, program = make_caller("a", release=str(shop)), make_caller("b", release=str(reports))
+    service = make_caller("a", release=str(shop))
+    program = make_caller("b", release=str(reports))
     check_no_module_is_hidden(program, service, imported)  # The modules are equal.
 
     (reports / "rules.py").write_text("PRICE = 2")

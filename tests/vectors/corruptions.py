@@ -187,7 +187,8 @@ def share_of_nobody() -> bytes:
 def swap_sections() -> bytes:
     """Return an archive with the jobs and secrets sections swapped."""
     members = members_of(archive())
-    jobs, secrets = "sections/02-jobs", "sections/03-secrets"
+    jobs = "sections/02-jobs"
+    secrets = "sections/03-secrets"
     members[jobs], members[secrets] = members[secrets], members[jobs]
     return sign_members(members)
 

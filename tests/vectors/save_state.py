@@ -71,10 +71,8 @@ def fill_since_8(plane: ControlPlane) -> None:
     for value in ({"orders_per_minute": 120, "größe": None}, None):
         plane.settings.put("shop/limits", value)
     with plane.lock("task/invoices") as lock:
-        plan, holder = (
-            build_plan("0 3 * * *", "Europe/Berlin", None, "leave"),
-            TaskHolder("web", lock.fence),
-        )
+        plan = build_plan("0 3 * * *", "Europe/Berlin", None, "leave")
+        holder = TaskHolder("web", lock.fence)
         plane.tasks.claim("invoices", plan, holder)
         plane.tasks.run("invoices")
         run = plane.tasks.claim("invoices", plan, holder)
@@ -92,7 +90,8 @@ def fingerprints(plane: ControlPlane) -> dict[str, str]:
 def main(target: Path) -> None:
     """Fill a temporary node, and save it while its state is unchanged."""
     with tempfile.TemporaryDirectory() as name:
-        key_file, data_dir = Path(name) / "key", Path(name) / "data"
+        key_file = Path(name) / "key"
+        data_dir = Path(name) / "data"
         key_file.write_bytes(b64encode(KEY) + b"\n")
         key_file.chmod(0o600)
         flags = Extension("flags", switch)

@@ -53,7 +53,8 @@ def stop_node(plane: Any) -> None:
     for _ in range(1000):
         port = [port]
     route = plane.ingress.put_command("shop", host="a.org", job="web", port=port)
-    held, submitted = threading.Event(), threading.Event()
+    held = threading.Event()
+    submitted = threading.Event()
     plane._runtime.call(lambda: (held.set(), submitted.wait()))
     held.wait()
     commands = [route, plane.jobs.expectation("web", 0), plane.jobs.put_command("later", {})]

@@ -73,7 +73,8 @@ def read_state(data_dir: Path) -> View:
     folder = DataDirectory.open_existing(data_dir)
     try:
         assert folder.header is not None
-        generation, header = folder.generation_directory, folder.header
+        generation = folder.generation_directory
+        header = folder.header
         return read_stored_state(generation, header, include_uncommitted=True).machine.view()
     finally:
         folder.close()
@@ -123,7 +124,8 @@ def with_member(name: str, content: bytes) -> Iterator[bytes]:
 @pytest.mark.parametrize("name", sorted(path.stem for path in RELEASES.glob("*.json")))
 def test_snapshot_of_each_release_restores_completely(name: str, tmp_path: Path) -> None:
     assert restore(RELEASES / f"{name}.tar.gz", tmp_path / "data") is None
-    view, expected = read_state(tmp_path / "data"), read_expected(name)
+    view = read_state(tmp_path / "data")
+    expected = read_expected(name)
     found = {kind: view.fingerprint(kind).to_bytes(32).hex() for kind in expected["fingerprints"]}
     assert found == expected["fingerprints"]
     assert set(view.kinds) - found.keys() == {"keyring", "backups"}

@@ -31,7 +31,8 @@ _COLUMNS = (
 
 def load_audit_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load one page of audit records, starting at the position in the `from` parameter."""
-    first, only = request.first_position, request.query.get("only", "")
+    first = request.first_position
+    only = request.query.get("only", "")
     search = request.query.get("q", "").strip()
     limit = min(first + PER_PAGE, limits.AUDIT_ROWS)
     parameters = {"limit": limit, "rights": only == "rights", "contains": search or None}

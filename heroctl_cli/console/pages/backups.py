@@ -59,7 +59,8 @@ class BackupsPage:
 
 def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the backups page, with the restore panel for the selected backup."""
-    backup_status, schedule = cluster.get_backup_status(), cluster.get_backup_schedule()
+    backup_status = cluster.get_backup_status()
+    schedule = cluster.get_backup_schedule()
     tests = call_if_permitted(cluster.list_backup_tests)
     if (preview_name := request.query.get("plan")) is not None:
         _PREVIEWS.request_preview(cluster, preview_name, request.now_ms)
@@ -94,7 +95,8 @@ def build_backups_page(
     previews: RestorePreviewCache,
 ) -> BackupsPage:
     """Build the model of the backups page from the API responses."""
-    now_ms, total = request.now_ms, len(backup_status["snapshots"])
+    now_ms = request.now_ms
+    total = len(backup_status["snapshots"])
     # Old backups may have been deleted in the meantime.
     first = request.first_position if request.first_position <= total else 1
     all_rows = copies.build_backup_table(backup_status, 1, total).rows
@@ -102,10 +104,8 @@ def build_backups_page(
     requested = request.query.get("of")
     # If the chosen backup is gone, the commands of another one must not take its place.
     selected = next((row for row in verified if requested in (None, row.name)), None)
-    table, name = (
-        copies.build_backup_table(backup_status, first, _PER_PAGE),
-        selected.name if selected else "",
-    )
+    table = copies.build_backup_table(backup_status, first, _PER_PAGE)
+    name = selected.name if selected else ""
     return BackupsPage(
         _describe_backup_count(len(verified), total),
         _build_backup_summary_tiles(status, backup_status, schedule, now_ms),

@@ -141,7 +141,8 @@ def summarize_image_history(history: Sequence[JobJson]) -> ImageHistory | None:
     if not version:
         return None
     count = len(list(takewhile(lambda candidate: candidate == images[0], images)))
-    meta, before = history[count - 1]["meta"], ""
+    meta = history[count - 1]["meta"]
+    before = ""
     if count < len(images) and isinstance(previous := images[count], str):
         previous_name, previous_version = split_image(previous)
         is_upgrade = previous_name == name and previous_version != version

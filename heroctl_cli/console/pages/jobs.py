@@ -96,7 +96,8 @@ def _build_stored_job_cell(job: JobJson) -> Cell:
 
 def build_replica_badge(job: JobJson) -> StatusBadge | None:
     """Return a badge with the running and desired replicas, or None if either is unknown."""
-    status, desired = job["meta"].get("status"), job["spec"].get("replicas")
+    status = job["meta"].get("status")
+    desired = job["spec"].get("replicas")
     running = status.get("running") if isinstance(status, dict) else None
     if type(running) is not int or type(desired) is not int:
         return None

@@ -63,7 +63,8 @@ class LockPage:
 def load_lock_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the lock named in the request."""
     lock = cluster.locks.get(request.name)
-    meta, waiting = lock["meta"], "; ".join(lock["waiting"])
+    meta = lock["meta"]
+    waiting = "; ".join(lock["waiting"])
     model = LockPage(
         lock["name"],
         lock["holder"],
@@ -89,10 +90,8 @@ def break_lock(client: Client, request: PageRequest) -> None:
 
 def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested pages of the lock list and the task list."""
-    locks, tasks = (
-        _fetch_list_page_if_permitted(cluster, request, cluster.locks),
-        _fetch_list_page_if_permitted(cluster, request, cluster.tasks, "tasks"),
-    )
+    locks = _fetch_list_page_if_permitted(cluster, request, cluster.locks)
+    tasks = _fetch_list_page_if_permitted(cluster, request, cluster.tasks, "tasks")
     search = request.query.get("q", "")
     pause = describe_lock_pause(cluster.status)
     model = LocksPage(

@@ -58,7 +58,8 @@ def build_machine_list(
 
 def build_machine_cells(machine: NodeJson, drained: Container[str]) -> tuple[Cell, ...]:
     """Return the table cells for a machine. Its state is unknown until its first heartbeat."""
-    meta, resources = machine["meta"], machine["resources"]
+    meta = machine["meta"]
+    resources = machine["resources"]
     state = meta.get("state")
     label = (state or "unknown") + (", drained" if machine["name"] in drained else "")
     return (

@@ -138,8 +138,11 @@ def _fetch_items(fetch: Callable[[], ListJson[T]]) -> Sequence[T]:
 
 def acknowledge_alert(client: Client, request: PageRequest) -> None:
     """Acknowledge the alert named in the form on behalf of the user, unless it has recurred."""
-    api, form = TypedApi(client), request.form
-    name, subject, seen = form.get("alert"), form.get("subject", ""), form.get("seen")
+    api = TypedApi(client)
+    form = request.form
+    name = form.get("alert")
+    subject = form.get("subject", "")
+    seen = form.get("seen")
     for alert in api.get_status().get("alerts", ()) if seen else ():
         if (alert["name"], alert["subject"]) == (name, subject) and alert.get("since") != seen:
             raise Conflict("nothing was acknowledged, because the alert ended and has begun again")
@@ -148,7 +151,9 @@ def acknowledge_alert(client: Client, request: PageRequest) -> None:
 
 def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:
     """Build the model of the overview page from the API responses."""
-    status, backups, tests = responses.status, responses.backups, responses.tests
+    status = responses.status
+    backups = responses.backups
+    tests = responses.tests
     steps = (
         next_steps.build_setup_steps(status, backups)
         if backups is not None and is_restore_untested(status)
@@ -180,7 +185,8 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
 def _build_overview_summary_tiles(
     responses: OverviewResponses, now_ms: int
 ) -> tuple[facts.SummaryTile, ...]:
-    nodes, backups = facts.summarize_nodes(responses.status), responses.backups
+    nodes = facts.summarize_nodes(responses.status)
+    backups = responses.backups
     if backups is None:
         return (nodes,)
     next_test = responses.schedule.get("next_test_at") if responses.schedule else None

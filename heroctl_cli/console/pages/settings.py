@@ -151,7 +151,8 @@ def change_setting(client: Client, request: PageRequest) -> ConsolePage | None:
     if "to" in request.form:
         revert_to_version(client.settings, request)
         return None
-    draft, revision = SettingText.from_form(request.form), request.read_number("seen")
+    draft = SettingText.from_form(request.form)
+    revision = request.read_number("seen")
     try:
         client.settings.put(request.name, draft.parse(), expect=revision)
     except HeroctlError as error:

@@ -66,7 +66,8 @@ def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     records = cluster.list_audit(query)["items"]
     if not records or records[0]["number"] != number:
         raise CommandRejected("not_found", f"the audit log has no record {number}")
-    record, steps = records[0], []
+    record = records[0]
+    steps = []
     for kind, name in list_changed_objects(record):
         get_history = cluster.select_kind(kind).get_history
         history = call_if_permitted(get_history, name) if KINDS[kind].is_versioned else None
@@ -81,7 +82,8 @@ def plan_undo(
     kind: str, name: str, record: AuditRecordJson, versions: Sequence[MetaJson]
 ) -> UndoStep:
     """Choose how to undo an audit record's write, given the retained versions, newest first."""
-    subject, revision = f"{kind} {name}", record["revision"]
+    subject = f"{kind} {name}"
+    revision = record["revision"]
     before = shell_quote(str(revision))
     restore = f"heroctl snapshot restore-object --before {before} {shell_quote(f'{kind}/{name}')}"
     if f"delete {subject}" in record["what"]:

@@ -100,7 +100,8 @@ class MissedWriteCheck:
 
     def check_due(self) -> None:
         """List the destination and record the result, unless that was done. Cheap otherwise."""
-        record, now_s = MISSED_WRITES.read(self._backups), self._clock.monotonic_s()
+        record = MISSED_WRITES.read(self._backups)
+        now_s = self._clock.monotonic_s()
         if record is None or now_s < self._next_s or not is_active_leader(self._replicator):
             return
         if record.epoch > self._replicator.machine.epoch:  # The online restore has not committed.

@@ -108,7 +108,8 @@ class TimelineMonitor:
 
     def _survey(self) -> TimelineSurvey:
         """Survey the backups without listing the segments that the last restore has listed."""
-        record, known_ends = MISSED_WRITES.read(self._backups), {}
+        record = MISSED_WRITES.read(self._backups)
+        known_ends = {}
         for entry in self._replicator.status().lineage:
             if record is not None and (revision := record.seen.get(str(entry.number))):
                 timeline = format_timeline_id(record.cluster_id, entry.number, entry.restore_id)
@@ -116,7 +117,8 @@ class TimelineMonitor:
         return self._surveyor.survey(known_ends=known_ends)
 
     def _record_timelines_replaced_by_restore(self, epoch: int) -> None:
-        survey, ancestry = self._survey(), self._surveyor.read_ancestor_timeline_ids()
+        survey = self._survey()
+        ancestry = self._surveyor.read_ancestor_timeline_ids()
         # The survey may give up writes that were stored after the last check for missed ones.
         request_missed_write_check(self._backups, epoch)
         own = survey.find_timeline(ancestry[-1])
@@ -139,10 +141,8 @@ class TimelineMonitor:
         )
 
     def _record_replaced_timelines(self, timelines: Iterable[Timeline]) -> None:
-        own_id, epoch = (
-            self._surveyor.read_ancestor_timeline_ids()[-1],
-            self._replicator.machine.epoch,
-        )
+        own_id = self._surveyor.read_ancestor_timeline_ids()[-1]
+        epoch = self._replicator.machine.epoch
         replaces = dict(read_replaced_timelines(REPLACES.read(self._backups), own_id))
         for timeline in timelines:
             replaces[timeline.id] = max(timeline.last.revision, replaces.get(timeline.id, 0))
@@ -171,10 +171,12 @@ class TimelineMonitor:
                 self._check_for_earlier_cluster(survey)
                 self._check_for_timeline_conflict(survey)
                 wait_s = _RETRY_S if survey.outages else CHECK_EVERY_S
-                self._checked_snapshot, self._next_check_s = newest, now_s + wait_s
+                self._checked_snapshot = newest
+                self._next_check_s = now_s + wait_s
 
     def _check_for_earlier_cluster(self, survey: TimelineSurvey) -> None:
-        epoch, now_ms = self._replicator.machine.epoch, self._replicator.clock_ms()
+        epoch = self._replicator.machine.epoch
+        now_ms = self._replicator.clock_ms()
         known = read_earlier_cluster(self._backups, epoch)
         runs = self._backups.runs()
         started_ms = min((run.started_ms for run in runs), default=now_ms)
@@ -185,7 +187,8 @@ class TimelineMonitor:
         )
         if (known is None and not is_new) or (known is not None and survey.errors):
             return
-        owner, earlier = self._surveyor.read_owner(), None
+        owner = self._surveyor.read_owner()
+        earlier = None
         if found := survey.find_earlier_cluster(owner.cluster_id, started_ms):
             earlier = EarlierCluster(owner.cluster, found.cluster_id, found.last.wall_ms)
         if earlier != known:
@@ -215,7 +218,8 @@ class TimelineMonitor:
         )
         if is_busy or self._clock.monotonic_s() < self._next_request_s:
             return
-        now_ms, member_id = self._replicator.clock_ms(), self._replicator.status().member_id
+        now_ms = self._replicator.clock_ms()
+        member_id = self._replicator.status().member_id
         run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
         self._backups._put_run(replace(run, state=RunState.REQUESTED))
         self._next_request_s = self._clock.monotonic_s() + CHECK_EVERY_S / 2

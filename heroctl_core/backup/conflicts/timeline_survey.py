@@ -158,7 +158,9 @@ class TimelineSurveyor:
             for location in self._locations
             if only in (None, location.name)
         }
-        points, damaged, errors = list[TimelinePoint](), set[str](), list[HeroctlError]()
+        points = list[TimelinePoint]()
+        damaged = set[str]()
+        errors = list[HeroctlError]()
         other_ids = frozenset[str]()
         for result in call_in_parallel(calls).values():
             if isinstance(result, HeroctlError):
@@ -208,7 +210,8 @@ class TimelineSurveyor:
         catalog = Catalog(
             [location], self._cluster, self._keys, manifests=self._manifests, watchdog=watchdog
         )
-        points, own_ids = catalog.snapshot_points, self.read_ancestor_timeline_ids()[-1:]
+        points = catalog.snapshot_points
+        own_ids = self.read_ancestor_timeline_ids()[-1:]
         if with_own_segments:
             points = catalog.points
         # Segments cannot reveal a conflict if the snapshots know of no other timeline.

@@ -133,7 +133,8 @@ class ContinuousBackup(Service):
             name: partial(_assess_latest_state, location.guard(watchdog), position, expected[name])
             for name, location in locations.items()
         }
-        stored, unchecked = dict(position.stored), {}
+        stored = dict(position.stored)
+        unchecked = {}
         for name, listed in call_in_parallel(calls).items():
             is_directory = locations[name].is_directory
             # A directory need not be shared, and only the leader's counts.
@@ -163,7 +164,8 @@ class ContinuousBackup(Service):
         losses = tuple(each for each in found if not self._was_removed_on_purpose(name, each))
         if not losses:
             return
-        revision, now_ms = self._replicator.machine.revision, self._replicator.clock_ms()
+        revision = self._replicator.machine.revision
+        now_ms = self._replicator.clock_ms()
         with suppress(NotApplied, OutcomeUnknown):  # Self-repair also lists every hour.
             record_judgement(self._backups, name, Judgement(losses), revision, now_ms)
 
@@ -225,7 +227,8 @@ class ContinuousBackup(Service):
         wait_until_current(self._replicator)
         requested = self._replicator.machine.revision
         FLUSH.write(self._backups, {"requested": requested, "revision": None})
-        deadline_s, revision = self._clock.monotonic_s() + FLUSH_TIMEOUT_S, None
+        deadline_s = self._clock.monotonic_s() + FLUSH_TIMEOUT_S
+        revision = None
         progress: list[int] = []
         while self._clock.monotonic_s() < deadline_s:
             threads.wake()
@@ -239,7 +242,8 @@ class ContinuousBackup(Service):
                     break
                 uploaded = [min(lag.acknowledged_revision, revision) for lag in threads.lags]
                 listed = record.get("progress", 0) if record else 0
-                previous, progress = progress, [*uploaded, listed]
+                previous = progress
+                progress = [*uploaded, listed]
                 if any(is_stored) and not needs_all:
                     deadline_s = min(deadline_s, self._clock.monotonic_s() + _GRACE_S)
                 elif previous and any(map(gt, progress, previous)):
@@ -249,11 +253,9 @@ class ContinuousBackup(Service):
         return revision
 
     def _read_cluster_position(self, flushed: int | None) -> ClusterPosition:
-        status, machine, threads = (
-            self._replicator.status(),
-            self._replicator.machine,
-            self._threads(),
-        )
+        status = self._replicator.status()
+        machine = self._replicator.machine
+        threads = self._threads()
         if not status.lineage:
             raise ReadOnly("this node has not joined a cluster")
         lags = () if threads is None else threads.lags

@@ -130,10 +130,12 @@ class SegmentWriter:
             self.spool_error = None
             return False
         status = self._replicator.status()
-        term, is_new = (status.term, status.lineage[-1]), False
+        term = (status.term, status.lineage[-1])
+        is_new = False
         if self._leadership != term:
             self._resume_as_leader(status)
-            self._leadership, is_new = term, True
+            self._leadership = term
+            is_new = True
         request = FLUSH.read(self._backups)
         is_flush = request is not None and request["revision"] is None
         if (
@@ -208,7 +210,8 @@ class SegmentWriter:
 
     def _resume_as_leader(self, status: RaftStatus) -> None:
         """Resume after the previous leader, using its progress records and this node's spool."""
-        generation, recorded = status.lineage[-1], self._read_replicated_upload_progress()
+        generation = status.lineage[-1]
+        recorded = self._read_replicated_upload_progress()
 
         def prepare_journal(journal: Journal) -> int:
             journal.on_full = self._on_journal_full
@@ -263,7 +266,8 @@ class SegmentWriter:
         return bool(captured.journal_events.events)
 
     def _write_segment(self, captured: CapturedChanges) -> None:
-        segment, unwrap_keyring = build_segment(captured), self._keyring.unwrap_row
+        segment = build_segment(captured)
+        unwrap_keyring = self._keyring.unwrap_row
         data = encode_segment(
             segment, unwrap_keyring(captured.keyring), self._wrappers(), unwrap_keyring
         )
@@ -285,7 +289,8 @@ class SegmentWriter:
         made_here = (archive for archive in self._backups.archives() if archive.run)
         newest = max((archive.revision for archive in made_here), default=0)
         if newest != self._counted_from:
-            self._counted_from, self._segment_count = newest, 0
+            self._counted_from = newest
+            self._segment_count = 0
 
     def run_maintenance(self) -> None:
         """Trim the spool and the journal, record progress, and request a snapshot if needed.
@@ -300,7 +305,8 @@ class SegmentWriter:
             return
         if not self._flush_until_s <= self._clock.monotonic_s() < self._next_record_s:
             self._replicate_upload_progress()
-        reason, now_ms = self._find_reason_for_new_snapshot(), self._replicator.clock_ms()
+        reason = self._find_reason_for_new_snapshot()
+        now_ms = self._replicator.clock_ms()
         if reason is not None and may_request_backup_run(self._backups.runs(), now_ms):
             log.info("requesting a snapshot: %s", reason)
             member_id = self._replicator.status().member_id
@@ -351,7 +357,8 @@ class SegmentWriter:
         return None
 
     def _replicate_upload_progress(self) -> None:
-        recorded, sent = self._read_replicated_upload_progress(), self._get_upload_progress()
+        recorded = self._read_replicated_upload_progress()
+        sent = self._get_upload_progress()
         for name, progress in sent.items():
             if self._state_fingerprint and progress.revision == self._flushed_revision:
                 progress = replace(progress, rows_print=self._state_fingerprint)
@@ -373,7 +380,8 @@ class SegmentWriter:
 
         This runs on every node, and relies on the replicated progress records.
         """
-        lineage, segments = self._replicator.status().lineage, self._spool.segments
+        lineage = self._replicator.status().lineage
+        segments = self._spool.segments
         if not segments or not lineage:
             return
         confirmed_revision = self._read_confirmed_revision()
@@ -403,14 +411,16 @@ class SegmentWriter:
 
     def update_lag(self) -> None:
         """Recompute how far each backup destination is behind, and publish it in `lags`."""
-        lineage, sent = self._replicator.status().lineage, self._get_upload_progress()
+        lineage = self._replicator.status().lineage
+        sent = self._get_upload_progress()
         problems = {sender.name: self.spool_error or sender.problem for sender in self._senders}
         inputs = self._replicator.machine.revision, sent, problems
         if inputs == self._lag_inputs or not lineage:
             return
         self._backups.restore_tests()  # The status weighs `lags` against the tests last read.
         moved = self._list_moved()
-        archives, generation = self._backups.archives(), lineage[-1].number
+        archives = self._backups.archives()
+        generation = lineage[-1].number
         restorable = {
             sender.name: find_restorable_state(
                 sent.get(sender.name), find_newest_snapshot_at(sender.name, archives, generation)

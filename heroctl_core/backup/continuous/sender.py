@@ -150,7 +150,8 @@ class SegmentSender:
             if str(error).replace(name, "") != self._denial:
                 self._denial = str(error).replace(name, "")
                 log.info("stored changes cannot be checked: %s", error)
-        self._to_check, self._next_check_s = self._newest, now_s + _CHECK_EVERY_S
+        self._to_check = self._newest
+        self._next_check_s = now_s + _CHECK_EVERY_S
 
     def _mark_skipped_changes(self, after: int, segment: SpooledSegment) -> None:
         """Store the marker that no changes were uploaded between revision `after` and `segment`."""
@@ -192,9 +193,11 @@ class SegmentSender:
             log.warning("cannot upload changes to %s: %s", self.name, message)
         first, longest = _RETRY_S
         self._retry_at_s = self._clock.monotonic_s() + min(first * 2**self._failures, longest)
-        self._failures, self._failure = min(self._failures + 1, 16), message
+        self._failures = min(self._failures + 1, 16)
+        self._failure = message
 
     def _record_upload_success(self) -> None:
         if self._failure is not None:
             log.info("uploading changes to %s works again", self.name)
-        self._failures, self._failure = 0, None
+        self._failures = 0
+        self._failure = None

@@ -32,7 +32,8 @@ class ContinuousBackupService:
     def __init__(self, writer: SegmentWriter, senders: Sequence[SegmentSender]) -> None:
         self._writer = writer
         self._senders = senders
-        self._closing, self._final_flush_done = threading.Event(), threading.Event()
+        self._closing = threading.Event()
+        self._final_flush_done = threading.Event()
         self._changed = {sender.name: threading.Event() for sender in senders}
         jobs: dict[str, Callable[[], None]] = {"changes": self._run_writer}
         jobs |= {f"changes-{sender.name}": partial(self._run_sender, sender) for sender in senders}
@@ -86,10 +87,12 @@ class ContinuousBackupService:
             changed.set()
 
     def _run_sender(self, sender: SegmentSender) -> None:
-        is_last, changed = False, self._changed[sender.name]
+        is_last = False
+        changed = self._changed[sender.name]
         while not is_last:
             changed.clear()  # Clear the event first, so that no later wake-up is missed.
-            is_last, before = self._final_flush_done.is_set(), sender.sent
+            is_last = self._final_flush_done.is_set()
+            before = sender.sent
             wait_s = _call_logging_errors(sender.send_due, _RETRY_S)
             if sender.sent is not before:
                 self._writer.wakeup.set()  # The writer recomputes the destination's lag.

@@ -56,7 +56,8 @@ def read_expectations(
     """Return what each destination holds according to this node's records."""
     if not raft.lineage:
         return {}
-    current, expectations = raft.lineage[-1], {}
+    current = raft.lineage[-1]
+    expectations = {}
     timeline = format_timeline_id(raft.cluster_id, current.number, current.restore_id)
     uploads = {lag.destination: lag.uploaded for lag in lags}
     urls = DESTINATIONS.read(backups)

@@ -62,7 +62,8 @@ class BackupEvidence:
             if not (failed := failed - {COPY_CHECK, CHANGES_CHECK}):
                 continue
             for archive in (archive for archive in self.archives if archive.name == test.archive):
-                doubt, base = _build_doubt(archive, test.ended_ms), archive.revision
+                doubt = _build_doubt(archive, test.ended_ms)
+                base = archive.revision
                 # Every destination has the same snapshot, so it would fail in the same way there.
                 if failed != {REPLAY_CHECK} and (archive.name, None) not in passed:
                     yield doubt
@@ -125,7 +126,8 @@ def derive_safety(
 
     `uploads` is the progress of continuous backup, or None if it is off.
     """
-    archives, names = evidence.judge_archives(), [storage.name for storage in storages]
+    archives = evidence.judge_archives()
+    names = [storage.name for storage in storages]
     offsite = [storage.name for storage in storages if storage.offsite]
     conditions = find_restore_conditions(storages, evidence.archives)
     bases = {name: _find_base(archives, name) for name in names}
@@ -233,7 +235,8 @@ def _build_doubt(archive: Archive, found_ms: int = 0) -> DamageFinding:
 
 
 def _judge_copies(archive: Archive, findings: Mapping[str, Sequence[DamageFinding]]) -> Archive:
-    copies, doubt = dict(archive.copies), _build_doubt(archive)
+    copies = dict(archive.copies)
+    doubt = _build_doubt(archive)
     for name, copy in archive.copies.items():
         finding = next((known for known in findings.get(name, ()) if known.includes(doubt)), None)
         if finding is not None and copy.state in (CopyState.OK, CopyState.UNVERIFIED):

@@ -290,7 +290,8 @@ def _measure_coverage(
         epochs[point.timeline_id, point.epoch][0].append(point)
     for name, segment in segments.items():
         epochs[get_segment_timeline(segment), segment.epoch][1][name] = segment
-    spans, gaps = list[Span](), list[Gap]()
+    spans = list[Span]()
+    gaps = list[Gap]()
     for (timeline, _), (points, named) in sorted(epochs.items()):
         chains = _join_segments_into_chains(named)
         spans += sorted(
@@ -333,7 +334,8 @@ def _find_revision_gaps(
 ) -> Iterator[Gap]:
     if not chains:
         return
-    first, revisions = chains[0], [point.revision for point in points]
+    first = chains[0]
+    revisions = [point.revision for point in points]
     if not any(first.after <= revision <= first.segments[0][1].revision for revision in revisions):
         earlier = [revision for revision in revisions if revision < first.after]
         if earlier or not revisions:

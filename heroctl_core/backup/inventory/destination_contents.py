@@ -42,7 +42,8 @@ if TYPE_CHECKING:
 _ADOPTION_LIMIT: Final = limits.BACKUP_RECORDS // 2
 # The copy is intact, but was saved without a quorum and may be missing writes.
 STALE: Final = "stale"
-_REQUIRED_COPIES, _REQUIRED_MEDIA = 3, 2
+_REQUIRED_COPIES = 3
+_REQUIRED_MEDIA = 2
 _DEFAULT_MEDIA: Final = {"local": "disk", "s3": "object store"}
 
 

@@ -126,7 +126,8 @@ def _has_recorded_backups(backups: Backups, location: Location) -> bool:
     ]
     if not archives or location.segments is None:
         return False
-    newest, uploaded = archives[0], CHANGES[location.name].read(backups)
+    newest = archives[0]
+    uploaded = CHANGES[location.name].read(backups)
     try:
         stored = list_stored_archives(location.snapshots)
         if any(archive.name not in stored for archive in archives):

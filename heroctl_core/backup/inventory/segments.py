@@ -332,7 +332,8 @@ class SegmentStore:
 
     def _download_segment(self, name: str) -> bytes:
         """Return the stored bytes from the first destination that has them intact."""
-        stored, errors = self._stored[name], list[Damaged | StorageError]()
+        stored = self._stored[name]
+        errors = list[Damaged | StorageError]()
         for storage in stored.storages:
             sink = BytesIO()
             try:

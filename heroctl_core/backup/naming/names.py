@@ -73,7 +73,8 @@ class ArchiveName:
 
 def is_same_snapshot(name: str, other: str) -> bool:
     """Return whether two names are of one snapshot, which may have been rewrapped."""
-    first, second = parse_archive_name(name), parse_archive_name(other)
+    first = parse_archive_name(name)
+    second = parse_archive_name(other)
     if first is None or second is None or VERSION_SEPARATOR in name + other:
         return False
     return first.content_id == second.content_id

@@ -71,12 +71,11 @@ def read_metadata(name: str, metadata: Mapping[str, str]) -> Archive | None:
 
     Returns None if the object is not a snapshot, or if its name and metadata disagree.
     """
-    parsed, fields = (
-        parse_archive_name(name),
-        {key.lower(): value for key, value in metadata.items()},
-    )
+    parsed = parse_archive_name(name)
+    fields = {key.lower(): value for key, value in metadata.items()}
     numbers = [fields.get(key, "") for key in ("generation", "revision", "size")]
-    cluster_id, sha256 = fields.get("cluster-id", ""), fields.get(DIGEST, "")
+    cluster_id = fields.get("cluster-id", "")
+    sha256 = fields.get(DIGEST, "")
     matches = [*map(_NUMBER.fullmatch, numbers), *map(_HEX.fullmatch, (cluster_id, sha256))]
     if parsed is None or not all(matches):
         return None

@@ -88,7 +88,9 @@ def find_former_key_uses(
             key=lambda a: find_former_key_ids_after_revision(a.revision) != former,
         )
 
-    uses, former, index = list[FormerKeyUse](), find_former_key_ids_after_revision(0), -1
+    uses = list[FormerKeyUse]()
+    former = find_former_key_ids_after_revision(0)
+    index = -1
     while former:
         index = find_first_snapshot_after_key_change(former, index + 1)
         if index == len(own_snapshots):

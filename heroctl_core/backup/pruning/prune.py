@@ -194,10 +194,12 @@ class Retention:
         self._records_fingerprint = records
 
     def _compute_policy_age(self) -> PolicyAge:
-        run, interval_ms = self._read_last_run(), self._interval_ms
+        run = self._read_last_run()
+        interval_ms = self._interval_ms
         if run is None or run.by_hand:  # A sparse schedule does not explain the time before it.
             interval_ms = min(interval_ms, DAY_MS)
-        last, now_ms = self._policy_age.read(self._backups), self._read_conservative_time_ms()
+        last = self._policy_age.read(self._backups)
+        now_ms = self._read_conservative_time_ms()
         result = self._backups.pruned().get(self.name)
         has_warning = result is not None and result.warning is not None
         return advance_policy_age(last, self._policy, now_ms, interval_ms, has_warning=has_warning)
@@ -208,7 +210,8 @@ class Retention:
         Either time may be far ahead, which would make recent backups look expired. The wall clock
         is ignored if it is earlier than the start of the last backup run.
         """
-        state_ms, clock_ms = self._replicator.time_ms(), self._replicator.clock_ms()
+        state_ms = self._replicator.time_ms()
+        clock_ms = self._replicator.clock_ms()
         last = self._read_last_run()
         is_behind = last is not None and is_future_dated(last.started_ms, clock_ms)
         return state_ms if is_behind else min(state_ms, clock_ms)
@@ -378,7 +381,8 @@ class Retention:
         A snapshot with an entry in `instead` is deleted only after that replacement has been
         downloaded and verified. The caller has checked the permissions of `actor`.
         """
-        names, now_ms = tuple(names), self._read_conservative_time_ms()
+        names = tuple(names)
+        now_ms = self._read_conservative_time_ms()
         recorder = replace(actor, operator=True)  # Records are written under the actor's name.
         deleted: list[str] = []
         skipped: dict[str, str] = {}
@@ -408,7 +412,8 @@ class Retention:
 
     def _delete_segment_batch(self, names: deque[str]) -> DeletionResult:
         """Delete change segments for a few seconds, removing each from `names`."""
-        initial_count, warning = len(names), None
+        initial_count = len(names)
+        warning = None
         try:
             if self._changes is not None:
                 delete_within_time_limit(self._changes, names)

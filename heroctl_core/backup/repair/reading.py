@@ -158,7 +158,8 @@ def list_segments(
     list_after: Callable[[str], Iterable[ListedObject]], facts: RepairFacts, after: int, until: int
 ) -> list[RangedObject]:
     """List the cluster's own segments that hold a revision above `after`, up to `until`."""
-    segments, later = list[RangedObject](), 0
+    segments = list[RangedObject]()
+    later = 0
     for listed in list_after(segment_listing_marker(facts.owner.cluster_id, after)):
         parsed = parse_segment_name(strip_version(listed.name))
         if parsed is None:

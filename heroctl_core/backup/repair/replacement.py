@@ -97,7 +97,8 @@ class Replacer:
         self, finding: DamageFinding, facts: RepairFacts
     ) -> Iterator[DamageFinding]:
         for archive in rules.select_snapshots(finding, facts):
-            size_bytes, name = facts.listed.get(archive.name), archive.name
+            size_bytes = facts.listed.get(archive.name)
+            name = archive.name
             fault = replace(finding, name=name, after=archive.revision - 1)
             fault = replace(fault, revision=archive.revision, is_missing=size_bytes is None)
             if rules.decide_repair(fault, facts, Condition.BAD) is Step.FORGET:
@@ -111,9 +112,11 @@ class Replacer:
     def _examine_segments(
         self, finding: DamageFinding, facts: RepairFacts
     ) -> Iterator[DamageFinding]:
-        storage, after = self._location.segments, rules.find_segment_floor(facts)
+        storage = self._location.segments
+        after = rules.find_segment_floor(facts)
         assert storage is not None and after is not None
-        after, until = max(after, finding.after), finding.revision
+        after = max(after, finding.after)
+        until = finding.revision
         listed = list_segments(storage.list, facts, after, until)
         intact = [segment for segment in listed if self._reader.is_intact(storage, segment.name)]
         # A damaged segment does not matter if the intact segments of another leader overlap it.
@@ -144,7 +147,8 @@ class Replacer:
 
     def _upload_snapshot(self, fault: DamageFinding, archive: Archive, download: Download) -> bool:
         """Upload an intact copy of a snapshot, unless it is unsuitable. Return whether it was."""
-        storage, summary = self._location.snapshots, outline(download.path)
+        storage = self._location.snapshots
+        summary = outline(download.path)
         is_identical = summary.sha256.startswith(archive.sha256)  # An inferred one is short.
         # A missing snapshot may have been rewrapped, and then lost under its new name.
         may_upload = (is_identical and not fault.is_missing) or (
@@ -170,7 +174,8 @@ class Replacer:
     def _record_other_name(self, old: Archive, new: Archive, facts: RepairFacts) -> None:
         """Record that a rewrapped copy from elsewhere has taken the place of a snapshot."""
         copy = Copy(CopyState.OK, facts.now_ms, facts.now_ms, facts.now_ms)
-        name, new = facts.destination, replace(new, accepts_older=old.accepts_older)
+        name = facts.destination
+        new = replace(new, accepts_older=old.accepts_older)
         self._backups._change_archive(
             new.name, lambda kept: replace_archive_copy(name, copy, kept or new)
         )
@@ -179,7 +184,9 @@ class Replacer:
         self._backups._change_archive(old.name, lambda kept: remove_copy_from_record(kept, name))
 
     def _replace_segments(self, fault: DamageFinding, facts: RepairFacts) -> None:
-        target, after, until = self._location.segments, fault.after, fault.revision
+        target = self._location.segments
+        after = fault.after
+        until = fault.revision
         assert target is not None
         others: list[ObjectSource] = [self._spooled]
         others += (other.segments for other in self._others if other.segments)

@@ -167,7 +167,8 @@ def was_rewrapped(finding: DamageFinding, facts: RepairFacts) -> bool:
 
 def has_same_content(first: str, second: str) -> bool:
     """Check whether two object names belong to one snapshot, possibly under different keys."""
-    one, other = parse_archive_name(first), parse_archive_name(second)
+    one = parse_archive_name(first)
+    other = parse_archive_name(second)
     if one is None or other is None:
         return False
     return (one.cluster, one.content_id) == (other.cluster, other.content_id)

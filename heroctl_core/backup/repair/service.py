@@ -92,13 +92,17 @@ class SelfRepair:
         """
         if not rules.may_repair(self._read_cluster_condition()):
             return
-        status, findings = self._replicator.status(), self._read_findings()
+        status = self._replicator.status()
+        findings = self._read_findings()
         is_verifier = status.role == "leader" and not self._name.startswith(LOCAL_PREFIX)
-        inputs, now_s = (status.term, self._list_triggers()), self._clock.monotonic_s()
+        inputs = (status.term, self._list_triggers())
+        now_s = self._clock.monotonic_s()
         is_new = inputs != self._last_inputs or not self._seen.issuperset(findings)
         if not (is_verifier or findings) or not (is_new or now_s >= self._next_round_s):
             return
-        self._last_inputs, self._seen, is_troubled = inputs, {*findings}, True
+        self._last_inputs = inputs
+        self._seen = {*findings}
+        is_troubled = True
         try:
             is_troubled = self._run_round(is_verifier=is_verifier)
         except PermissionMissing as error:  # This is expected with write-only credentials.
@@ -117,12 +121,15 @@ class SelfRepair:
         In this order, a snapshot that is being uploaded cannot appear to be missing.
         """
         wait_until_current(self._replicator)
-        status, block, backups = self._replicator.status(), self._config.backup, self._backups
+        status = self._replicator.status()
+        block = self._config.backup
+        backups = self._backups
         members = (member.name for member in status.members)
         locations = list_active_locations((entry.name for entry in block.storage), members)
         deleting = DELETING.read_all(backups).values()
         archives = [*filter_copies(backups.archives(), locations)]
-        listed, runs = list_stored_archives(self._location.snapshots), backups.runs()
+        listed = list_stored_archives(self._location.snapshots)
+        runs = backups.runs()
         sizes = {name: entry.size_bytes for name, entry in listed.items()}
         owner = Owner(self._config.cluster.name, status.cluster_id)
         evicted = infer_evicted_records(self._name, sizes, archives, runs)
@@ -142,7 +149,8 @@ class SelfRepair:
         )
 
     def _read_cluster_condition(self) -> ClusterCondition:
-        status, machine = self._replicator.status(), self._replicator.machine
+        status = self._replicator.status()
+        machine = self._replicator.machine
         destinations = [entry.name for entry in self._config.backup.storage]
         other = describe_other_history(self._replicator, self._backups, self._name, destinations)
         return ClusterCondition(
@@ -244,7 +252,8 @@ class SelfRepair:
             condition = Condition.BAD if faults else Condition.INTACT
         except (StorageError, FileFault) as error:
             log.warning("cannot check a finding at %s: %s", self._name, error)
-            faults, condition = [finding], Condition.UNREADABLE
+            faults = [finding]
+            condition = Condition.UNREADABLE
         step = rules.decide_repair(finding, facts, condition)
         # Another node may see a different directory than the leader, so it disproves nothing.
         if step is Step.FORGET and is_verifier:
@@ -277,10 +286,12 @@ class SelfRepair:
         self, finding: DamageFinding, remaining: Sequence[tuple[DamageFinding, OtherCopies]]
     ) -> list[DamageFinding]:
         """Take a snapshot or report the loss, and return the findings to record."""
-        facts, faults = self.read_facts(), [fault for fault, _ in remaining]
+        facts = self.read_facts()
+        faults = [fault for fault, _ in remaining]
         if finding.lost_until is not None and faults == [rules.reopen(finding)]:
             return [finding]
-        known, results = [*faults, *self._read_findings()], []
+        known = [*faults, *self._read_findings()]
+        results = []
         for fault, copies in remaining:
             step = rules.decide_repair(fault, facts, Condition.BAD, copies)
             if step is Step.SNAPSHOT:
@@ -303,7 +314,8 @@ class SelfRepair:
 
     def _request_snapshot(self, reason: str) -> None:
         with _SNAPSHOT_LOCK:
-            now_ms, node = self._replicator.clock_ms(), self._config.node.name
+            now_ms = self._replicator.clock_ms()
+            node = self._config.node.name
             if rules.may_take_snapshot(self._backups.runs(), now_ms):
                 log.warning("requesting a snapshot: %s", reason)
                 member_id = self._replicator.status().member_id

@@ -71,7 +71,8 @@ class VerificationRound:
 
     def run(self, every_days: int) -> None:
         """Collect `findings`. If this raises StorageError, those found until then remain valid."""
-        facts, name = self._facts, self._location.name
+        facts = self._facts
+        name = self._location.name
         for archive in self._snapshots:
             size_bytes = facts.listed.get(archive.name)
             if size_bytes != archive.size_bytes or archive.copies[name].state is CopyState.MISSING:
@@ -121,7 +122,9 @@ class VerificationRound:
 
     def _list_segments(self, after: int, until: int) -> list[RangedObject]:
         """List a range of segments, and report the uploaded ones that are missing or empty."""
-        storage, facts, uploaded = self._location.segments, self._facts, self._uploaded
+        storage = self._location.segments
+        facts = self._facts
+        uploaded = self._uploaded
         if storage is None or self._floor is None or uploaded is None:
             return []
         if (after := max(after, self._floor)) >= until:
@@ -144,7 +147,8 @@ class VerificationRound:
         is_snapshot = item.name in self._facts.listed
         storage = self._location.snapshots if is_snapshot else self._location.segments
         assert storage is not None
-        self._requests, self._bytes = self._requests + 1, self._bytes + max(1, item.size_bytes)
+        self._requests = self._requests + 1
+        self._bytes = self._bytes + max(1, item.size_bytes)
         try:
             # An empty segment was reported when it was listed.
             if item.size_bytes and not self._reader.is_intact(storage, item.name):

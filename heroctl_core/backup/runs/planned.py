@@ -160,7 +160,8 @@ class Planned(Service):
             Denied: The caller does not have permission.
         """
         check_permission(actor, "read", "backup", "schedule")
-        config, cluster_id = self._config, self._replicator.status().cluster_id
+        config = self._config
+        cluster_id = self._replicator.status().cluster_id
         schedule = Schedule(config.schedule, config.timezone)
         times = iter_upcoming_times(
             schedule, cluster_id, config.jitter_s, self._replicator.clock_ms()
@@ -306,7 +307,8 @@ class Planned(Service):
 
     def _build_manual_run(self, now_ms: int, actor: Actor) -> Run:
         member_id = self._replicator.status().member_id
-        state, by = RunState.REQUESTED, actor.name
+        state = RunState.REQUESTED
+        by = actor.name
         return Run(now_ms, now_ms, self._node, member_id, by_hand=True, state=state, by=by)
 
     def runs(self, *, actor: Actor = OPERATOR) -> list[RunProgress]:

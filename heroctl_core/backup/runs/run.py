@@ -153,10 +153,8 @@ class Runner:
         except Exception as error:
             # An extension hook may raise anything, and any error means that there is no backup.
             self._counters.count_failure(self._local.name, error)
-            message, is_unexpected = (
-                format_error_for_record(error),
-                not isinstance(error, HeroctlError),
-            )
+            message = format_error_for_record(error)
+            is_unexpected = not isinstance(error, HeroctlError)
             log.exception("backup failed: %s", message, exc_info=is_unexpected)
             reason = getattr(error, "reason", HeroctlError.reason)
             return self._record_run_outcome(
@@ -193,7 +191,8 @@ class Runner:
         """In the first run after a restore, also store the state that the restore left."""
         if not is_restored_state_needed(self._replicator, self._backups):
             return
-        path, now_ms = self._spool_dir / f"restored-{run.name}", self._replicator.clock_ms()
+        path = self._spool_dir / f"restored-{run.name}"
+        now_ms = self._replicator.clock_ms()
         try:
             if self._snapshots.save_restored_state(path):
                 archive = store_snapshot_locally(path, run, self._local, self._destinations, now_ms)

@@ -148,7 +148,8 @@ class SnapshotSaver:
         view, audit, status = call_between_entries(
             self._replicator, self._capture_state, _CALL_TIMEOUT_S
         )
-        keyring, now_ms = self._keyring_at(view), self._replicator.clock_ms()
+        keyring = self._keyring_at(view)
+        now_ms = self._replicator.clock_ms()
         header = build_manifest_header(view, status, self._cluster, self._node, now_ms, stale=stale)
         saved, omitted = write_view(
             target,

@@ -103,7 +103,8 @@ class RunPlanner:
         This avoids reading hundreds of records every second. Retry delays are measured in minutes,
         so rechecking every ten seconds is enough.
         """
-        before, now_ms = self._last_inputs, self._replicator.clock_ms()
+        before = self._last_inputs
+        now_ms = self._replicator.clock_ms()
         self._last_inputs = (self.records_fingerprint, now_ms // 10_000)
         return self._last_inputs == before and now_ms < self._next_ms
 
@@ -156,7 +157,8 @@ class RunPlanner:
                 )
 
     def _start_due_run(self, cluster_id: str) -> Run | None:
-        runs, now_ms = self._backups.runs(), self._replicator.clock_ms()
+        runs = self._backups.runs()
+        now_ms = self._replicator.clock_ms()
         due_ms = latest_due_time_ms(self._schedule, cluster_id, self._jitter_s, now_ms)
         self._next_ms = next(
             iter_upcoming_times(self._schedule, cluster_id, self._jitter_s, now_ms)

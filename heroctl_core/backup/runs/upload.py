@@ -91,7 +91,8 @@ class SnapshotUploader:
         """
         if self._replicator.machine.is_rehearsal:
             return
-        archives, pruned = self._backups.archives(), self._backups.pruned()
+        archives = self._backups.archives()
+        pruned = self._backups.pruned()
         waiting = find_pending_uploads(archives, self._node, self.name, pruned)
         is_new = bool(waiting) and waiting[0].copies[self.name].error is None
         if self._clock.monotonic_s() < self._retry_at_s and not is_new:
@@ -109,7 +110,8 @@ class SnapshotUploader:
         """Upload a snapshot and record the result. Return whether no retry is needed."""
         if self._is_closing():
             return False
-        started_ms, before = self._replicator.clock_ms(), archive.copies[self.name]
+        started_ms = self._replicator.clock_ms()
+        before = archive.copies[self.name]
         try:
             copy = self._upload_and_verify(archive, started_ms)
         except Interrupted:

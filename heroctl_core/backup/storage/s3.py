@@ -95,7 +95,8 @@ class S3Storage:
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Download an object into `sink`, resuming after the last byte if the connection breaks."""
         key = self._build_object_key_parameters(name)
-        received_bytes, etag = 0, ""
+        received_bytes = 0
+        etag = ""
 
         def download_remainder(client: Any) -> None:
             nonlocal received_bytes, etag
@@ -203,7 +204,8 @@ class S3Storage:
         Without those permissions, a HEAD response omits the lock, and deleting a locked object
         hides it behind a delete marker.
         """
-        key, sees_all = self._build_object_key_parameters(name), True
+        key = self._build_object_key_parameters(name)
+        sees_all = True
         with self._translate_invalid_responses():
             for operation in ("get_object_retention", "get_object_legal_hold"):
                 try:
@@ -267,10 +269,8 @@ class S3Storage:
                     for o in response.get("Contents", [])
                 ]
                 if is_truncated := response["IsTruncated"]:
-                    last, next_token = (
-                        page.get("ContinuationToken"),
-                        response["NextContinuationToken"],
-                    )
+                    last = page.get("ContinuationToken")
+                    next_token = response["NextContinuationToken"]
                     if next_token == last:
                         raise ValueError("the listing repeats the same page")
                     page["ContinuationToken"] = next_token
@@ -278,7 +278,8 @@ class S3Storage:
 
     def list_versions(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the noncurrent object versions whose names sort after `after`."""
-        prefix, is_truncated = self._find_listing_prefix(), True
+        prefix = self._find_listing_prefix()
+        is_truncated = True
         page = {"KeyMarker": prefix + after} if after else {}
         while is_truncated:
             with self._translate_invalid_responses():
@@ -297,7 +298,8 @@ class S3Storage:
                     if not entry["IsLatest"] and is_object_name(entry["Key"].removeprefix(prefix))
                 ]
                 if is_truncated := response["IsTruncated"]:
-                    last, markers = page, ("KeyMarker", "VersionIdMarker")
+                    last = page
+                    markers = ("KeyMarker", "VersionIdMarker")
                     page = {n: response[f"Next{n}"] for n in markers if response.get(f"Next{n}")}
                     if page == last:
                         raise ValueError("the listing repeats the same page")

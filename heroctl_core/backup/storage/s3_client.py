@@ -301,7 +301,8 @@ class S3Client:
         """
         if response is None:
             return
-        status, headers = response[0].status_code, response[0].headers
+        status = response[0].status_code
+        headers = response[0].headers
         if status in _REDIRECT_STATUSES and "x-amz-bucket-region" not in headers:
             raise StorageUnavailable(
                 f"{self._config.name}: the server sent a redirect ({status}) that names no region",
@@ -322,7 +323,8 @@ class S3Client:
             ) from error
 
     def _classify_exception(self, operation: str, key: str, error: Exception) -> S3Failure:
-        name, url = self._config.name, f"s3://{self._config.bucket}/{key}"
+        name = self._config.name
+        url = f"s3://{self._config.bucket}/{key}"
         if isinstance(error, _CredentialFailure):
             return _classify_credential_exception(name, error.cause)
         if isinstance(error, boto.ClientError):
@@ -459,7 +461,8 @@ def _mark_body_signed(request: Any, **_: object) -> None:
 
 def _load_credentials(config: Storage) -> tuple[str | None, str | None]:
     """Return the configured access key and secret. Two Nones select the default AWS chain."""
-    key_id, secret = config.access_key_id, None
+    key_id = config.access_key_id
+    secret = None
     if config.secret_access_key is not None:
         secret = config.secret_access_key.value.strip()  # A YAML block scalar ends with a newline.
     if key_id is not None:
@@ -483,7 +486,8 @@ def _read_credential_file(config: Storage, path: Path) -> str:
 
 def _parse_error_response(response: Mapping[str, Any]) -> S3ErrorResponse:
     """Extract the status, code, message and clock skew from a boto3 error response."""
-    details, metadata = response.get("Error", {}), response.get("ResponseMetadata", {})
+    details = response.get("Error", {})
+    metadata = response.get("ResponseMetadata", {})
     try:
         date = parsedate_to_datetime(metadata["HTTPHeaders"]["date"])
         skew_s = time.time() - date.timestamp()

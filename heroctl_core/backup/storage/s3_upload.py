@@ -126,7 +126,8 @@ class Upload:
             except ObjectMissing:
                 if self._is_already_stored(file.size_bytes):
                     return
-                upload_id, stored = None, {}
+                upload_id = None
+                stored = {}
         raise StorageUnavailable(
             f"{self._name}: the server discarded the upload {_STARTS_MAX} times"
         )
@@ -225,14 +226,16 @@ class Upload:
         try:
             for upload in self._list_unfinished_uploads(self._prefix):
                 if self._is_multipart_upload_abandoned(upload):
-                    key, upload_id = upload["Key"], upload["UploadId"]
+                    key = upload["Key"]
+                    upload_id = upload["UploadId"]
                     self._client.call("abort_multipart_upload", Key=key, UploadId=upload_id)
         except (StorageDenied, ObjectMissing):
             return
 
     def _list_unfinished_uploads(self, prefix: str) -> Iterator[Mapping[str, Any]]:
         """Yield the unfinished multipart uploads of all clients under a prefix."""
-        after, next_page = None, dict[str, object]()
+        after = None
+        next_page = dict[str, object]()
         while (
             next_page != after
         ):  # A store that ignores the markers returns its first page forever.
@@ -257,7 +260,8 @@ class Upload:
                 return stored
 
     def _is_multipart_upload_abandoned(self, upload: Mapping[str, Any]) -> bool:
-        own, other = parse_archive_name(self._name), upload["Key"].removeprefix(self._prefix)
+        own = parse_archive_name(self._name)
+        other = upload["Key"].removeprefix(self._prefix)
         is_own = own is not None and Owner(own.cluster, own.cluster_id).owns(other)
         return is_own and datetime.now(UTC) - upload["Initiated"] > _ABANDONED_AFTER
 
@@ -292,7 +296,8 @@ def _send_parts_in_parallel(
     because Python waits for `concurrent.futures` threads at exit, so an unresponsive server would
     delay the node's shutdown.
     """
-    numbers, lock = iter(range(1, count + 1)), threading.Lock()
+    numbers = iter(range(1, count + 1))
+    lock = threading.Lock()
     parts: dict[int, dict[str, object]] = {}
 
     def upload_remaining_parts() -> None:

@@ -78,7 +78,8 @@ def fetch(
 
     Raises Damaged if the content does not match, ObjectMissing, or FileFault.
     """
-    expected, parsed = head.metadata.get(DIGEST), parse_archive_name(name)
+    expected = head.metadata.get(DIGEST)
+    parsed = parse_archive_name(name)
     with wrap_os_errors(path), path.open("xb") as file:
         storage.get(name, file, progress)
     with wrap_os_errors(path), path.open("rb") as file:

@@ -111,7 +111,8 @@ class Watchdog:
         `timeout_s` is the silence that a patient watchdog tolerates.
         """
         destination = self._watch(storage.name, timeout_s)
-        call, note = partial(self._call, destination), partial(self._note_progress, destination)
+        call = partial(self._call, destination)
+        note = partial(self._note_progress, destination)
         return cast("BackupStorage", _GuardedStorage(storage, call, note))
 
     @classmethod
@@ -155,7 +156,8 @@ class Watchdog:
 
     def _call(self, destination: _Destination, request: Callable[[], T]) -> T:
         destination.check_not_given_up()
-        started_s, pool = time.monotonic(), DaemonThreadPool(1, "heroctl-read")
+        started_s = time.monotonic()
+        pool = DaemonThreadPool(1, "heroctl-read")
         future: Future[T] = pool.submit(destination.run, request)
         pool.shutdown(wait=False)
         while not wait([future], _POLL_S).done:
@@ -236,7 +238,8 @@ class _GuardedStorage:
         return self._iterate(partial(self._storage.list_versions, after))
 
     def _iterate(self, start: Callable[[], Iterator[ListedObject]]) -> Iterator[ListedObject]:
-        listing, objects = self._call(start), 0
+        listing = self._call(start)
+        objects = 0
         with track_listing(self._storage.name) as update_count:
             while batch := self._call(lambda: tuple(islice(listing, _LISTING_BATCH))):
                 objects += len(batch)

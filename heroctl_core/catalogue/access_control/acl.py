@@ -188,10 +188,8 @@ class Acl(Service):
         expires_ms = fields["expires_ms"]
         if expires_ms is not None and self._time_ms() >= expires_ms:
             raise build_token_expired_error(fields["name"], expires_ms)
-        policies, roles = (
-            tuple(self._collect_token_policies(fields)),
-            tuple(fields.get("roles", ())),
-        )
+        policies = tuple(self._collect_token_policies(fields))
+        roles = tuple(fields.get("roles", ()))
         return Actor(fields["name"], policies, source=source, expires_ms=expires_ms, roles=roles)
 
     def anonymous(self, *, source: str = "") -> Actor | None:
@@ -314,7 +312,8 @@ class Acl(Service):
 
     def _list_distinct_actors(self) -> list[Actor]:
         """Return one actor for each combination of grants that a token has in the local state."""
-        tokens, actors = self.tokens._list_local_rows(), []
+        tokens = self.tokens._list_local_rows()
+        actors = []
         for token in {(token.policies, token.roles): token for token in tokens}.values():
             grants = {"policies": token.policies, "roles": token.roles}
             # A token with too many rules, or one that was just deleted, may do nothing. Neither may

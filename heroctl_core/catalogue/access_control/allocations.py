@@ -65,12 +65,14 @@ def may_read_for_job(actor: Actor, view: View, name: str, current: Fields, wante
 
 def _iter_orders_that_mention(view: View, text: str) -> Iterator[tuple[str, Allocation]]:
     """Yield the job and the allocation of each row that agents act on and that contains `text`."""
-    upgraded, restored = find_milestone(view, UPGRADED), find_milestone(view, RESTORED)
+    upgraded = find_milestone(view, UPGRADED)
+    restored = find_milestone(view, RESTORED)
     encoded = text.encode()
     for key, row in view.by_name(KINDS["setting"].table, ALLOCATIONS_PREFIX):
         if encoded not in row:  # Parsing every allocation would make each read slow.
             continue
-        job, fields = key.removeprefix(ALLOCATIONS_PREFIX), unpack(row)
+        job = key.removeprefix(ALLOCATIONS_PREFIX)
+        fields = unpack(row)
         try:
             allocation = parse_order(
                 job,

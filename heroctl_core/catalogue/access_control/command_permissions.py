@@ -97,7 +97,9 @@ def check_write_permission(actor: Actor, action: str, resource: str, name: str) 
     """Raise Denied unless the actor may write or delete this row."""
     if resource == "setting" and name.startswith(PROXIES_PREFIX):
         # A proxy's record holds up rollouts and releases replicas, which no other setting can.
-        action, resource, name = "status", "ingress", name.removeprefix(PROXIES_PREFIX)
+        action = "status"
+        resource = "ingress"
+        name = name.removeprefix(PROXIES_PREFIX)
     check_permission(actor, action, resource, name)
 
 

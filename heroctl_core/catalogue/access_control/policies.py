@@ -49,7 +49,8 @@ class AclResource(Resource[V]):
 class Policies(AclResource[Policy], kind="policy"):
     """Access policies. One that a role or token uses cannot be deleted. Thread-safe."""
 
-    _deletion, _value = DeletePolicy, Policy
+    _deletion = DeletePolicy
+    _value = Policy
 
     @staticmethod
     def put_command(
@@ -118,7 +119,8 @@ class Policies(AclResource[Policy], kind="policy"):
 class Roles(AclResource[Role], kind="role"):
     """Roles, which group policies. One that a token uses cannot be deleted. Thread-safe."""
 
-    _deletion, _value = DeleteRole, Role
+    _deletion = DeleteRole
+    _value = Role
 
     @staticmethod
     def put_command(name: str, policies: Iterable[str], *, expect: int | None = None) -> Command:

@@ -31,7 +31,9 @@ def check_route_permissions(actor: Actor, command: Command, machine: StateMachin
         if not actor.may("write", "ingress", name)
     }
     for put in puts:
-        row, job, host = machine.get("ingress", put.name), put.spec["job"], put.spec["host"]
+        row = machine.get("ingress", put.name)
+        job = put.spec["job"]
+        host = put.spec["host"]
         old = {} if row is None else unpack(row)
         is_changed = is_claim(old, put.spec) or old["port"] != put.spec["port"]
         if is_changed and not actor.may("write", "job", job):

@@ -58,7 +58,8 @@ class Tokens(AclResource[Token], kind="token"):
     _hidden_names = "expire put_first"
 
     _keyed_by_name = False
-    _deletion, _value = DeleteToken, Token
+    _deletion = DeleteToken
+    _value = Token
 
     def __init__(
         self, writer: CommandWriter, reader: StateReader, entropy: Callable[[int], bytes]
@@ -213,7 +214,8 @@ class Tokens(AclResource[Token], kind="token"):
             validate_name_list(f"policies of token {name}", policies),
             validate_name_list(f"roles of token {name}", roles),
         )
-        accessor, text = derive_accessor(name), None
+        accessor = derive_accessor(name)
+        text = None
         if stored_token is None:
             check_new_name("token", name)
             secret_hash, text = self._generate_secret(accessor)

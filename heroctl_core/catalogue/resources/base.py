@@ -62,8 +62,11 @@ class ReadOnlyResource(Service, Generic[V]):
         super().__init_subclass__()
         if kind is not None:
             declared = KINDS[kind]
-            cls._noun, cls._right, cls._table = kind, declared.resource, declared.table
-            cls._collection, cls._prefix = declared.collection, declared.prefix
+            cls._noun = kind
+            cls._right = declared.resource
+            cls._table = declared.table
+            cls._collection = declared.collection
+            cls._prefix = declared.prefix
 
     def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer

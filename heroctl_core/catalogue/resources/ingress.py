@@ -15,7 +15,8 @@ from .base import Resource
 class Ingress(Resource[IngressRoute], kind="ingress"):
     """Ingress routes: put, get, list and delete them. Thread-safe."""
 
-    _deletion, _value = DeleteIngress, IngressRoute
+    _deletion = DeleteIngress
+    _value = IngressRoute
 
     @staticmethod
     def put_command(

@@ -43,7 +43,8 @@ def is_missing_replicas(fields: Fields) -> bool:
     decoded = dict(fields)
     for name in ("spec", "status"):
         decode_stored_field(decoded, name, is_map=True)
-    running, desired = decoded["status"].get("running"), decoded["spec"].get("replicas")
+    running = decoded["status"].get("running")
+    desired = decoded["spec"].get("replicas")
     return type(running) is int and type(desired) is int and running < desired
 
 
@@ -74,7 +75,8 @@ class Jobs(Versioned[Job], kind="job"):
 
     _hidden_names = "list_managed list_managed_statuses"
 
-    _deletion, _value = DeleteJob, Job
+    _deletion = DeleteJob
+    _value = Job
     _reversion = RevertJob
     # The table's fingerprint and the time at the last scan, and the jobs that it found, by row.
     _last_scan: tuple[int, int, Mapping[tuple[str, bytes], Job]] = (0, 0, {})
@@ -189,7 +191,8 @@ class Jobs(Versioned[Job], kind="job"):
         less often, so its first one may appear late: by a second for every 50,000 jobs.
         """
         known_fingerprint, scanned_ms, jobs = self._last_scan
-        fingerprint, now_ms = self._reader.fingerprint(self._table), self._reader.clock_ms()
+        fingerprint = self._reader.fingerprint(self._table)
+        now_ms = self._reader.clock_ms()
         pause_ms = 0 if jobs else self._reader.count(self._table) // _ROWS_SCANNED_PER_MS
         if fingerprint != known_fingerprint and abs(now_ms - scanned_ms) >= pause_ms:
             candidates = _find_candidate_rows(self._reader.view(LOCAL))

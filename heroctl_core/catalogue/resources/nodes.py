@@ -45,7 +45,8 @@ class Nodes(Resource[Node], kind="node"):
 
     _hidden_names = "ages"
 
-    _deletion, _value = DeleteNode, Node
+    _deletion = DeleteNode
+    _value = Node
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
@@ -203,7 +204,8 @@ class Nodes(Resource[Node], kind="node"):
         """Add each machine's last heartbeat time from the leader, unless the read is stale."""
         if consistency == "stale" or not any(node.state for node in nodes):
             return nodes
-        ages, now_ms = self._ages(), self._replicator.time_ms()
+        ages = self._ages()
+        now_ms = self._replicator.time_ms()
         return [
             replace(node, seen_ms=now_ms - round(ages[node.name] * 1000))
             if node.name in ages

@@ -38,7 +38,8 @@ log = logging.getLogger("heroctl.secrets")
 class Secrets(Versioned[Secret], kind="secret"):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values. Thread-safe."""
 
-    _deletion, _value = DeleteSecret, Secret
+    _deletion = DeleteSecret
+    _value = Secret
     _reversion = RevertSecret
 
     def __init__(
@@ -164,7 +165,8 @@ class Secrets(Versioned[Secret], kind="secret"):
         A put that changes nothing then creates no new version. The ciphertext is not reused for an
         actor who may not read the secret, because that would confirm a guess.
         """
-        keyring, fields = self._get_keyring(), self._reader.find("secrets", name, LOCAL)
+        keyring = self._get_keyring()
+        fields = self._reader.find("secrets", name, LOCAL)
         if fields is not None and actor.may("read", "secret", name):
             stored: bytes = fields["sealed"]
             # The stored value cannot be decrypted; this put repairs it.

@@ -69,7 +69,8 @@ def _parse_selector_terms(selector: str) -> Iterator[SelectorTerm]:
         if match := _SET.match(selector, position):
             key, operator, listed = match.groups()
             values = frozenset(map(str.strip, listed.split(",")))
-            part, position = match[0], match.end()
+            part = match[0]
+            position = match.end()
             term = SelectorTerm(key, values, is_negated=operator == "notin")
         else:
             comma = selector.find(",", position)
@@ -104,7 +105,8 @@ def _parse_equality_or_existence_term(term_text: str) -> SelectorTerm:
     key, equals, value = term_text.partition("=")
     if equals:
         is_negated = key.endswith("!")
-        key, value = key.removesuffix("!").strip(), value.removeprefix("=").strip()
+        key = key.removesuffix("!").strip()
+        value = value.removeprefix("=").strip()
         if key:
             return SelectorTerm(key, frozenset({value}), is_negated)
     key = term_text.removeprefix("!").strip()
@@ -148,7 +150,8 @@ class GlobSet:
     def __init__(self, globs: Iterable[str]) -> None:
         index: dict[tuple[int | None, int | None], dict[str, list[Match]]] = defaultdict(dict)
         for glob in set(globs):
-            prefix, suffix = _LITERAL_PREFIX.findall(glob)[0], _LITERAL_SUFFIX.findall(glob)[0]
+            prefix = _LITERAL_PREFIX.findall(glob)[0]
+            suffix = _LITERAL_SUFFIX.findall(glob)[0]
             part = (0, len(prefix)) if prefix or not suffix else (-len(suffix), None)
             match = _match_any_name if glob == f"{prefix}*" else compile_glob(glob)
             index[part].setdefault(prefix or suffix, []).append(match)

@@ -20,7 +20,8 @@ from .versions import Versioned
 class Settings(Versioned[Setting], kind="setting"):
     """Configuration values: put, get, list and delete them. Thread-safe."""
 
-    _deletion, _value = DeleteSetting, Setting
+    _deletion = DeleteSetting
+    _value = Setting
     _reversion = RevertSetting
 
     @staticmethod

@@ -151,7 +151,8 @@ class Watches(Service):
         Returns:
             The watch. Close it when you are done.
         """
-        key_range, mark = self.collections.resolve_prefix(prefix, actor), self.mark(prefix, actor)
+        key_range = self.collections.resolve_prefix(prefix, actor)
+        mark = self.mark(prefix, actor)
         watch = None
         if since is not None:
             cursor, cursor_mark = parse_marked_cursor(since)
@@ -239,7 +240,8 @@ class Watches(Service):
         require_complete_state(self._replicator.machine)
         with self._lock:
             self._dispatch_pending_events_or_raise()
-            history, position = self._history, self.position
+            history = self._history
+            position = self.position
             after = position if cursor is None else self._check_cursor_epoch_is_current(*cursor)
         # This may scan 100,000 changes, so it runs without the lock to avoid blocking other
         # watches.
@@ -387,7 +389,8 @@ class Watches(Service):
 
     def _skip_unwatched_events(self) -> bool:
         """Advance past all new events and return True, unless one of them needs the dispatcher."""
-        machine, history = self._replicator.machine, self._history
+        machine = self._replicator.machine
+        history = self._history
         if machine.history is not history or self.position < history.floor:
             return False
         events = history.read_after(self.position, _EVENT_BATCH_SIZE)
@@ -418,7 +421,9 @@ class Watches(Service):
             self._end_watches(_build_epoch_changed_error(self.epoch, epoch))
         else:
             self._end_watches(self._build_compacted_error(self.position))
-        self._history, self.epoch, self.position = history, epoch, history.floor
+        self._history = history
+        self.epoch = epoch
+        self.position = history.floor
 
     def _dispatch_events_of_revision(self, events: list[Event]) -> None:
         """Deliver the events of one revision to the watches that match them."""
@@ -496,7 +501,8 @@ class Watches(Service):
 
     def _check_watch_quota(self, actor: Actor) -> None:
         """Raise Overloaded if the actor would have more watches than remain free for others."""
-        own, free = self._count_by_actor[actor.name], limits.WATCHERS - self._count
+        own = self._count_by_actor[actor.name]
+        free = limits.WATCHERS - self._count
         if not actor.operator and own + 1 > free - 1:
             raise Overloaded(
                 f"{actor.name} has {own} of {limits.WATCHERS} watchers, and {free} are free: the "

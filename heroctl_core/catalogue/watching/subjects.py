@@ -52,7 +52,9 @@ class WatchableResource(Protocol):
 class _StoredTable:
     """The table of an extension that only other members have registered."""
 
-    _right, _prefix, _keyed_by_name = "extension", "", True
+    _right = "extension"
+    _prefix = ""
+    _keyed_by_name = True
 
     def __init__(self, table: str) -> None:
         self._noun = self._table = self._collection = table
@@ -75,7 +77,8 @@ class WatchableCollections:
         resources: Iterable[WatchableResource],
         _list_extensions: Callable[[], Iterable[str]] = tuple,
     ) -> None:
-        self._registered, self._list_extensions = tuple(resources), _list_extensions
+        self._registered = tuple(resources)
+        self._list_extensions = _list_extensions
         self._cached_change = lru_cache(_SHARED_CHANGES)(self._build_change_for_cache)
         self._cache_expiry_s = 0.0
 

@@ -250,6 +250,7 @@ def parse_marked_cursor(text: str) -> tuple[str, str]:
     """
     start, _, mark = text.rpartition(".")
     if not re.fullmatch("[0-9a-f]{16}", mark) or "." not in start:
-        start, mark = text, ""
+        start = text
+        mark = ""
     parse_cursor(start)
     return start, mark

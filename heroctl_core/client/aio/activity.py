@@ -40,7 +40,9 @@ Batch = Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]]
 class Locks(RemoteCollection[HeldLock]):
     """The locks that are currently held: get, list, hold, release and break them."""
 
-    _noun, _place, _value = "lock", "locks", HeldLock
+    _noun = "lock"
+    _place = "locks"
+    _value = HeldLock
 
     async def hold(
         self, name: str, *, holder: str, ttl_s: float = 15.0, note: str = ""
@@ -71,7 +73,8 @@ class Locks(RemoteCollection[HeldLock]):
         """
         check_new_name("lock", name)
         check_hold(name, holder, note)
-        ttl_ms, until_s = convert_ttl_to_ms(name, ttl_s), monotonic() + self._client._timeout_s
+        ttl_ms = convert_ttl_to_ms(name, ttl_s)
+        until_s = monotonic() + self._client._timeout_s
         lock = await self._renew_hold(name, holder)
         if lock is not None and is_held_as_requested(lock, ttl_ms, note):
             return lock
@@ -100,7 +103,8 @@ class Locks(RemoteCollection[HeldLock]):
             Unreachable: No node responded.
         """
         check_hold(check_name("lock", name), holder)
-        path, until_s = build_path("lock-holds", name), monotonic() + self._client._timeout_s
+        path = build_path("lock-holds", name)
+        until_s = monotonic() + self._client._timeout_s
         try:
             lock = parse_value(HeldLock, await self._fetch_body(path, holder=holder))
             await self._limit_to(until_s)._send_write(
@@ -153,7 +157,8 @@ class Locks(RemoteCollection[HeldLock]):
             Unreachable: No node responded.
         """
         validate_expected_revision(expect)
-        path, query = self._build_path(name), {"now": True} if now else {}
+        path = self._build_path(name)
+        query = {"now": True} if now else {}
         return await self._send_write(
             "DELETE", path, query=query, expect=expect, request_id=request_id
         )
@@ -162,7 +167,9 @@ class Locks(RemoteCollection[HeldLock]):
 class Tasks(RemoteResource[Task]):
     """The scheduled tasks: get, list, trigger, pause and delete them."""
 
-    _noun, _place, _value = "task", "tasks", Task
+    _noun = "task"
+    _place = "tasks"
+    _value = Task
 
     async def run(
         self, name: str, *, expect: int | None = None, request_id: bytes | str | None = None
@@ -209,7 +216,8 @@ class Tasks(RemoteResource[Task]):
             Denied: The caller may not read and write the task.
             OutcomeUnknown: The run has not finished within `timeout_s`. It is not cancelled.
         """
-        waiter, requested = RunWaiter(timeout_s, monotonic()), None
+        waiter = RunWaiter(timeout_s, monotonic())
+        requested = None
         while requested is None:
             try:
                 requested = await self.run(name)

@@ -39,7 +39,8 @@ class SocketStream:
     """
 
     def __init__(self, reader: asyncio.StreamReader, transport: asyncio.Transport) -> None:
-        self._reader, self._transport = reader, transport
+        self._reader = reader
+        self._transport = transport
         self._socket: socket.socket = transport.get_extra_info("socket")
 
     def queue(self, data: bytes) -> None:
@@ -89,7 +90,8 @@ async def dial(
     target: NodeAddress, addresses: SocketAddresses, context: SSLContext | None, timeout_s: float
 ) -> SocketStream:
     """Connect to one of the `addresses` of `target`, including TLS, or raise OSError."""
-    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
     connect = partial(loop.create_connection, lambda: asyncio.StreamReaderProtocol(reader))
     until_s = loop.time() + timeout_s
     if target.is_local:
@@ -105,7 +107,8 @@ async def dial(
 
 async def _connect_tcp(addresses: SocketAddresses, until_s: float) -> socket.socket:
     """Try each address in turn, dividing the remaining time among them."""
-    loop, untried = asyncio.get_running_loop(), list(addresses)
+    loop = asyncio.get_running_loop()
+    untried = list(addresses)
     while True:
         family, kind, protocol, _, address = untried.pop(0)
         try:

@@ -43,7 +43,8 @@ class ClientTransport:
     ) -> None:
         """Create the transport. See `RetryState` for `is_patient` and `overload_retries`."""
         self.nodes = NodeSelector(targets, is_shuffled=is_patient)
-        self._is_patient, self._overload_retries = is_patient, overload_retries
+        self._is_patient = is_patient
+        self._overload_retries = overload_retries
         self._credentials = credentials
         self._owner: object = None
         self._pools: dict[NodeAddress, ConnectionPool] = {}
@@ -140,7 +141,8 @@ class ClientTransport:
 
     async def close(self) -> None:
         """Close the pooled connections. A later request opens new ones."""
-        pools, self._pools = self._pools, {}
+        pools = self._pools
+        self._pools = {}
         for pool in pools.values() if self._owner == get_connection_owner() else ():
             pool.close_idle()
 
@@ -163,7 +165,8 @@ class ClientTransport:
     ) -> T:
         """Make attempts until one succeeds, the request fails, or AttemptOverdue is raised."""
         while True:
-            node, token = tries.next_node(monotonic()), self._credentials.token
+            node = tries.next_node(monotonic())
+            token = self._credentials.token
             try:
                 return await attempt(call, node, tries)
             except (ConnectFailed, ResponseLost, HeroctlError) as error:
@@ -325,7 +328,8 @@ class ClientTransport:
         """
         if (previous := self._owner) != (owner := get_connection_owner()):
             if previous is not None:  # At the first use, another thread may have added a pool.
-                self._pools, self._hedged = {}, set()
+                self._pools = {}
+                self._hedged = set()
             self._owner = owner
         if (pool := self._pools.get(node)) is None:
             pool = self._pools.setdefault(node, ConnectionPool(node))

@@ -62,7 +62,8 @@ class AsyncElection(AsyncHandle):
     """
 
     def __init__(self, election: Election, get_lock: Callable[[], Awaitable[HeldLock]]) -> None:
-        self._election, self._get_lock = election, get_lock
+        self._election = election
+        self._get_lock = get_lock
 
     def __repr__(self) -> str:
         return repr(self._election).replace("<", "<Async", 1)

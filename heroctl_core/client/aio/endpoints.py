@@ -164,7 +164,9 @@ class EndpointMixin:
         """
         import hashlib  # This loads OpenSSL, which would slow down every command.
 
-        digest, count, size = hashlib.sha256(), 0, ""
+        digest = hashlib.sha256()
+        count = 0
+        size = ""
         connection, head = await self._begin_transfer(build_call("GET", path, query=query))
         try:
             assert head is not None
@@ -187,7 +189,8 @@ class EndpointMixin:
             raise _convert_transfer_error(error, connection, is_upload=False) from error
         finally:
             self._close_stream_connection(connection)
-        expected, actual = head.headers.get("repr-digest", ""), format_repr_digest(digest.digest())
+        expected = head.headers.get("repr-digest", "")
+        actual = format_repr_digest(digest.digest())
         if expected != actual:
             raise Damaged(
                 f"the download has the digest {actual}, but the node reported {expected or 'none'}"
@@ -260,7 +263,8 @@ class EndpointMixin:
         call = build_call("GET", path, query=query)
         stream = await self._calls.open_event_stream(call, self._timeout_s)
         self._streaming.add(stream.connection)
-        resumed_query, lag = dict(query or {}), LagFailover(self._calls, self._timeout_s)
+        resumed_query = dict(query or {})
+        lag = LagFailover(self._calls, self._timeout_s)
         try:
             while True:
                 previous = stream

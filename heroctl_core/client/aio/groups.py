@@ -33,7 +33,8 @@ class AsyncMembership(AsyncHandle):
     """
 
     def __init__(self, membership: Membership) -> None:
-        self._membership, self.id = membership, membership.id
+        self._membership = membership
+        self.id = membership.id
 
     def __repr__(self) -> str:
         return repr(self._membership).replace("<", "<Async", 1)
@@ -63,7 +64,9 @@ class AsyncGroups(Service):
         _timeout_s: float = math.inf,
     ) -> None:
         self._timeout_s = _timeout_s
-        self._get_session, self._list_locks, self._watch = get_session, list_locks, watch
+        self._get_session = get_session
+        self._list_locks = list_locks
+        self._watch = watch
 
     def join(
         self, group: str, data: Mapping[str, Any] | None = None, *, ttl_s: float = 15.0

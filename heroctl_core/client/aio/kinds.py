@@ -23,7 +23,9 @@ log = logging.getLogger("heroctl.secrets")
 class Jobs(RemoteVersionedResource[Job]):
     """Job definitions. A job that an ingress route uses cannot be deleted."""
 
-    _noun, _place, _value = "job", "jobs", Job
+    _noun = "job"
+    _place = "jobs"
+    _value = Job
 
     async def put(
         self,
@@ -115,7 +117,9 @@ class Jobs(RemoteVersionedResource[Job]):
 class Secrets(RemoteVersionedResource[Secret]):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values."""
 
-    _noun, _place, _value = "secret", "secrets", Secret
+    _noun = "secret"
+    _place = "secrets"
+    _value = Secret
 
     async def put(
         self,
@@ -147,7 +151,8 @@ class Secrets(RemoteVersionedResource[Secret]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        part, listed = self.put_command(name, value, metadata=metadata, expect=expect), []
+        part = self.put_command(name, value, metadata=metadata, expect=expect)
+        listed = []
         if "jobs" not in (metadata or {}) and expect != 0:
             with suppress(Denied):
                 listed = await self.list(name, limit=1, consistency="stale")
@@ -194,7 +199,9 @@ class Secrets(RemoteVersionedResource[Secret]):
 class Settings(RemoteVersionedResource[Setting]):
     """Configuration values: put, get, list and delete them."""
 
-    _noun, _place, _value = "setting", "settings", Setting
+    _noun = "setting"
+    _place = "settings"
+    _value = Setting
 
     async def put(
         self,
@@ -246,7 +253,9 @@ class Settings(RemoteVersionedResource[Setting]):
 class Ingress(RemoteResource[IngressRoute]):
     """Ingress routes: put, get, list and delete them."""
 
-    _noun, _place, _value = "ingress", "ingress", IngressRoute
+    _noun = "ingress"
+    _place = "ingress"
+    _value = IngressRoute
 
     async def put(
         self,
@@ -322,7 +331,9 @@ class Ingress(RemoteResource[IngressRoute]):
 class Nodes(RemoteResource[Node]):
     """The machines in the catalog, and their heartbeats."""
 
-    _noun, _place, _value = "node", "nodes", Node
+    _noun = "node"
+    _place = "nodes"
+    _value = Node
 
     async def put(
         self,

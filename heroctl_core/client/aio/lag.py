@@ -24,7 +24,8 @@ class LagFailover:
     """Detects that the node of one reader's stream is behind, and replaces the stream."""
 
     def __init__(self, calls: ClientTransport, timeout_s: float) -> None:
-        self._calls, self._timeout_s = calls, timeout_s
+        self._calls = calls
+        self._timeout_s = timeout_s
         self._lagging_bookmarks = 0  # How many in a row have said that the node is behind.
         self._was_move_compacted = False  # Since this node fell behind.
 

@@ -156,7 +156,9 @@ class AsyncLock(AsyncHandle):
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
-        self.name, self.fence, self.lost = lock.name, lock.fence, LostEvent(lock)
+        self.name = lock.name
+        self.fence = lock.fence
+        self.lost = LostEvent(lock)
         self.check = lock.check
 
     def __repr__(self) -> str:

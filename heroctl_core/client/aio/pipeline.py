@@ -41,7 +41,8 @@ class _SubmittedWrite:
     __slots__ = ("_margin_s", "call", "future", "tries")
 
     def __init__(self, call: ClientRequest, tries: RetryState, timeout_s: float) -> None:
-        self.call, self.tries = call, tries
+        self.call = call
+        self.tries = tries
         self._margin_s = min(timeout_s * _MARGIN_SHARE, _MARGIN_MAX_S)
         self.future: Future[Outcome] = create_future()
 
@@ -159,7 +160,8 @@ class WritePipeline:
         Raises:
             NotApplied: They did not complete within `timeout_s`.
         """
-        thread, until_s = threading.get_ident(), monotonic() + timeout_s
+        thread = threading.get_ident()
+        until_s = monotonic() + timeout_s
         for _, finished in self._add_gates(lambda lane: lane.count_by_thread.get(thread, 0)):
             await finished.wait(max(0.0, until_s - monotonic()))
         if (left_s := until_s - monotonic()) <= min(timeout_s * _MARGIN_SHARE, _MARGIN_MAX_S):
@@ -219,7 +221,8 @@ class WritePipeline:
         pending = [write for write in writes if write.call.is_batchable]
         while pending := [write for write in pending if write.is_still_wanted()]:
             pending = await self._attempt_together(pending, singles.append)
-        queue, gates = deque(singles), [Gate() for _ in singles[1:MAX_CONNECTIONS]]
+        queue = deque(singles)
+        gates = [Gate() for _ in singles[1:MAX_CONNECTIONS]]
         for done in gates:
             try:
                 self._workers.start(partial(self._send_each, lane, queue, done), done.open)
@@ -235,7 +238,8 @@ class WritePipeline:
         self, writes: list[_SubmittedWrite], add_single: Callable[[_SubmittedWrite], None]
     ) -> list[_SubmittedWrite]:
         """Send one batch, wait until a retry is due, and return the writes that need one."""
-        now_s, pause_s = monotonic(), 0.0
+        now_s = monotonic()
+        pause_s = 0.0
         nodes = [write.tries.next_node(now_s) for write in writes]
         node = nodes[0]
         sent = [write for write, target in zip(writes, nodes, strict=True) if target is node]

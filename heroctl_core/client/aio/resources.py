@@ -41,7 +41,8 @@ class RemoteService(Service):
     """The base class of a client's services."""
 
     def __init__(self, client: AsyncClient) -> None:
-        self._client, self._request = client, client.request
+        self._client = client
+        self._request = client.request
         attach_service(self, client)
 
     async def _fetch_body(self, path: str, **query: object) -> Any:

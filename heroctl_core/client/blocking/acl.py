@@ -23,7 +23,9 @@ log = logging.getLogger("heroctl.acl")
 class Policies(RemoteResource[Policy]):
     """Access policies. One that a role or token uses cannot be deleted."""
 
-    _noun, _place, _value = "policy", "acl/policies", Policy
+    _noun = "policy"
+    _place = "acl/policies"
+    _value = Policy
 
     def put(
         self,
@@ -66,7 +68,9 @@ class Policies(RemoteResource[Policy]):
 class Roles(RemoteResource[Role]):
     """Roles, which group policies. One that a token uses cannot be deleted."""
 
-    _noun, _place, _value = "role", "acl/roles", Role
+    _noun = "role"
+    _place = "acl/roles"
+    _value = Role
 
     def put(
         self,
@@ -105,7 +109,9 @@ class Roles(RemoteResource[Role]):
 class Tokens(RemoteResource[Token]):
     """Access tokens: put, get, list, replace and delete them."""
 
-    _noun, _place, _value = "token", "acl/tokens", Token
+    _noun = "token"
+    _place = "acl/tokens"
+    _value = Token
 
     def put(
         self,

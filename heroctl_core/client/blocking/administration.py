@@ -77,7 +77,8 @@ class AuditLog(RemoteService):
 
     def authors(self, revisions: Collection[int]) -> dict[int, str]:
         """Look up the actor who created each revision that is still in the audit log."""
-        numbers, authors = [*map(str, revisions)], dict[int, str]()
+        numbers = [*map(str, revisions)]
+        authors = dict[int, str]()
         for start in range(0, len(numbers), _REVISIONS_PER_REQUEST):
             batch = ",".join(numbers[start : start + _REVISIONS_PER_REQUEST])
             body = self._fetch_body("/v1/audit/authors", revisions=batch)
@@ -122,7 +123,9 @@ class Rotation(RemoteService):
 
 
 def _parse_member(item: Document) -> Member:
-    address, connected, leads = item["address"] or "", item["is_connected"], item["is_leader"]
+    address = item["address"] or ""
+    connected = item["is_connected"]
+    leads = item["is_leader"]
     return parse_dataclass(Member, item, address=address, connected=connected, leads=leads)
 
 

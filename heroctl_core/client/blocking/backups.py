@@ -58,7 +58,8 @@ class Snapshots(RemoteService):
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
             raise UsageError(f"target is {target!r}, neither a path nor a file")
         check_binary_file("target", target)
-        started_s, query = monotonic(), {"unencrypted": not encrypted or None}
+        started_s = monotonic()
+        query = {"unencrypted": not encrypted or None}
         with (
             AtomicFile(target, overwrite=overwrite)
             if isinstance(target, str | Path)

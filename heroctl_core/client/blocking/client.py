@@ -56,7 +56,8 @@ class LazyService(Generic[S]):
     """A service of a client that is imported on first use, so that short programs start quickly."""
 
     def __init__(self, module: str, class_name: str) -> None:
-        self._module, self._class_name = module, class_name
+        self._module = module
+        self._class_name = class_name
 
     def __set_name__(self, _: type, name: str) -> None:
         self._name = name

@@ -52,7 +52,8 @@ class _WaitingWrite:
     __slots__ = ("call", "done", "is_withdrawn", "result", "tries")
 
     def __init__(self, call: ClientRequest, tries: RetryState) -> None:
-        self.call, self.tries = call, tries
+        self.call = call
+        self.tries = tries
         self.done = Gate()
         self.is_withdrawn = False
         self.result: AttemptResult = None
@@ -129,7 +130,8 @@ class WriteCoalescer:
                     departure.open()
                 if is_added:
                     return
-            batch, departure = Batch(write, DEADLINE_TOLERANCE_S, FULL_BATCH_WRITES), Gate()
+            batch = Batch(write, DEADLINE_TOLERANCE_S, FULL_BATCH_WRITES)
+            departure = Gate()
             self._open_batches[batch] = departure
             if not self._is_busy(monotonic()):
                 departure.open()

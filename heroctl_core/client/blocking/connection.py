@@ -46,7 +46,8 @@ class HttpConnection:
     def __init__(
         self, stream: SocketStream, node: NodeAddress, credentials: ClientCredentials
     ) -> None:
-        self.node, self._credentials = node, credentials
+        self.node = node
+        self._credentials = credentials
         self._stream = stream
         self._parser = ResponseParser()
         self.is_new = True  # No request has used it yet.
@@ -74,14 +75,17 @@ class HttpConnection:
         self, call: ClientRequest, tries: RetryState, *, expects_events: bool = False
     ) -> None:
         """Queue a request without blocking. It is sent at the latest when its response is read."""
-        token, body = self._credentials.token, call.body or b""
+        token = self._credentials.token
+        body = call.body or b""
         head = self._build_head(call, len(body))
         while token != self._credentials.token:  # Another thread has just reloaded it.
-            token, head = self._credentials.token, self._build_head(call, len(body))
+            token = self._credentials.token
+            head = self._build_head(call, len(body))
         if call.request_id is not None and not self.node.is_local:
             tries.use_token(token)
         self._is_large_request = len(body) > _LARGE_BODY_BYTES
-        self._is_list, self._expects_events = call.is_list, expects_events
+        self._is_list = call.is_list
+        self._expects_events = expects_events
         self._stream.queue(head + body)
 
     def read_response(self, tries: RetryState) -> None:
@@ -144,7 +148,8 @@ class HttpConnection:
 
     def take_answer(self, call: ClientRequest) -> Answer:
         """Return the response that has been read, or raise the error that it describes."""
-        head, body = self._parser.head, self._parser.take_body()
+        head = self._parser.head
+        body = self._parser.take_body()
         assert head is not None
         self.is_new = False
         check_base_path_was_stripped(call, self.node.url.base_path, head, body)
@@ -242,10 +247,12 @@ class EventStream:
     """A stream of server-sent events from one node, for one thread. The caller must close it."""
 
     def __init__(self, connection: HttpConnection) -> None:
-        self.node, self.connection = connection.node, connection
+        self.node = connection.node
+        self.connection = connection
         self._events = EventParser()
         self._pending_end: list[ServerSentEvent] = []
-        self.close, self.abort = connection.close, connection.abort
+        self.close = connection.close
+        self.abort = connection.abort
 
     def read_events(self) -> list[ServerSentEvent]:
         """Wait for at least one event, and return all that have arrived.
@@ -255,7 +262,8 @@ class EventStream:
             ResponseLost: The stream broke.
             HeroctlError: The node ended the stream with this error.
         """
-        events, self._pending_end = self._pending_end, []
+        events = self._pending_end
+        self._pending_end = []
         while not events:
             data = self._read_chunk(retry.SILENCE_S)
             try:

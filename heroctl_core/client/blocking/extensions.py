@@ -25,7 +25,8 @@ class ExtensionTable(RemoteService):
 
     def __init__(self, name: str, client: Client) -> None:
         super().__init__(client)
-        self._section, self._path = f"ext-{name}", build_path("extensions", name)
+        self._section = f"ext-{name}"
+        self._path = build_path("extensions", name)
 
     def call(
         self, payload: bytes, *, request_id: bytes | str | None = None

@@ -36,7 +36,8 @@ class AttemptOverdue(Exception):
 
     def __init__(self, connection: HttpConnection, error: ResponseOverdue) -> None:
         super().__init__(error)
-        self.connection, self.error = connection, error
+        self.connection = connection
+        self.error = error
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +69,8 @@ class _RunningSteps:
     """Runs steps concurrently, and owns their connections until `wait` returns them."""
 
     def __init__(self, run_step: Callable[[_Step], None]) -> None:
-        self._run_step, self._workers = run_step, Workers()
+        self._run_step = run_step
+        self._workers = Workers()
         self._lock = threading.RLock()
         self._running: set[_Step] = set()
         self._ended: deque[_Step] = deque()
@@ -140,7 +142,9 @@ class HedgedRequest(Generic[T]):
         handle_failure: Callable[[NodeAddress, AttemptFailure], float],
     ) -> None:
         """Prepare the request. `handle_failure` has the contract of `RetryState.handle_failure`."""
-        self._tries, self._actions, self._handle_failure = tries, actions, handle_failure
+        self._tries = tries
+        self._actions = actions
+        self._handle_failure = handle_failure
         self._steps = _RunningSteps(self._run_step)
         # When to make the next attempt or to raise the final error. None during an attempt.
         self._due_s: float | None = None
@@ -163,7 +167,8 @@ class HedgedRequest(Generic[T]):
         while True:
             if self._final_error is not None and self._steps.is_empty:
                 raise self._final_error
-            due_s, until_s = self._due_s, self._tries.until_s
+            due_s = self._due_s
+            until_s = self._tries.until_s
             if step := self._steps.wait(due_s or until_s + _WORKER_GRACE_S):
                 return step
             if self._final_error is not None:

@@ -24,7 +24,9 @@ log = logging.getLogger("heroctl.secrets")
 class Jobs(RemoteVersionedResource[Job]):
     """Job definitions. A job that an ingress route uses cannot be deleted."""
 
-    _noun, _place, _value = "job", "jobs", Job
+    _noun = "job"
+    _place = "jobs"
+    _value = Job
 
     def put(
         self,
@@ -114,7 +116,9 @@ class Jobs(RemoteVersionedResource[Job]):
 class Secrets(RemoteVersionedResource[Secret]):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values."""
 
-    _noun, _place, _value = "secret", "secrets", Secret
+    _noun = "secret"
+    _place = "secrets"
+    _value = Secret
 
     def put(
         self,
@@ -146,7 +150,8 @@ class Secrets(RemoteVersionedResource[Secret]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        part, listed = self.put_command(name, value, metadata=metadata, expect=expect), []
+        part = self.put_command(name, value, metadata=metadata, expect=expect)
+        listed = []
         if "jobs" not in (metadata or {}) and expect != 0:
             with suppress(Denied):
                 listed = self.list(name, limit=1, consistency="stale")
@@ -193,7 +198,9 @@ class Secrets(RemoteVersionedResource[Secret]):
 class Settings(RemoteVersionedResource[Setting]):
     """Configuration values: put, get, list and delete them."""
 
-    _noun, _place, _value = "setting", "settings", Setting
+    _noun = "setting"
+    _place = "settings"
+    _value = Setting
 
     def put(
         self,
@@ -245,7 +252,9 @@ class Settings(RemoteVersionedResource[Setting]):
 class Ingress(RemoteResource[IngressRoute]):
     """Ingress routes: put, get, list and delete them."""
 
-    _noun, _place, _value = "ingress", "ingress", IngressRoute
+    _noun = "ingress"
+    _place = "ingress"
+    _value = IngressRoute
 
     def put(
         self,
@@ -321,7 +330,9 @@ class Ingress(RemoteResource[IngressRoute]):
 class Nodes(RemoteResource[Node]):
     """The machines in the catalog, and their heartbeats."""
 
-    _noun, _place, _value = "node", "nodes", Node
+    _noun = "node"
+    _place = "nodes"
+    _value = Node
 
     def put(
         self,

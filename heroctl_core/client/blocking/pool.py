@@ -27,7 +27,8 @@ class NameLookup:
     def __init__(self, node: NodeAddress) -> None:
         self._node = node
         self._lookup: Future[SocketAddresses] | None = None
-        self._is_slow, self._ended_s = False, 0.0
+        self._is_slow = False
+        self._ended_s = 0.0
 
     def resolve(self, timeout_s: float) -> SocketAddresses:
         """Return the node's addresses, or raise OSError. After LookupPending, call this again."""
@@ -69,8 +70,10 @@ class ConnectionPool:
     """The idle connections to one node, and the limit on concurrent requests to it."""
 
     def __init__(self, node: NodeAddress) -> None:
-        self.writes, self.lookup = WriteCoalescer(node), NameLookup(node)
-        self.slots, self.urgent_slots = RequestSlots(MAX_CONNECTIONS), RequestSlots(MAX_CONNECTIONS)
+        self.writes = WriteCoalescer(node)
+        self.lookup = NameLookup(node)
+        self.slots = RequestSlots(MAX_CONNECTIONS)
+        self.urgent_slots = RequestSlots(MAX_CONNECTIONS)
         self.idle: list[HttpConnection] = []
 
     def take(self, call: ClientRequest) -> HttpConnection | None:

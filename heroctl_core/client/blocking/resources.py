@@ -42,7 +42,8 @@ class RemoteService(Service):
     """The base class of a client's services."""
 
     def __init__(self, client: Client) -> None:
-        self._client, self._request = client, client.request
+        self._client = client
+        self._request = client.request
         attach_service(self, client)
 
     def _fetch_body(self, path: str, **query: object) -> Any:

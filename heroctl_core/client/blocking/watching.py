@@ -37,7 +37,8 @@ class Watch:
     def __init__(
         self, calls: ClientTransport, prefix: str, since: str | None, timeout_s: float
     ) -> None:
-        self._calls, self._timeout_s = calls, timeout_s
+        self._calls = calls
+        self._timeout_s = timeout_s
         self._prefix = prefix
         self._stream: EventStream | None = None
         self._events: deque[ServerSentEvent] = deque()
@@ -113,7 +114,8 @@ class Watch:
                 self._events.extend(self._read_events(self._stream))
                 self._lag.record_events(self._events)
             except (ResponseLost, NodeFault, RightsChanged) as error:
-                stream, self._stream = self._stream, None
+                stream = self._stream
+                self._stream = None
                 if stream is not None:
                     stream.close()
                     if not isinstance(error, RightsChanged):

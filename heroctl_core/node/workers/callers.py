@@ -29,7 +29,8 @@ def list_needs(*callers: Caller) -> dict[str, Any]:
 
 def find_omitted(caller: Caller, others: Sequence[Caller]) -> dict[str, Any]:
     """Return the needs of the other callers that `caller` does not mention."""
-    own, references = list_needs(caller), caller.request.extensions
+    own = list_needs(caller)
+    references = caller.request.extensions
     return {
         name: value
         for name, value in list_needs(*others).items()
@@ -51,7 +52,8 @@ def is_visitor(caller: Caller, others: Sequence[Caller]) -> bool:
 
 def complete_request(caller: Caller, others: Sequence[Caller]) -> NodeRequest:
     """Return the caller's request, with whatever it omits taken from the other callers."""
-    request, omitted = caller.request, find_omitted(caller, others)
+    request = caller.request
+    omitted = find_omitted(caller, others)
     if not omitted:
         return request
     kept = {name: value for name, value in omitted.items() if not name.startswith(_EXTENSION)}

@@ -246,7 +246,8 @@ def _choose_request(
             directory.path.parent,
             ", ".join(omitted),
         )
-    current, outcome = directory.read_request(), directory.read_outcome()
+    current = directory.read_request()
+    outcome = directory.read_outcome()
     if current and outcome and outcome.problem and outcome.fingerprint == current.fingerprint:
         current = None
     request = choose_request(caller, others, current, directory.find_changed_modules())
@@ -280,12 +281,14 @@ def _start_node(
     directory: RunDirectory, supervisor: NodeSupervisor, request: NodeRequest, socket_path: Path
 ) -> None:
     """Wait until the node of `request`, or that of a newer one, is listening."""
-    deadline_s, launches = time.monotonic() + START_TIMEOUT_S, 0
+    deadline_s = time.monotonic() + START_TIMEOUT_S
+    launches = 0
     hint = f"see {directory.log_file}"
     while time.monotonic() < deadline_s:
         has_node = directory.has_node()  # Read it first: a node records its failure, then exits.
         _raise_recent_failure(directory, request)
-        newest, outcome = directory.read_request() or request, directory.read_outcome()
+        newest = directory.read_request() or request
+        outcome = directory.read_outcome()
         if outcome is not None and outcome.fingerprint == newest.fingerprint:
             if outcome.problem is None and has_node and _is_listening(socket_path):
                 return

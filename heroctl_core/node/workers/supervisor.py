@@ -33,7 +33,8 @@ class NodeSupervisor:
 
     def __init__(self, directory: RunDirectory, caller: Caller) -> None:
         """Register as a user, which keeps a running node from exiting. Needs `lock_callers`."""
-        self._directory, self._caller = directory, caller
+        self._directory = directory
+        self._caller = caller
         self._user_fds = [directory.register_caller(caller)]
         while (fd := directory.try_register_user()) is None:
             time.sleep(_REGISTER_INTERVAL_S)
@@ -99,7 +100,8 @@ class NodeSupervisor:
     def _restart_if_gone(self) -> None:
         if self._directory.has_node():
             return
-        request, outcome = self._directory.read_request(), self._directory.read_outcome()
+        request = self._directory.read_request()
+        outcome = self._directory.read_outcome()
         if outcome is not None and outcome.problem is not None:
             if outcome.is_recent_failure(time.time()):
                 return

@@ -45,7 +45,8 @@ class FileMonitor:
         log.check_open_segment_not_replaced()
         if _get_file_id(self._lock_path) != self._lock_id:
             raise describe_lost_file(self._lock_path)
-        root, generation = self._directory.path, self._directory.generation_directory
+        root = self._directory.path
+        generation = self._directory.generation_directory
         needed = [
             root / IDENTITY_FILE,
             root / "CURRENT",

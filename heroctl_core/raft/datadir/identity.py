@@ -22,7 +22,8 @@ from ...errors import Damaged, UnsupportedVersion
 
 FORMAT: Final = 1
 _BYTES_MAX: Final = 1 << 20
-_CHECKSUM_KEY, _NOTE_KEY = "sha256", "sha256_of"
+_CHECKSUM_KEY = "sha256"
+_NOTE_KEY = "sha256_of"
 _NOTE_TEXT: Final = "this object without these two keys, as JSON with sorted keys and indent 1"
 _RECOVERY_HINT: Final = (
     "the disk may be failing: restore the file from a backup, or move the "

@@ -110,7 +110,9 @@ def read_state_until_failure(
     if len(configuration.voters) == 1:
         committed = last_index
     until = last_index if include_uncommitted else committed
-    uncommitted, doubtful, unapplied = last_index - committed, 0, None
+    uncommitted = last_index - committed
+    doubtful = 0
+    unapplied = None
     for data, index, _ in _read_entries(directory, pending[: until - applied]):
         try:
             writes = _apply_entry(machine, data, index)

@@ -84,7 +84,8 @@ def _encode_row_frames(
         size += len(key) + len(row) + 8
         if size >= FRAME_BYTES:
             yield _encode_frame([_ROWS, kind, flat])
-            flat, size = [], 0
+            flat = []
+            size = 0
         if count % _BATCH_ROWS == 0:
             pause()
     if flat:

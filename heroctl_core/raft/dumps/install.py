@@ -129,7 +129,8 @@ class DumpSender:
         now = self._clock.monotonic_s()
         for absent_id in sorted(set(self._transfers) - members):
             interrupted = self._transfers[absent_id]
-            interrupted.sent, interrupted.is_away = interrupted.acknowledged, True
+            interrupted.sent = interrupted.acknowledged
+            interrupted.is_away = True
             if interrupted.is_complete or now - interrupted.last_s > _BROKEN_TRANSFER_KEPT_S:
                 self._transfers.pop(absent_id).source.close()
         if ref is None:
@@ -142,7 +143,8 @@ class DumpSender:
                 )
                 self._transfers[member_id] = transfer
             elif transfer.is_away:
-                transfer.last_s, transfer.is_away = now, False
+                transfer.last_s = now
+                transfer.is_away = False
             elif now - transfer.last_s > _RESEND_S:
                 # Start over if the snapshot arrived but was unusable, or if it is outdated: a
                 # follower that already has its entries ignores it, and the log now starts after it.
@@ -151,7 +153,8 @@ class DumpSender:
                     transfer = self._transfers[member_id] = _OutgoingTransfer(
                         ref, self._dumps.open_dump_for_sending(ref)
                     )
-                transfer.sent, transfer.last_s = transfer.acknowledged, now
+                transfer.sent = transfer.acknowledged
+                transfer.last_s = now
             self._send_chunks_until_window_full(member_id, transfer, term)
 
     def _send_chunks_until_window_full(
@@ -215,7 +218,9 @@ class DumpReceiver:
             if offset != 0:
                 return 0
             self.abort_transfer()
-            self._ref, self._size, self._offset = ref, size, 0
+            self._ref = ref
+            self._size = size
+            self._offset = 0
             self._sink = self._dumps.open_dump_for_receiving(ref, size)
         if offset == self._offset and self._sink is not None:
             if offset + len(data) > size:
@@ -230,9 +235,14 @@ class DumpReceiver:
 
     def reset(self) -> None:
         """Reset the receiver after the snapshot was installed or rejected."""
-        self._ref, self._sink, self.loading_for, self._offset = None, None, None, 0
+        self._ref = None
+        self._sink = None
+        self.loading_for = None
+        self._offset = 0
 
     def abort_transfer(self) -> None:
         if self._sink is not None and self.loading_for is None:
             self._sink.abort()
-            self._ref, self._sink, self._offset = None, None, 0
+            self._ref = None
+            self._sink = None
+            self._offset = 0

@@ -113,7 +113,8 @@ def load_dump(
     """
     path = directory / ref.name
     with _open_dump_file(path) as fd, _read_and_hash(fd, path, ref, lineage, pause) as reader:
-        header, machine = reader.header, StateMachine()
+        header = reader.header
+        machine = StateMachine()
         rows = reader.iter_rows()
         try:
             machine.load_dump(

@@ -283,7 +283,8 @@ class GenerationActions:
         reachable. It also dials itself after its address has changed, because the cluster adopts
         only a verified address.
         """
-        addresses, node = self.get_peer_addresses(), self.host.node
+        addresses = self.get_peer_addresses()
+        node = self.host.node
         own = node.configuration.members.get(node.member_id) if node is not None else None
         has_moved = own is not None and own.address != self._address
         is_unreached = addresses and not self.reachability.is_reachable_by_peers(now_s)
@@ -396,7 +397,9 @@ class GenerationActions:
 
     def build_hello(self) -> Hello:
         """Build the hello message that describes this node's current state."""
-        directory, node, settings = self.directory, self.host.node, self.settings
+        directory = self.directory
+        node = self.host.node
+        settings = self.settings
         header = directory.header
         return Hello(
             cluster_name=settings.cluster_name,
@@ -438,7 +441,8 @@ class GenerationActions:
 
     def collect_rule_inputs(self, now_s: float) -> rules.RuleInputs:
         """Collect the inputs for `rules.decide_next_step`."""
-        node, header = self.host.node, self.directory.header
+        node = self.host.node
+        header = self.directory.header
         return rules.RuleInputs(
             local=self.build_hello(),
             observations=self.neighbours.list_observations(now_s),

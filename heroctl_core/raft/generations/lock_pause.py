@@ -51,7 +51,8 @@ class LockPause:
             self._save(remaining_s, time_ms)
 
     def _load_remaining_s(self, time_ms: int) -> float:
-        header, marker = self._directory.header, self._directory.read_marker("locks")
+        header = self._directory.header
+        marker = self._directory.read_marker("locks")
         if header is None or len(header.lineage) == 1:
             self._saved_s = 0.0
         elif marker is None:

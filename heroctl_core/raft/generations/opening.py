@@ -49,11 +49,13 @@ def open_node(
     path = directory.generation_directory
     log = RaftLog.open(path / "log")
     dumps = DiskDumpStore(path / "dumps", header.lineage, transport.wake)
-    machine, configuration = StateMachine(), header.members
+    machine = StateMachine()
+    configuration = header.members
     try:
         if log.dump is not None:
             loaded = dumps.read(log.dump)
-            machine, configuration = loaded.machine, loaded.configuration
+            machine = loaded.machine
+            configuration = loaded.configuration
             dumps.delete_all_except(log.dump)
         machine.register(extensions)
     except BaseException:

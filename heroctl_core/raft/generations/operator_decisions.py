@@ -87,7 +87,8 @@ def yield_to_generation(generations: GenerationActions, now_s: float, name: str)
     Raises:
         RecoveryError: This generation is confirmed and serving, and the other is not confirmed.
     """
-    peer, node = _find_generation_by_name(generations, now_s, name), generations.host.node
+    peer = _find_generation_by_name(generations, now_s, name)
+    node = generations.host.node
     number, restore_id = peer.lineage[-1]
     if node is None:
         # An old member id that was counted toward one restore must not be counted toward another.

@@ -52,7 +52,8 @@ class RaftLog(LogState):
         self._log_id = scan.log_id
         self._salt = segments.derive_crc_salt(scan.log_id)
         self._segments: list[Segment] = scan.segments
-        self._frame_number, self._frame_crc = scan.frame_number, scan.frame_crc
+        self._frame_number = scan.frame_number
+        self._frame_crc = scan.frame_crc
         self._fd = fd
         self._end = self._zeroed = scan.end  # Zero-filling was attempted up to `_zeroed`.
         self._opened = os.fstat(fd)
@@ -85,7 +86,8 @@ class RaftLog(LogState):
         directory is not synced; the caller makes the log visible by updating the data directory's
         CURRENT file.
         """
-        directory, disk = Path(directory), disk or Disk()
+        directory = Path(directory)
+        disk = disk or Disk()
         if directory.exists() and any(
             not path.name.endswith(".new") for path in directory.iterdir()
         ):
@@ -109,7 +111,8 @@ class RaftLog(LogState):
         A torn last write is discarded, and files left by interrupted operations are deleted. Any
         other inconsistency raises Damaged, UnsupportedVersion or NotAnArchive and changes nothing.
         """
-        directory, disk = Path(directory), disk or Disk()
+        directory = Path(directory)
+        disk = disk or Disk()
         scan = scan_log(directory)
         try:
             fd = disk.open(scan.segments[-1].path)
@@ -270,7 +273,8 @@ class RaftLog(LogState):
                 self._raise_stored_error()
             return
         self._append_record_and_sync(records.encode_term(term, vote))
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
         self._synced_checkpoint = self._build_checkpoint(self._synced_checkpoint.commit_index)
 
     def set_commit(self, index: int) -> None:
@@ -378,7 +382,8 @@ class RaftLog(LogState):
         self.check_open_segment_not_replaced()
         self._unloader.record_sync(parts, self._segments[-1].number, self._end + records.HEAD_BYTES)
         self._end += len(data)
-        self._frame_number, self._frame_crc = self._frame_number + 1, crc
+        self._frame_number = self._frame_number + 1
+        self._frame_crc = crc
 
     def _write_zeros_after_frame(self, end: int, frame_bytes: int) -> None:
         """Occasionally write zeros after a log frame to make the following syncs cheaper.

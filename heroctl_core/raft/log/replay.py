@@ -79,7 +79,8 @@ class LogReplay:
     def _replay_term_change(self, term: int, vote: str | None) -> None:
         if term < self.term:
             raise ValueError(f"the term decreases from {self.term} to {term}")
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
 
     def _replay_truncation(self, index: int, term_before: int) -> None:
         if not self.anchor[0] < index <= self.last[0]:
@@ -101,13 +102,16 @@ class LogReplay:
             _, _, known_term = self.known[position]
             if known_term != term:
                 raise ValueError(f"entry {keep_from} has term {known_term}, not {term}")
-        self.anchor, self.dump = (keep_from, term), dump
+        self.anchor = (keep_from, term)
+        self.dump = dump
         self.commit_index = max(self.commit_index, dump.index)
 
     def _replay_snapshot_install(self, dump: DumpRef) -> None:
         self.anchor = self.last = (dump.index, dump.term)
-        self.known, self.first_known = [], dump.index + 1
-        self.dump, self.commit_index = dump, dump.index
+        self.known = []
+        self.first_known = dump.index + 1
+        self.dump = dump
+        self.commit_index = dump.index
 
 
 class LogState:

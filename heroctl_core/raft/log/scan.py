@@ -111,7 +111,8 @@ class _SegmentBuffer:
             if self._mapping is None or len(self._mapping) != size_bytes:
                 self._mapping = mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY)
                 self._used_bytes = 0
-            last_start, last_block = 0, b""
+            last_start = 0
+            last_block = b""
             for start in range(0, size_bytes, len(_ZEROS)):
                 block_bytes = min(len(_ZEROS), size_bytes - start)
                 block = file.read(block_bytes).ljust(block_bytes, b"\0")  # The file may shrink.
@@ -119,7 +120,8 @@ class _SegmentBuffer:
                 if has_data or start < self._used_bytes:
                     self._mapping[start : start + block_bytes] = block
                 if has_data:
-                    last_start, last_block = start, block
+                    last_start = start
+                    last_block = block
         self._used_bytes = last_start + len(last_block.rstrip(b"\0"))
         data = cast("bytes", self._mapping)  # The scanner only slices, searches and unpacks it.
         return data, self._used_bytes
@@ -176,7 +178,9 @@ class _SegmentScanner:
             problem = f"frame {frame.number}: {error}"
             raise segments.make_damaged_error(segment.path, self._end, problem) from error
         segment.last_index = self._replay.last[0]
-        self._number, self._crc, self._end = frame.number, frame.crc, frame.end
+        self._number = frame.number
+        self._crc = frame.crc
+        self._end = frame.end
         return True
 
     def _read_checkpoint(self, data: bytes, frame: LogFrame) -> None:

@@ -20,7 +20,8 @@ def get_live_members(node: RaftNode) -> frozenset[str]:
     leader counts only responses in its own term. It must not take a silent voter for a live one
     just after its election, or it could remove a member that the quorum needs.
     """
-    now, within_s = node.clock.monotonic_s(), node.timing.election_timeout_s
+    now = node.clock.monotonic_s()
+    within_s = node.timing.election_timeout_s
     responsive = {
         m for m in node.connected if now - node.last_contact_s.get(m, -math.inf) < within_s
     }

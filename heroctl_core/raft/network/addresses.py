@@ -248,7 +248,8 @@ class DialScheduler:
     def reset_all_backoff(self) -> None:
         """Clear all backoff, so that every address is dialed immediately."""
         for dial in self._dials.values():
-            dial.next_s, dial.tries = 0.0, 0
+            dial.next_s = 0.0
+            dial.tries = 0
 
     def redial_soon(self, address: str) -> None:
         """Dial `address` soon, because its node has just connected to this one."""
@@ -265,7 +266,8 @@ class DialScheduler:
     ) -> None:
         """Delay redialing an address that leads to this node or to an already connected peer."""
         if dial := self._dials.get(channel.address or ""):
-            dial.next_s, dial.parked_at = now_s + _PARKED_S, member_id
+            dial.next_s = now_s + _PARKED_S
+            dial.parked_at = member_id
 
     def find_by_ip(self, ip: str) -> list[str]:
         """Return the addresses that were last dialed at this IP address."""

@@ -295,7 +295,8 @@ def parse_greeting(value: object) -> Greeting:
     texts = [value.get(name) for name in ("cluster_name", "name", "key_id")]
     if not all(isinstance(text, str) and len(text) <= _TEXT_LENGTH for text in texts):
         raise ValueError("malformed greeting: invalid cluster name, node name or key id")
-    nonce, has_cluster = value.get("nonce"), value.get("has_cluster")
+    nonce = value.get("nonce")
+    has_cluster = value.get("has_cluster")
     if not isinstance(nonce, bytes) or len(nonce) != NONCE_BYTES or type(has_cluster) is not bool:
         raise ValueError("malformed greeting: invalid nonce or has_cluster")
     cluster_name, name, key_id = (_replace_unprintable(str(text)) for text in texts)

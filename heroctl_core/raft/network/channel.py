@@ -67,7 +67,8 @@ class PeerStream:
 
     def detach_socket(self) -> socket.socket:
         """Detach and return the socket for use by another stream, closing this one."""
-        sock, self._sock = self._sock, socket.socket()
+        sock = self._sock
+        self._sock = socket.socket()
         self._sock.close()
         return sock
 
@@ -171,7 +172,8 @@ class PeerChannel:
         Without TLS, this also turns on frame encryption.
         """
         assert self.handshake is not None
-        self.member_id, self.boot_nonce = remote.member_id, remote.boot_nonce
+        self.member_id = remote.member_id
+        self.boot_nonce = remote.boot_nonce
         self.tag = compute_frame_tag(remote.cluster_id, remote.lineage)
         if (key := self.handshake.derive_frame_key(remote)) is not None:
             self._cipher = FrameCipher(key, dialed=self.address is not None)

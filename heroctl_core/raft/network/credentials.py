@@ -110,13 +110,16 @@ class TlsCredentials:
         signature = _stat_tls_files(files)
         contexts = _load_ssl_contexts(files)
         with self._lock:
-            self._files, self.contexts = files, contexts
-            self._loaded_signature, self._problem = signature, None
+            self._files = files
+            self.contexts = contexts
+            self._loaded_signature = signature
+            self._problem = None
 
     def switch_files_eventually(self, files: TlsSource) -> None:
         """Switch to other TLS files now, or with the first `refresh` that finds them usable."""
         with self._lock:
-            self._files, self._loaded_signature = files, None
+            self._files = files
+            self._loaded_signature = None
         self.refresh()
 
     def refresh(self) -> None:
@@ -137,7 +140,9 @@ class TlsCredentials:
             return
         if _stat_tls_files(self._files) != signature:
             return  # The files are being replaced right now.
-        self.contexts, self._loaded_signature, self._problem = contexts, signature, None
+        self.contexts = contexts
+        self._loaded_signature = signature
+        self._problem = None
         if self.expiries_s:  # A derived certificate has no file.
             log.info("new TLS files are used for new connections: %s", ", ".join(self.expiries_s))
 
@@ -154,7 +159,8 @@ class TlsCredentials:
     @property
     def expiries_s(self) -> dict[str, float]:
         """The expiry of each certificate file in Unix seconds, by path."""
-        files, contexts = self._files, self.contexts
+        files = self._files
+        contexts = self.contexts
         cert_file = files.cert_file if isinstance(files, TlsFiles) else None
         expiries = (cert_file, contexts.node_expires_s), (files.ca_file, contexts.ca_expires_s)
         return {str(path): end_s for path, end_s in expiries if path is not None}
@@ -165,7 +171,9 @@ class TlsCredentials:
 
         A program that renews a short-lived certificate does so before its last quarter.
         """
-        files, contexts, expiries_s = self._files, self.contexts, self.expiries_s
+        files = self._files
+        contexts = self.contexts
+        expiries_s = self.expiries_s
         end_s = contexts.node_expires_s
         notice_s = (end_s - contexts.node_starts_s) * _NOTICE_FRACTION
         is_early = end_s - self._clock.time_ms() / 1000 > notice_s
@@ -176,11 +184,14 @@ class TlsCredentials:
     @property
     def renewals(self) -> dict[str, Renewal]:
         """The steps that renew each certificate file, by path."""
-        files, contexts = self._files, self.contexts
+        files = self._files
+        contexts = self.contexts
         if isinstance(files, DerivedTls):
             unset = Renewal("once every node has tls.auto, remove tls.ca_file and reload the node")
             return dict.fromkeys(self.expiries_s, unset)
-        owner, hosts, ca_end_s = files.owner, contexts.hosts, contexts.last_ca_expires_s
+        owner = files.owner
+        hosts = contexts.hosts
+        ca_end_s = contexts.last_ca_expires_s
         if ca_end_s - self._clock.time_ms() / 1000 < WARN_DAYS * _DAY_S:
             # A new certificate would expire together with its CA.
             replacement = plan_ca_replacement(owner.cluster, owner.node, hosts, ca_end_s)
@@ -286,7 +297,8 @@ def _load_derived_certificate(
     """Issue a certificate, load it and the trusted CAs into `contexts`, and return its expiry."""
     from ...crypto import derived_ca  # The X.509 code is slow to import.
 
-    owner, trusted = source.owner, (key, *source.also_trusted)
+    owner = source.owner
+    trusted = (key, *source.also_trusted)
     ca = "".join(derived_ca.export_ca_certificate(each, owner.cluster).decode() for each in trusted)
     own = derived_ca.issue_derived_certificate(key, owner.cluster, owner.node, source.hosts)
     for context in contexts:
@@ -412,7 +424,8 @@ def _verify_with_self_handshake(
     Raises:
         ConfigError: Peers would reject the certificate.
     """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client_end = client.wrap_bio(to_client, to_server)
     server_end = server.wrap_bio(to_server, to_client, server_side=True)
     try:

@@ -57,7 +57,8 @@ class TransportDispatcher:
 
     def on_dial_failed(self, address: str, problem: OSError) -> None:
         """Record a failed dial. ConnectionRefusedError means the host is up, but not the node."""
-        generations, reason = self._runtime.generations, (problem.strerror or str(problem)).lower()
+        generations = self._runtime.generations
+        reason = (problem.strerror or str(problem)).lower()
         refused = isinstance(problem, ConnectionRefusedError)
         generations.neighbours.record_unreachable(address, refused=refused)
         generations.reachability.record_dial_failure(address, reason, self._clock.monotonic_s())

@@ -273,7 +273,8 @@ class Transport:
         channel = PeerChannel(stream, address, now, address, connecting=True, wants_write=True)
         if (key_id := self._to_redial.pop(address, None)) in self._trust.alternatives:
             channel.redial_key_id = key_id
-        dial.channel, dial.ip = channel, target[0]
+        dial.channel = channel
+        dial.ip = target[0]
         self._channels[stream.fileno()] = channel
         self._poller.register(stream.fileno(), READABLE | WRITABLE)
 
@@ -336,7 +337,8 @@ class Transport:
     def _begin_tls(self, channel: PeerChannel) -> None:
         if (credentials := self._get_trust(channel).credentials) is None:
             return
-        contexts, server_side = credentials.contexts, channel.address is None
+        contexts = credentials.contexts
+        server_side = channel.address is None
         context = contexts.server if server_side else contexts.client
         if server_side and credentials.is_derived:
             has_cluster = bool(self._listener.build_local_hello().cluster_id)
@@ -403,7 +405,8 @@ class Transport:
 
     def _finish_inspection(self, channel: PeerChannel, stream: InspectionStream) -> None:
         """Report why a dialed node's certificate is not trusted, and disconnect."""
-        local, remote = self._listener.build_local_hello(), stream.greeting
+        local = self._listener.build_local_hello()
+        remote = stream.greeting
         reason = find_greeting_refusal(local, remote, None) if remote else ""
         if remote and not reason and remote.key_id != local.key_id:
             self._handle_other_key(channel.address or "", remote)

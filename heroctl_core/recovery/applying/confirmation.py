@@ -62,7 +62,8 @@ def read_restored_timeline(header: Header, generation_dir: Path) -> RestoredTime
     # The header's time is rounded down to a whole second.
     restored_ms = int(datetime.fromisoformat(header.created_at).timestamp() + 1) * 1000
     lineage = tuple((entry.number, entry.restore_id) for entry in header.lineage)
-    seen, named = read_seen_revisions(generation_dir), read_named_claims(generation_dir)
+    seen = read_seen_revisions(generation_dir)
+    named = read_named_claims(generation_dir)
     return RestoredTimeline(
         header.cluster_name, header.cluster_id, lineage, restored_ms, seen, named
     )
@@ -193,8 +194,10 @@ class ConfirmationAttempt:
         return {**results, **self._unavailable}
 
     def _list_destination(self, destination: ClaimDestination) -> DestinationListing:
-        own, name = self._own, destination.location.name
-        claims, errors = list[Claim](), list[HeroctlError]()
+        own = self._own
+        name = destination.location.name
+        claims = list[Claim]()
+        errors = list[HeroctlError]()
         try:
             listed = list_claims(self._watchdog.guard(destination.claims), own.cluster_name)
             claims += (

@@ -82,7 +82,8 @@ class PreparedRestore:
             RecoveryError: The plan has refusals.
             Conflict: A running cluster would lose more than the confirmed plan says.
         """
-        plan, target = self.plan, self.target
+        plan = self.plan
+        target = self.target
         if plan.refusals:
             first = plan.refusals[0]
             raise RecoveryError(first.message, hint=first.hint)
@@ -105,7 +106,8 @@ class PreparedRestore:
         return self._finish_restore(*self._add_late_writes_to_plan_and_safety_copy(before, copy))
 
     def _build_restored_state(self) -> DumpState:
-        plan, sealed = self.plan, self.content.keyring is not None
+        plan = self.plan
+        sealed = self.content.keyring is not None
         records = build_initial_backup_records(plan, self.stored.view)
         if not plan.options.online:
             size = find_former_size(plan, self.stored.view, self.content.view, self.keys)
@@ -135,11 +137,13 @@ class PreparedRestore:
         The new log continues the target's audit log. If the target has no audit log of the same
         cluster, the new log continues from the last audit record that the archive refers to.
         """
-        plan, audit = self.plan, self.stored.audit
+        plan = self.plan
+        audit = self.stored.audit
         keeps_id = plan.cluster_id == plan.present.cluster_id
         continues_log = audit.number and (not plan.is_foreign or keeps_id)
         audit = audit.copy() if continues_log else Audit(self.content.audit_head)
-        actor, details = plan.options.by, [f"archive {plan.archive.sha256}"]
+        actor = plan.options.by
+        details = [f"archive {plan.archive.sha256}"]
         audit.add(plan.now_ms, actor, actor, RESTORE, details, Applied(plan.revision))
         return audit
 
@@ -150,7 +154,8 @@ class PreparedRestore:
         operator confirmed. If a write arrives before the switch, the losses are computed and
         compared again.
         """
-        plan, target = self.plan, self.target
+        plan = self.plan
+        target = self.target
         if not (plan.was_shown and plan.options.online):
             target.switch(plan)
             return
@@ -172,7 +177,8 @@ class PreparedRestore:
         self, previous_state: TargetState, safety_copy: SafetyCopy
     ) -> tuple[RestorePlan, SafetyCopy]:
         """Update the plan and the safety copy to include all writes up to the switch."""
-        replaced, (path, problem) = self.target.get_replaced_state(previous_state), safety_copy
+        replaced = self.target.get_replaced_state(previous_state)
+        (path, problem) = safety_copy
         plan = (
             self.plan
             if replaced is self.stored
@@ -232,7 +238,8 @@ class PreparedRestore:
         If `required` is set, a failure to write the file raises FileFault. All other errors are
         returned as the problem, because a state that cannot be saved must still be replaceable.
         """
-        view, plan = stored.view, self.plan
+        view = stored.view
+        plan = self.plan
         if view is None and (reason := stored.facts.unreadable) is not None:
             return None, self._append_old_generation_path(reason, stored)
         if view is None:

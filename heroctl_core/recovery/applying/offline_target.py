@@ -151,7 +151,8 @@ class DataDirTarget:
         path = self._data_dir.generations / name
         if not path.exists():
             return None
-        header, identity = read_header(path / "header.json"), self._data_dir.identity
+        header = read_header(path / "header.json")
+        identity = self._data_dir.identity
         state = read_state_until_failure(path, header, include_uncommitted=True)
         facts = replace(
             _describe_node_identity(identity, header),
@@ -166,7 +167,8 @@ class DataDirTarget:
     def _collect_data_dir_facts(
         self, data_dir: DataDirectory, state: StoredState | None, unreadable: str | None = None
     ) -> TargetFacts:
-        header, identity = data_dir.header, data_dir.identity
+        header = data_dir.header
+        identity = data_dir.identity
         receipt = read_receipt(data_dir.path)
         facts = replace(
             _describe_node_identity(identity, header), receipt=receipt, runs=self._is_running
@@ -240,7 +242,8 @@ class DataDirTarget:
         Only an empty directory of the same name takes the archive's, so a copy of production never
         uses production's destinations or alert channels.
         """
-        cluster_id, row = plan.present.cluster_id, self._shared_row
+        cluster_id = plan.present.cluster_id
+        row = self._shared_row
         if plan.is_rehearsal:
             return None
         if plan.options._shared_row is not None:
@@ -311,7 +314,8 @@ class DataDirTarget:
         """
         if not self._is_running:  # A running node maintains these files itself.
             self._data_dir.copy_cluster_id_to_identity_file()
-            row, cluster = self._shared_row, (receipt["cluster_id"], self._cluster_name)
+            row = self._shared_row
+            cluster = (receipt["cluster_id"], self._cluster_name)
             write_copy(self._data_dir.path, None if row is None else StoredRow(row, cluster))
         write_json(self._data_dir.path / RECEIPT_FILE, receipt)
         files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)

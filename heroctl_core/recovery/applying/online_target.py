@@ -122,8 +122,10 @@ class RunningClusterTarget:
 
     def read_state(self) -> TargetState:
         """Read the current state linearizably; raise ReadOnly or NoLeader without a quorum."""
-        view, audit = self._reader.view("linearizable"), self._reader.read_audit_log("stale")
-        status, (node, cluster) = self._replicator.status(), self._names
+        view = self._reader.view("linearizable")
+        audit = self._reader.read_audit_log("stale")
+        status = self._replicator.status()
+        (node, cluster) = self._names
         members = {m.member_id: MemberSpec(m.name, m.address, m.voter) for m in status.members}
         facts = TargetFacts(
             node_name=node,
@@ -199,7 +201,8 @@ class RunningClusterTarget:
 
         With `over`, return False and change nothing if rows were written since that state.
         """
-        head, view = plan.archive.header, None if over is None else over.view
+        head = plan.archive.header
+        view = None if over is None else over.view
         expected = None if view is None else collect_user_data_fingerprints(view.tables)
         self._replicator.machine.capture_view_on_restore(self._name)
         # Once agents follow allocations, they must never see restored ones without the record.
@@ -359,7 +362,8 @@ def _split_into_batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:
     for key, row in rows:
         if batch and size + len(row) > _BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append((key, row))
         size += len(key.encode()) + len(row) + _RECORD_OVERHEAD_BYTES
     if batch:
@@ -439,7 +443,8 @@ class StagingCluster:
         The staging cluster may be busy testing the backup of another cluster with the same
         schedule.
         """
-        deadline_s, (wait_s, longest_s) = time.monotonic() + _BUSY_TIMEOUT_S, _BUSY_WAIT_S
+        deadline_s = time.monotonic() + _BUSY_TIMEOUT_S
+        (wait_s, longest_s) = _BUSY_WAIT_S
         while True:
             try:
                 with wrap_os_errors(archive), archive.open("rb") as source:

@@ -53,7 +53,8 @@ def make_archive_source(
     """Return a restore source that reads an archive, shown to the operator as `name`."""
 
     def read_archive(stored: TargetState) -> tuple[ArchiveFacts, ArchiveContent]:
-        content, outline = read_content(archive, keys, stored.view), archive.outline
+        content = read_content(archive, keys, stored.view)
+        outline = archive.outline
         facts = ArchiveFacts(
             name,
             outline.sha256,
@@ -111,10 +112,8 @@ def prepare_restore(
     stored = target.read_state()
     facts, content = _exclude_sections(*source(stored), options.without)
     facts = replace(facts, has_managed_jobs=has_managed_jobs(content.view))
-    now_ms, restored = (
-        clock.time_ms() if confirmed_plan is None else confirmed_plan.now_ms,
-        content.view,
-    )
+    now_ms = clock.time_ms() if confirmed_plan is None else confirmed_plan.now_ms
+    restored = content.view
     ends = find_ends() if confirmed_plan is None else confirmed_plan.stored
     known = assess_target_tokens(stored.view, stored.facts, facts, ends, options)
     if newest is not None:
@@ -167,7 +166,8 @@ def _exclude_sections(
         and kind != SHARED_CONFIG
         and (kind in ("ingress", METRICS) or is_extension(kind))
     }
-    counts, versions = {**facts.counts, **extra_counts}, content.view.versions
+    counts = {**facts.counts, **extra_counts}
+    versions = content.view.versions
     return replace(facts, left_out=left_out, counts=counts, versions=versions), content
 
 

@@ -150,7 +150,8 @@ def _build_claim_hint(
 
 def find_open_claims(stored: StoredEnds, cluster_id: str, lineage: Lineage) -> tuple[Claim, ...]:
     """Return the claims that would keep a restore that continues `lineage` from confirming."""
-    prefix, ancestry = f"{shorten_id(cluster_id)}-", list_ancestry(cluster_id, lineage)
+    prefix = f"{shorten_id(cluster_id)}-"
+    ancestry = list_ancestry(cluster_id, lineage)
     generations = [end.generation for end in stored.ends if end.timeline.startswith(prefix)]
     return tuple(
         claim

@@ -35,10 +35,8 @@ def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> No
 
     Metrics are ignored, because they change every minute.
     """
-    before, now = (
-        _map_losses_by_kind_without_metrics(confirmed.losses),
-        _map_losses_by_kind_without_metrics(losses),
-    )
+    before = _map_losses_by_kind_without_metrics(confirmed.losses)
+    now = _map_losses_by_kind_without_metrics(losses)
     kinds = sorted(before.keys() | now.keys(), key=lambda kind: (is_extension(kind), kind))
     changed = [
         EXTRA_SECTIONS[kind].plural if kind in EXTRA_SECTIONS else kind

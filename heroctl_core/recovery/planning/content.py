@@ -90,7 +90,8 @@ def read_content(
 
 def drop_sections(content: ArchiveContent, sections: Collection[str]) -> ArchiveContent:
     """Return a copy of `content` without the rows of `sections`."""
-    view, empty = content.view, load_view((), 0).tables
+    view = content.view
+    empty = load_view((), 0).tables
     kept = {kind: table for kind, table in view.tables.items() if kind not in sections}
     emptied = {kind: table for kind, table in empty.items() if kind in sections}
     return replace(content, view=replace(view, tables={**kept, **emptied}))
@@ -319,7 +320,8 @@ def _find_differing_rows(
 
     The row is the current one, except that a row that is brought back comes from the archive.
     """
-    before, after = current_state.view.tables.get(kind), restored_state.view.tables.get(kind)
+    before = current_state.view.tables.get(kind)
+    after = restored_state.view.tables.get(kind)
     if before is not None and after is not None and before.fingerprint == after.fingerprint:
         return
     for key, row in before.items() if before is not None else ():

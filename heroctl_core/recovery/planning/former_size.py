@@ -39,7 +39,8 @@ def _count_archived_members(
     plan: RestorePlan, restored: View, keys: Sequence[BackupKey]
 ) -> int | None:
     """Count the members in the archive's shared configuration, if it has a readable one."""
-    row, header = restored.get(SHARED_CONFIG, SHARED_CONFIG_KEY), plan.archive.header
+    row = restored.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+    header = plan.archive.header
     if row is None:
         return None
     try:

@@ -325,7 +325,8 @@ def _warn_about_newer_backup(
     head: ManifestHeader, stored: StoredEnds, options: RestoreOptions
 ) -> list[str]:
     """Return a warning if a destination has a later state of the archive's cluster."""
-    abandoned, generation = dict(head.replaces), head.lineage[-1][0] if head.lineage else 0
+    abandoned = dict(head.replaces)
+    generation = head.lineage[-1][0] if head.lineage else 0
     newer = [
         end
         for end in stored.ends
@@ -391,7 +392,8 @@ def _choose_restored_cluster_time(
     Cluster time normally continues from its last value. If a wrong clock moved it far into the
     future, it is reset to the current time or the archive's creation time, whichever is later.
     """
-    state_ms, real_ms = max(head.time_ms, target_facts.time_ms), max(now_ms, head.created_ms)
+    state_ms = max(head.time_ms, target_facts.time_ms)
+    real_ms = max(now_ms, head.created_ms)
     if is_future_dated(state_ms, real_ms) and not options.online:
         ahead = format_age((state_ms - real_ms) // 1000)
         correction = f"it is reset to {rfc3339(real_ms)}, and later metrics are dropped"
@@ -404,7 +406,8 @@ def _choose_restored_cluster_time(
 
 def _adapt_plan_to_online_restore(plan: RestorePlan) -> RestorePlan:
     """Adapt a plan to a running cluster, which keeps its generation, id and members."""
-    target_facts, options = plan.present, plan.options
+    target_facts = plan.present
+    options = plan.options
     tokens = "no token is valid" if options.revoke_tokens else "only the restored tokens are valid"
     outcome = "switches to the restored state and keeps running"
     steps = [f"{tokens}; to list tokens without one, run on a node: heroctl acl token list"]

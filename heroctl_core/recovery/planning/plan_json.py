@@ -158,7 +158,9 @@ class RestoreReport:
         All checks in the report are marked as passed, because a restore that fails a check stops
         before it changes anything and has no report.
         """
-        plan, receipt, left_out = self.plan, self.receipt, self.plan.archive.left_out
+        plan = self.plan
+        receipt = self.receipt
+        left_out = self.plan.archive.left_out
         secrets = format_count(plan.archive.counts["secrets"], "secret")
         return Evidence(
             title=f"{'undone restore' if plan.options.undo else 'restore'} of {plan.cluster_name}",

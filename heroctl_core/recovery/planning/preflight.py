@@ -160,7 +160,8 @@ def _refuse_newer_extension_rows(
     versions are unknown here, so that node reports the mismatch at its next start.
     """
     for section, version in archive.versions.items():
-        name, known = section.removeprefix(PREFIX), options.extensions.get(section, version)
+        name = section.removeprefix(PREFIX)
+        known = options.extensions.get(section, version)
         if known < version:
             return RestoreRefusal(
                 f"rows of extension {name} were written by version {version}, but this node has "
@@ -174,8 +175,10 @@ def _refuse_newer_extension_rows(
 def _refuse_unconfirmed_cluster(
     archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions
 ) -> RestoreRefusal | None:
-    name, head = target_facts.cluster_name or archive.header.cluster_name, archive.header
-    given, foreign = options.confirm_cluster, is_foreign(archive, target_facts)
+    name = target_facts.cluster_name or archive.header.cluster_name
+    head = archive.header
+    given = options.confirm_cluster
+    foreign = is_foreign(archive, target_facts)
     if given is None and not foreign:
         return None
     if given is not None and is_valid_confirmation(given, name, head.cluster_id, foreign=foreign):

@@ -57,7 +57,8 @@ def _load_newest_state(
         try:
             shared = read_archived_shared_config(archive, keys)
         except (ArchiveError, ConfigError):
-            shared, is_complete = None, False
+            shared = None
+            is_complete = False
     credentials = drop_sections(content, content.view.tables.keys() - {"acl"})
     is_complete &= not state.possible_loss
     return NewestState(credentials, shared, state.stored_ends, is_complete)
@@ -87,7 +88,8 @@ class Rollback:
         changes = describe_changed_settings(earlier or SharedConfig(), newer)
         warnings += (f"after the recovered point, {change}" for change in changes)
         if self.takes_earlier_settings:
-            chosen, outcome = earlier, "--earlier-settings undoes these configuration changes"
+            chosen = earlier
+            outcome = "--earlier-settings undoes these configuration changes"
         else:
             chosen = newer
             outcome = (

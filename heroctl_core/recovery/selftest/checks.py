@@ -99,7 +99,8 @@ def _report_missing_administrator(view: View) -> Iterator[str]:
     A cluster that never had an administrator token is managed through its nodes' Unix sockets, so
     it is not an error. The presence of a bootstrap token distinguishes the two cases.
     """
-    machine, rows = StateMachine(), (("acl", *row) for row in view.items("acl"))
+    machine = StateMachine()
+    rows = (("acl", *row) for row in view.items("acl"))
     machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
     if not machine.administrators and has_bootstrap_token(view.tables["acl"]):
         yield "there is no administrator: no non-expiring token may write the whole acl"

@@ -91,7 +91,8 @@ def find_due_test_ms(
     ended without passing or failing is due again after a delay. `tests` lists past tests, newest
     first. `runs` covers the backups that have expired since the scheduled time.
     """
-    scheduled_ms, last = next(schedule.iter_due_backward(now_ms), None), next(iter(tests), None)
+    scheduled_ms = next(schedule.iter_due_backward(now_ms), None)
+    last = next(iter(tests), None)
     if scheduled_ms is None:
         return None
     last_ms = max(last.started_ms, last.ended_ms) if last else 0
@@ -161,7 +162,8 @@ class RestoreTestRunner:
             node=self._node,
             target=self._target.name if self._target else None,
         )
-        archives, tests = self._backups.archives(), self._backups.restore_tests()
+        archives = self._backups.archives()
+        tests = self._backups.restore_tests()
         is_scheduled = scheduled_ms is not None
         chosen = choose_destination([*self._storages], archives, tests, is_scheduled=is_scheduled)
         newest = None if chosen is None else self._select_snapshot_to_test(archives, chosen)
@@ -250,7 +252,8 @@ class RestoreTestRunner:
 
         Raises ObjectMissing, after recording that finding, if the copy has disappeared.
         """
-        storage, digest = self._storages[destination], ""
+        storage = self._storages[destination]
+        digest = ""
         try:
             # Check the size first, because a foreign object could fill the node's disk.
             if storage.head(archive.name).size_bytes == archive.size_bytes:
@@ -303,13 +306,15 @@ class RestoreTestRunner:
         """Replay the destination's segments onto the snapshot, up to the last one uploaded."""
         if self._adds_changes is None or destination not in self._changes:
             return path, ()
-        header, directory = outline(path).manifest.header, path.with_name("changes")
+        header = outline(path).manifest.header
+        directory = path.with_name("changes")
         expected = self._expect_changes_after(header, destination)
         store = SegmentStore([self._changes[destination]])
         listed = self._download_segments(header, store, expected, directory)
         intact = {name for name in listed if (directory / name).exists()}
         end = max([expected.revision, *(segment.revision for segment in listed.values())])
-        newest, origin = path.with_name("with-changes"), None
+        newest = path.with_name("with-changes")
+        origin = None
         try:
             if intact:
                 origin = self._adds_changes.replay_segments(path, directory, newest)
@@ -337,7 +342,8 @@ class RestoreTestRunner:
 
     def _expect_changes_after(self, header: ManifestHeader, destination: str) -> ExpectedContents:
         """Return what the cluster has uploaded that continues the snapshot with this header."""
-        raft, generation = self._replicator.status(), header.lineage[-1][0]
+        raft = self._replicator.status()
+        generation = header.lineage[-1][0]
         recorded = read_expectations(self._backups, raft, [destination], self._lags())[destination]
         timeline = format_timeline_id(header.cluster_id, *header.lineage[-1])
         is_continued = timeline == recorded.timeline and recorded.after <= header.revision

@@ -62,8 +62,11 @@ class RestoreTests(Service):
             return
         if self._replicator.status().role != "leader":
             return
-        block, now_ms, scheduled_ms = self._block, self._replicator.clock_ms(), None
-        tests, archives = self._backups.restore_tests(), self._backups.archives()
+        block = self._block
+        now_ms = self._replicator.clock_ms()
+        scheduled_ms = None
+        tests = self._backups.restore_tests()
+        archives = self._backups.archives()
         destinations = [storage.name for storage in block.storage]
         if is_awaiting_readable_destination(destinations, archives, tests):
             return
@@ -120,7 +123,9 @@ class RestoreTests(Service):
 
     def close(self) -> None:
         """Stop any running test, which gets no verdict, and wait up to five seconds for it."""
-        runner, thread, deadline_s = self._runner, self._thread, time.monotonic() + _CLOSE_TIMEOUT_S
+        runner = self._runner
+        thread = self._thread
+        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         while runner and thread and thread.is_alive() and time.monotonic() < deadline_s:
             # Repeat the call, because the work that it stops may only just be starting.
             runner.close()

@@ -95,7 +95,8 @@ class ReplayState:
                 table.put(key, row)
             elif old is not None:
                 table.delete(key)
-        was, self.now = self.now, now
+        was = self.now
+        self.now = now
         return before, was
 
     def matches_end_of(self, segment: ChangeSegment) -> bool:
@@ -188,7 +189,8 @@ class _SegmentWalk:
 
         Return False and change nothing if its fingerprints do not match.
         """
-        state, now = self.state, self.state.now
+        state = self.state
+        now = self.state.now
         steps = [step for step in segment.steps if step.revision > now.revision]
         undo = state.apply_rows(_merge_row_changes(steps), _read_end_position(segment))
         if not state.matches_end_of(segment):
@@ -212,7 +214,8 @@ class _SegmentWalk:
 
         `steps` are the segment's changes up to the target.
         """
-        now, end = self.state.now, _read_end_position(segment)
+        now = self.state.now
+        end = _read_end_position(segment)
         positions = [(step.revision, step.time_ms) for step in steps]
         revision, time_ms = max(positions, default=(now.revision, now.time_ms))
         if self.target.before is not None:  # A revision that changed no row has no step.
@@ -231,10 +234,12 @@ class _SegmentWalk:
         names must not choose between them. This undoes the replay up to the start of `segment`,
         tries the segment there, and then redoes the replay.
         """
-        state, undo_records = self.state, self._list_undo_records(segment.head.after)
+        state = self.state
+        undo_records = self._list_undo_records(segment.head.after)
         if not undo_records:
             return
-        here, fingerprints = state.now, state.fingerprints()
+        here = state.now
+        fingerprints = state.fingerprints()
         redo_records = [
             state.apply_rows(undo.rows, undo.position) for undo in reversed(undo_records)
         ]

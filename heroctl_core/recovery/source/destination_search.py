@@ -48,7 +48,8 @@ class DestinationSearch:
 
     def open_catalog(self, cluster: str, keys: Sequence[BackupKey]) -> Catalog:
         """Return a new catalog of the destinations that are known so far."""
-        locations, warn = list(self._locations.values()), self._reporter.warn
+        locations = list(self._locations.values())
+        warn = self._reporter.warn
         return Catalog(locations, cluster, keys, warn, self._manifests, self._watchdog)
 
     def add(

@@ -120,7 +120,8 @@ def follow_moved_backups(config: Config, keys: Sequence[BackupKey]) -> Config:
     This replays the latest changes. If that fails, the caller's own reading says why.
     """
     repository = BackupRepository.open(config, keys=keys)
-    request, reporter = RecoveryRequest(), Reporter()
+    request = RecoveryRequest()
+    reporter = Reporter()
     search = repository._begin_search(request, reporter)
     with ExitStack() as stack, suppress(HeroctlError):
         repository._replay(request, search, Downloader(keys, reporter, stack, None), reporter, None)

@@ -106,7 +106,8 @@ class RecoveryRun:
         the cluster had stopped using. Raises RecoveryError or the error of an unreadable backup.
         """
         self._former = former
-        at_ms, policy = self._request.at_ms, replay.header.retention
+        at_ms = self._request.at_ms
+        policy = replay.header.retention
         if replay.applied > 0 or (policy is not None and policy.changes_days > 0):
             is_continuous = True
         unlisted = shortfalls.find_unlisted_destinations(
@@ -117,7 +118,8 @@ class RecoveryRun:
         if at_ms == self._base.wall_ms + _SECOND_END_MS and not replay.applied:
             # Listings and the console show a snapshot by this second. It stays restorable by that
             # time after its change segments have expired, and the result says where it ends.
-            replay.behind_gap, is_continuous = 0, False
+            replay.behind_gap = 0
+            is_continuous = False
         is_exact = self._is_target_reached(replay, is_continuous=is_continuous)
         if is_exact:
             found = self._check_timeline_of_exact_result(replay, unlisted)
@@ -301,7 +303,8 @@ class RecoveryRun:
     def _find_better_unreadable_snapshot(
         self, replay: Replay, first_generation: int = 0
     ) -> HeroctlError | None:
-        timeline, is_given = self.timeline, self._is_timeline_given
+        timeline = self.timeline
+        is_given = self._is_timeline_given
         for snapshot in self._selector.list_unreadable_snapshots(timeline.generation):
             if snapshot.parsed.generation < first_generation:
                 continue
@@ -335,7 +338,8 @@ class RecoveryRun:
 
     def _has_cluster_requested_state(self) -> bool:
         """Return whether the latest state was requested, and the running cluster has reached it."""
-        running, last = self._running, self.timeline.last
+        running = self._running
+        last = self.timeline.last
         if running is None or running.revision is None or not self._query.is_latest:
             return False
         return self.timeline.id == running.ancestry[-1] and running.revision >= last.revision
@@ -363,7 +367,8 @@ class RecoveryRun:
 
     def _may_be_abandoned(self) -> bool:
         """Return whether the cluster was restored after the result and before the target."""
-        timeline, running = self.timeline, self._running
+        timeline = self.timeline
+        running = self._running
         points = [
             point
             for point in filter_requested_points(self._catalog.points, self._query)
@@ -390,7 +395,8 @@ class RecoveryRun:
         earlier: Replay | None = None,
     ) -> Replay:
         outlined = outline(download.path)
-        manifest, request = outlined.manifest, self._request
+        manifest = outlined.manifest
+        request = self._request
         source = SegmentSource(SegmentStore([]), {}, self._keys)
         if manifest.encryption is not None and not request.snapshot_only:
             source = self._list_segments(base, outlined.key_ids)
@@ -488,7 +494,8 @@ class RecoveryRun:
             )
             return []
         text = f"the changes up to {rfc3339(at_ms)} are not stored: stored changes end at {end}"
-        following, hint = self._find_next_snapshot(self._base), None
+        following = self._find_next_snapshot(self._base)
+        hint = None
         if following is not None and following.epoch == replay.header.epoch:
             hint = (
                 f"take the next snapshot, with all writes up to {rfc3339(following.state_ms)}: "
@@ -498,7 +505,8 @@ class RecoveryRun:
 
     def _has_all_changes_until(self, replay: Replay, at_ms: int) -> bool | None:
         """Return whether nothing changed between the result and `at_ms`, or None if unknown."""
-        epoch, position = replay.header.epoch, self._position
+        epoch = replay.header.epoch
+        position = self._position
         following = self._find_next_snapshot(self._base)
         if following is not None and following.epoch == epoch:
             download = self._selector.download(following)

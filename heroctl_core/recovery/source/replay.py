@@ -163,7 +163,8 @@ class Replay:
     def _apply_segments(self, segments: Segments, progress: ProgressCallback) -> ReplayOutcome:
         if not segments:
             return ReplayOutcome(0, 0, 0)
-        state, source = self.state, self._source
+        state = self.state
+        source = self._source
         with source.store.open_reader(sort_for_replay(segments), source.keys, progress) as read:
             outcome = apply_segments(
                 state,
@@ -229,7 +230,8 @@ class Replay:
         Changes made after a restore can be replayed only onto a snapshot taken after that restore.
         Return 0 if there are no such changes or the recovery target does not include them.
         """
-        source, own = self._source, (self.header.lineage[-1][0], self.header.epoch)
+        source = self._source
+        own = (self.header.lineage[-1][0], self.header.epoch)
         later = sorted(
             (segment.generation, segment.epoch, segment.revision, name)
             for name, segment in source.current.items()
@@ -282,7 +284,8 @@ class Replay:
         """Write the result to `file` and return its header, or None if it is just the snapshot."""
         if not self.applied and not self.behind_gap:
             return None
-        now, keys = self.state.now, self._source.keys
+        now = self.state.now
+        keys = self._source.keys
         header = replace(
             self.header,
             revision=now.revision,
@@ -318,7 +321,8 @@ def rebuild_archive(
     RecoveryError if the target is unreachable, ArchiveError and StorageError.
     """
     with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
-        header, is_encrypted = archive.manifest.header, archive.manifest.encryption is not None
+        header = archive.manifest.header
+        is_encrypted = archive.manifest.encryption is not None
     segments = store.list_after(header.cluster_id, header.revision) if is_encrypted else {}
     replay = Replay(snapshot, header, SegmentSource(store, segments, keys), target)
     replay.run()
@@ -343,7 +347,8 @@ def load_snapshot_for_replay(
                 table.bulk_load(share_records(entry.name, records, held_tables))
                 table.version = entry.schema_version if entry.is_extension else 0
         archive.verify_fingerprints({kind: table.fingerprint for kind, table in tables.items()})
-        head, audit_head = archive.manifest.header, archive.audit_head()
+        head = archive.manifest.header
+        audit_head = archive.audit_head()
     versions = {kind: table.version for kind, table in tables.items() if table.version}
     return ReplayState(
         tables, StatePosition(head.revision, head.time_ms, head.created_ms, versions, audit_head)

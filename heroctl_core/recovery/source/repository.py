@@ -253,7 +253,8 @@ class BackupRepository(Service):
             search = self._begin_search(request, reporter)
             recovery, replay, ends = self._replay(request, search, downloader, reporter, position)
             recovery.check(replay, search.former, is_continuous=self._is_continuous)
-            name, path = recovery.download.label, recovery.download.path
+            name = recovery.download.label
+            path = recovery.download.path
             if name != strip_version(name):
                 reporter.warn(f"{name} is a former version of a deleted or overwritten snapshot")
             if replay.applied or replay.behind_gap:
@@ -264,9 +265,11 @@ class BackupRepository(Service):
                 _report_replay_result(replay, reporter)
             for text in recovery.possible_loss:
                 reporter.report_possible_loss(text, is_stored_end=recovery.is_stored_end)
-            reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
+            reached = (replay.revision, replay.time_ms)
+            timeline = recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
-            warnings, losses = tuple(reporter.warnings), tuple(recovery.possible_loss)
+            warnings = tuple(reporter.warnings)
+            losses = tuple(recovery.possible_loss)
             yield RecoveredState(path, name, timeline, *reached, warnings, ends, losses)
 
     def _begin_search(self, request: RecoveryRequest, reporter: Reporter) -> DestinationSearch:
@@ -294,7 +297,8 @@ class BackupRepository(Service):
         report = DamageReport(
             self._recorder, expectations, downloader, reporter, window_start_ms, now_ms
         )
-        replay, ends = None, None
+        replay = None
+        ends = None
         while True:
             catalog = self._open_recovery_catalog(request, search, downloader)
             if reads_all:

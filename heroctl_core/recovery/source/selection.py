@@ -272,12 +272,14 @@ def _explain_missing_snapshot(catalog: Catalog, query: StateQuery) -> ObjectMiss
     if query.at_ms is None:
         target = f"--before {query.before}"
         revision = min(point.revision for point in snapshots)
-        first, oldest = f"revision {revision}", f"--before {revision + 1:d}"
+        first = f"revision {revision}"
+        oldest = f"--before {revision + 1:d}"
         last = str(max(point.revision for point in points))
     else:
         target = f"--at {rfc3339(query.at_ms)}"
         first_ms = min(point.state_ms for point in snapshots)
-        first, oldest = rfc3339(first_ms), f"--at {rfc3339_ms(first_ms)}"
+        first = rfc3339(first_ms)
+        oldest = f"--at {rfc3339_ms(first_ms)}"
         last = rfc3339(max(point.state_ms for point in points))
     return ObjectMissing(
         f"{target} is before the oldest snapshot at {where}",

@@ -19,7 +19,8 @@ from .claims import list_claims
 from .shortfalls import find_unlisted_destinations
 
 # Listings are not authenticated. Continuing above these would give names that cannot be parsed.
-_GENERATION_MAX, _REVISION_MAX = 10**9, 2**53
+_GENERATION_MAX = 10**9
+_REVISION_MAX = 2**53
 
 
 def find_stored_ends(
@@ -33,11 +34,14 @@ def find_stored_ends(
     if not config.backup.storage:
         return StoredEnds()
     is_continuous = config.backup.continuous is not None
-    watchdog, calls = Watchdog(note, is_patient=False), {}
+    watchdog = Watchdog(note, is_patient=False)
+    calls = {}
     for location in open_locations(config):
         catalog = Catalog([location], config.cluster.name, keys, watchdog=watchdog)
         calls[location.name] = partial(_list_ends, catalog, location.name, is_continuous)
-    ends, claims, warnings = set[TimelineEnd](), list[Claim](), []
+    ends = set[TimelineEnd]()
+    claims = list[Claim]()
+    warnings = []
     for name, result in call_in_parallel(calls).items():
         if isinstance(result, HeroctlError):
             warnings.append(_describe_unchecked_destination(name, result))

@@ -185,7 +185,8 @@ def _build_ranges(
 def _build_restorable_range(
     catalog: Catalog, span: Span, keys: Sequence[BackupKey], errors: list[HeroctlError]
 ) -> RestorableRange:
-    first, last = span.snapshots[0], span.snapshots[-1]
+    first = span.snapshots[0]
+    last = span.snapshots[-1]
     last_ms: int | None = last.state_ms
     if span.revision > last.revision:
         last_ms = None

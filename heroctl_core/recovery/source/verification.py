@@ -117,7 +117,8 @@ def verify_destinations(
     Change segments that no state after `window_start_ms` needs may have expired. With a `recorder`,
     the objects are compared with the running cluster's records, and the cluster gets the findings.
     """
-    results, warnings = [], []
+    results = []
+    warnings = []
     expectations: Mapping[str, ExpectedContents] = {}
     try:
         expectations = recorder.read_expectations() if recorder else {}

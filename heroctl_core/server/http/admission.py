@@ -43,7 +43,8 @@ class _Backlog:
             return len(self.jobs) if wait_s else 0
         self.rate_per_s = self.started / elapsed_s
         if elapsed_s > _RATE_WINDOW_S[1]:
-            self.since_s, self.started = now_s - elapsed_s / 2, self.started / 2
+            self.since_s = now_s - elapsed_s / 2
+            self.started = self.started / 2
         return self.rate_per_s * wait_s
 
     def schedule_return(self, now_s: float) -> int:
@@ -70,8 +71,10 @@ class FairQueue:
         max_wait_s: float = MAX_WAIT_S,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self.slots, self.burst = slots, burst
-        self._max_wait_s, self._clock = max_wait_s, clock
+        self.slots = slots
+        self.burst = burst
+        self._max_wait_s = max_wait_s
+        self._clock = clock
         self._backlogs: dict[str, _Backlog] = {}  # The caller whose turn is next comes first.
         self._held: Counter[str] = Counter()
         self._held_count = 0
@@ -165,7 +168,8 @@ class FairQueue:
 
     def _refuse_excess(self, caller: str, backlog: _Backlog) -> None:
         """Refuse the caller's newest jobs, until the rest are within its share."""
-        share, now_s = self.burst // len(self._backlogs), self._clock()
+        share = self.burst // len(self._backlogs)
+        now_s = self._clock()
         capacity = int(max(1, share, backlog.estimate_capacity(self._max_wait_s, now_s)))
         while len(backlog.jobs) > capacity:
             refusal = Overloaded(f"the request queue is full: {capacity} of {caller} are waiting")

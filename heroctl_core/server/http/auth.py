@@ -169,15 +169,18 @@ class RequestAuthenticator:
 
     def authenticate(self, request: IncomingRequest) -> Actor:
         """Identify the caller by peer credentials on the Unix socket, or by token over TCP."""
-        connection, header = request.connection, request.headers.get("authorization")
+        connection = request.connection
+        header = request.headers.get("authorization")
         if connection.is_local:
             uid = portable.get_peer_uid(connection.socket)
             return authenticate_local_user(
                 uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), "")
             )
-        now_s, acl_version = time.monotonic(), self._node.acl._version
+        now_s = time.monotonic()
+        acl_version = self._node.acl._version
         if acl_version != self._acl_version or len(self._actor_cache) > _CACHED_ACTORS_MAX:
-            self._acl_version, self._actor_cache = acl_version, {}
+            self._acl_version = acl_version
+            self._actor_cache = {}
         source = connection.remote
         key = sha256(f"{source} {header}".encode(errors="surrogateescape")).digest()
         actor, expires_at_s = self._actor_cache.get(key, (NO_ACTOR, 0.0))

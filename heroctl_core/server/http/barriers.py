@@ -41,7 +41,9 @@ class SharedReadBarriers:
         loop: asyncio.AbstractEventLoop,
         inbox: EventLoopInbox,
     ) -> None:
-        self._start_barrier, self._loop, self._inbox = start_barrier, loop, inbox
+        self._start_barrier = start_barrier
+        self._loop = loop
+        self._inbox = inbox
         self._waiting: list[BarrierCallback] = []
         self._current: _Barrier | None = None  # The barrier that holds back `_waiting`.
         self._hold_timer: asyncio.TimerHandle | None = None  # All barriers share one.
@@ -53,8 +55,10 @@ class SharedReadBarriers:
             self._start_next()
 
     def _start_next(self) -> None:
-        callbacks, self._waiting = self._waiting, []
-        future, holds_until_s = self._start_barrier(), self._loop.time() + _HOLD_S
+        callbacks = self._waiting
+        self._waiting = []
+        future = self._start_barrier()
+        holds_until_s = self._loop.time() + _HOLD_S
         barrier = self._current = _Barrier(callbacks, holds_until_s)
         if self._hold_timer is None:
             self._hold_timer = self._loop.call_at(holds_until_s, self._check_hold)
@@ -63,7 +67,8 @@ class SharedReadBarriers:
         )
 
     def _check_hold(self) -> None:
-        barrier, self._hold_timer = self._current, None
+        barrier = self._current
+        self._hold_timer = None
         if barrier is None or not barrier.callbacks:
             return
         if self._loop.time() < barrier.holds_until_s:

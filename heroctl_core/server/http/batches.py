@@ -54,7 +54,9 @@ class BatchExecution:
         writes: list[Json],
         on_done: Callable[[wire.ApiReply], None],
     ) -> None:
-        self._services, self._exchange, self._writes = services, exchange, writes
+        self._services = services
+        self._exchange = exchange
+        self._writes = writes
         self._on_done = on_done
         self._results = [b""] * len(writes)
         self._pending = len(writes) + 1  # `start` holds one count until it has finished.
@@ -74,7 +76,8 @@ class BatchExecution:
 
     def _propose(self, indexes: Iterable[int], *, is_counted: bool) -> None:
         """Check the writes at `indexes`, and propose those that pass in one submission."""
-        exchange, services = self._exchange, self._services
+        exchange = self._exchange
+        services = self._services
         count_request = services.authenticator.count_request
         prepared: dict[int, PreparedWrite] = {}
         for index in indexes:
@@ -98,7 +101,9 @@ class BatchExecution:
 
     def _prepare(self, write: Json) -> PreparedWrite:
         """Validate and authorize a write as its own route would."""
-        method, path, expect = write.get("method"), write.get("path"), write.get("expect")
+        method = write.get("method")
+        path = write.get("path")
+        expect = write.get("expect")
         if method is None or path is None or "?" in path or not _FIELDS.issuperset(write):
             raise UsageError(
                 "a write has a method, a path without a query, and optionally key, expect and body"
@@ -112,13 +117,15 @@ class BatchExecution:
             raise UsageError("expect is not supported by this route")
         request_id = wire.parse_idempotency_key(write.get("key"))
         call = wire.ApiCall(names, _NO_QUERY, body, request_id, expect)
-        node, actor = self._services.node, self._exchange.actor
+        node = self._services.node
+        actor = self._exchange.actor
         command = cast("Command", route.run(node, actor, call))
         return node._command_writer.prepare(command, actor, request_id)
 
     def _retry_denied(self, caught_up: Future[int]) -> None:
         """Check the denied writes again, because a new permission may have arrived by now."""
-        exchange, behind = self._exchange, caught_up.exception()
+        exchange = self._exchange
+        behind = caught_up.exception()
         if isinstance(behind, Exception):
             for index, denial in self._denials.items():
                 self._fail(index, explain_uncertain_denial(denial, behind))

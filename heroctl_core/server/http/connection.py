@@ -341,7 +341,8 @@ class ApiConnectionManager:
     def add_long_request(self, connection: ApiConnection) -> None:
         """Count a watch or long poll. These are never evicted, so each caller gets only a share."""
         self.remove_long_request(connection)  # A request that is retried is counted once.
-        caller, limit = connection.caller, self.limit.api_connections
+        caller = connection.caller
+        limit = self.limit.api_connections
         own = self._long_request_counts[caller]
         if not connection.is_local and exceeds_share(own, limit - len(self._long_requests), limit):
             raise Overloaded(

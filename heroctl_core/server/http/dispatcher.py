@@ -336,7 +336,8 @@ class RequestDispatcher:
             if "authorization" in (request := exchange.request).headers:  # Others were counted.
                 self._authenticator.count_request(request, exchange.actor, is_urgent=is_urgent)
             if is_urgent:
-                queue, pool = self._urgent_queue, self._urgent_pools[route.id]
+                queue = self._urgent_queue
+                pool = self._urgent_pools[route.id]
         if pool is None and route.is_public:  # Health checks are answered even under overload.
             return run_handler()
         if route.is_nonblocking and is_small:
@@ -410,7 +411,8 @@ class RequestDispatcher:
 
     def _propose_command(self, exchange: HttpExchange, command: Command) -> None:
         """Propose a write and send the response when it completes, without blocking a thread."""
-        caller, slots = exchange.actor.name, _count_write_slots(exchange, 1)
+        caller = exchange.actor.name
+        slots = _count_write_slots(exchange, 1)
         future = self._node.submit(command, exchange.actor, exchange.request_id)
 
         def send_outcome() -> None:

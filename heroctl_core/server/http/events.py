@@ -41,7 +41,8 @@ class ChangeEventEncoder:
         if event is None:
             event = encode_change_event(change, append_cursor_mark(change.cursor, mark))
             if self._cached_bytes >= _CACHE_BYTES_MAX or time.monotonic() >= self._cache_expiry_s:
-                self._cache, self._cached_bytes = {}, 0
+                self._cache = {}
+                self._cached_bytes = 0
                 self._cache_expiry_s = time.monotonic() + SHARED_FOR_S
             if len(event) <= _CACHED_EVENT_BYTES_MAX:
                 self._cache[key] = event

@@ -175,7 +175,8 @@ class HttpExchange:
     def send_reply(self, reply: wire.ApiReply, error: HeroctlError | None = None) -> None:
         """Send a handler's reply as the HTTP response and log the request."""
         body = reply.body if isinstance(reply.body, bytes) else wire.encode(reply.body)
-        headers, self.status = self.build_response_headers(stale=reply.stale), reply.status
+        headers = self.build_response_headers(stale=reply.stale)
+        self.status = reply.status
         headers["Content-Type"] = reply.content_type
         headers.update(reply.headers)
         if reply.revision is not None:

@@ -76,7 +76,8 @@ class InitialSyncSender:
     async def _send_rows(
         self, request: IncomingRequest, watch: Watch, chunk: bytes, rows: Iterator[Change]
     ) -> None:
-        clock, waited_s = asyncio.get_running_loop().time, 0.0
+        clock = asyncio.get_running_loop().time
+        waited_s = 0.0
         while chunk:
             watch.take()  # This raises if permissions have changed, before any rows are sent.
             started_s = clock()

@@ -38,13 +38,16 @@ class ListStreams:
     def __init__(
         self, node: ApiNode, pool: BoundedThreadPool, authenticator: RequestAuthenticator
     ) -> None:
-        self._node, self._pool, self._authenticator = node, pool, authenticator
+        self._node = node
+        self._pool = pool
+        self._authenticator = authenticator
         # The queue adds a spare slot for a caller that has none.
         self._slots = FairQueue(LIST_STREAMS - 1, limits.WATCHERS)
 
     async def send(self, exchange: HttpExchange, route: Route, call: ApiCall) -> ApiReply | None:
         """Return the reply if the list fits into a page. Otherwise stream it, and return None."""
-        request, caller = exchange.request, exchange.actor.name
+        request = exchange.request
+        caller = exchange.actor.name
         open_list = partial(self._open_list, exchange, route, call)
         part, encoder = await self._pool.run(caller, open_list)
         if encoder is None:

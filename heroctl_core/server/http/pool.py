@@ -35,7 +35,9 @@ class BoundedThreadPool:
         slots: int | None = None,
     ) -> None:
         """Create a pool. More `slots` than threads keep it fed while the event loop is busy."""
-        self._name, self._burst, self._slots = name, burst, slots
+        self._name = name
+        self._burst = burst
+        self._slots = slots
         self._queue = FairQueue(0, 0, max_wait_s)
         self._create_executor(threads)
         self._previous = self._executor

@@ -92,7 +92,8 @@ class IncomingRequest:
     def fail(self, error: Exception) -> None:
         """Record that the body will never be complete because of `error`."""
         if not self.is_complete and self.error is None:
-            self.error, self.keep_alive = error, False
+            self.error = error
+            self.keep_alive = False
             self._notify_body_consumer()
 
     def call_when_complete(self, max_bytes: int, callback: Callable[[], object]) -> None:
@@ -272,8 +273,11 @@ class RequestParser:
 
     def on_headers_complete(self) -> None:
         """Create the request from its head, and queue it now if a body follows."""
-        parser, headers, target = self._parser, self._headers, self._target
-        self._target, self._headers = b"", {}
+        parser = self._parser
+        headers = self._headers
+        target = self._target
+        self._target = b""
+        self._headers = {}
         has_body = "content-length" in headers or "transfer-encoding" in headers
         if has_body and parser.should_upgrade():
             # httptools would treat the body as another protocol. Java's HTTP client offers an
@@ -305,7 +309,8 @@ class RequestParser:
         """Report to the connection that the current request has been fully received."""
         if self._head_to_reparse:
             return
-        request, self.current_request = self.current_request, None
+        request = self.current_request
+        self.current_request = None
         assert request is not None
         self._head_bytes = 0
         if request.has_body:
@@ -327,7 +332,8 @@ class RequestParser:
         error = self.error = self.error or UsageError("the request is not valid HTTP/1.1")
         if self.current_request is None:
             request = IncomingRequest(self._connection, "", "", {})
-            request.error, request.is_complete = error, True
+            request.error = error
+            request.is_complete = True
             self._connection.enqueue_request(request)
         elif self.current_request.is_answered:
             self._connection.close()

@@ -74,7 +74,8 @@ class ArchiveTransfers:
             return None
 
     def _check_concurrent_transfer_limit(self, exchange: HttpExchange) -> None:
-        count, actor = len(self._spooled_for), exchange.actor
+        count = len(self._spooled_for)
+        actor = exchange.actor
         # The last transfer is kept for a token that has none.
         if count + (actor.name in self._spooled_for) >= _SPOOLED_MAX and not actor.operator:
             raise Overloaded(f"{count} archive transfers are already in progress")
@@ -129,7 +130,8 @@ class ArchiveTransfers:
 
         The request's token and key are specific to restore tests and do not belong to this cluster.
         """
-        host, headers = self._node._drill_host, exchange.request.headers
+        host = self._node._drill_host
+        headers = exchange.request.headers
         if (token := headers.get("authorization")) is None:
             raise make_unauthenticated_error("no token was given")
         await self._pool.run(exchange.actor.name, lambda: host.admit(token))

@@ -73,7 +73,8 @@ class WatchHandler:
 
     async def __call__(self, exchange: HttpExchange, call: wire.ApiCall) -> None:
         """Stream changes from a cursor or from now on, preceded by all rows if requested."""
-        request, watches = exchange.request, self._node.watches
+        request = exchange.request
+        watches = self._node.watches
         prefix = call.query.get("prefix", "")
         # The header takes precedence, because a browser reconnects with its original query.
         since = request.headers.get("last-event-id") or call.query.get("since") or None
@@ -169,7 +170,8 @@ class WatchHandler:
             ConnectionError: The client has disconnected.
             TimeoutError: The client has stopped reading.
         """
-        request, timer = exchange.request, _BookmarkTimer(changes_ready.wake)
+        request = exchange.request
+        timer = _BookmarkTimer(changes_ready.wake)
         request.connection.on_close = timer.expire_now
 
         def build_bookmark_event() -> bytes:

@@ -20,7 +20,9 @@ from .site import START, AgingSite, SoakFailure
 
 def run_soak(site: AgingSite, day_count: int) -> list[str]:
     """Run up to the first day that fails, print the measurements, and return the problems."""
-    days, started_s, stage = plan_days(START, day_count), time.monotonic(), "setup"
+    days = plan_days(START, day_count)
+    started_s = time.monotonic()
+    stage = "setup"
     samples: list[Sample] = []
     problems = []
     try:

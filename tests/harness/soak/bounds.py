@@ -36,7 +36,8 @@ class Gauge(Enum):
     REQUESTS = "bucket requests per day", 600
 
     def __init__(self, label: str, limit: int) -> None:
-        self.label, self.limit = label, limit
+        self.label = label
+        self.limit = limit
 
 
 Sample = Mapping[Gauge, float]

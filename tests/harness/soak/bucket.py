@@ -60,7 +60,8 @@ class MeteredBucket:
         self.now_s = now_s
         self.is_down = False
         self._objects: dict[str, _StoredObject] = {}
-        self._requests, self._downloaded_bytes = Counter[str](), 0
+        self._requests = Counter[str]()
+        self._downloaded_bytes = 0
         self._sign_requests = Counter[str]()
         self._lock = threading.Lock()
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), partial(_BucketHandler, self))
@@ -76,7 +77,8 @@ class MeteredBucket:
         """Return the usage since the previous call."""
         with self._lock:
             usage = BucketUsage(self._requests, self._downloaded_bytes, self._sign_requests)
-            self._requests, self._downloaded_bytes = Counter(), 0
+            self._requests = Counter()
+            self._downloaded_bytes = 0
             self._sign_requests = Counter()
         return usage
 

@@ -31,7 +31,8 @@ class AgingClock:
 
     def __init__(self, directory: Path, start_s: float) -> None:
         """Build the library in `directory`, and start the clock at the Unix time `start_s`."""
-        library, state_file = directory / "clock.so", directory / "clock"
+        library = directory / "clock.so"
+        state_file = directory / "clock"
         command = ["gcc", "-O2", "-Wall", "-shared", "-fPIC", f'-DCLOCK_FILE="{state_file}"']
         subprocess.run([*command, "-o", library, _SOURCE, "-ldl"], check=True)
         self.env = {"LD_PRELOAD": str(library)}
@@ -41,14 +42,16 @@ class AgingClock:
         self._state[_LIMIT] = time.monotonic_ns()
         self._state[_EPOCH] = int(start_s * 1e9) - self._state[_LIMIT]
         self._processes = ProcessTree()
-        self._lock, self._closed = threading.RLock(), threading.Event()
+        self._lock = threading.RLock()
+        self._closed = threading.Event()
         self.step(0)
         self._thread = threading.Thread(target=self._tick_until_closed, daemon=True)
         self._thread.start()
 
     def now_s(self) -> float:
         """Return the simulated Unix time."""
-        limit_ns, offset_ns = self._state[_LIMIT], self._state[_OFFSET]
+        limit_ns = self._state[_LIMIT]
+        offset_ns = self._state[_OFFSET]
         return (self._state[_EPOCH] + min(time.monotonic_ns() + offset_ns, limit_ns)) / 1e9
 
     def step(self, seconds: float) -> None:

@@ -23,7 +23,8 @@ class SiteObserver:
     """The source of the facts that checks.py and bounds.py judge."""
 
     def __init__(self, site: AgingSite, clients: SiteClients) -> None:
-        self._site, self._clients = site, clients
+        self._site = site
+        self._clients = clients
         self._log_files = {n: node.log_file for n, node in site.nodes.items()} | clients.log_files
         self._log_offsets = Counter[str]()
 

@@ -50,7 +50,8 @@ class ProcessTree:
     def list_threads(self) -> list[str]:
         """Return the /proc directory of each thread, except for the calling one."""
         self._update_members()
-        own_id, directories = str(threading.get_native_id()), []
+        own_id = str(threading.get_native_id())
+        directories = []
         for pid in self._members:
             with suppress(*_GONE):
                 thread_ids = set(os.listdir(f"/proc/{pid}/task")) - {own_id}

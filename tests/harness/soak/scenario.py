@@ -25,7 +25,8 @@ class SoakScenario:
     def __init__(self, site: AgingSite) -> None:
         """Set up the cluster, and start its clients."""
         site.create_cluster(*site.bucket_options)
-        self._site, self._clients = site, SiteClients(site)
+        self._site = site
+        self._clients = SiteClients(site)
         self._observer = SiteObserver(site, self._clients)
         self._clients.start()
         with self._observer.connect() as client:
@@ -34,7 +35,9 @@ class SoakScenario:
 
     def run_day(self, day: Day) -> Sample:
         """Run and check one day, and return what the site uses at its end."""
-        site, clients, observer = self._site, self._clients, self._observer
+        site = self._site
+        clients = self._clients
+        observer = self._observer
         events.begin_day(site, clients, day)
         if day.event is not SiteEvent.QUIET:
             clients.execute(f"work {day.number}")
@@ -52,7 +55,9 @@ class SoakScenario:
 
     def recover_from_disaster(self, days: Sequence[Day]) -> None:
         """Destroy the cluster after its last day, and check that the recovered one is complete."""
-        site, observer, last_day = self._site, self._observer, days[-1]
+        site = self._site
+        observer = self._observer
+        last_day = days[-1]
         events.end_event(site, self._clients, last_day.event, last_day)
         site.advance_until(lambda: observer.read_lag_s() == 0, "the last changes are stored")
         site.run("n1", "backup", "verify")
@@ -77,7 +82,8 @@ class SoakScenario:
         self._check_logs(checks.AFTER_THE_RECOVERY | checks.list_explained_alerts(calm_day))
 
     def _check_backups(self, day: Day) -> list[str]:
-        status, upload_times = self._observer.read_backups(), self._site.bucket.list_upload_times()
+        status = self._observer.read_backups()
+        upload_times = self._site.bucket.list_upload_times()
         return [
             *checks.check_backup(day, status["snapshots"], upload_times),
             *checks.check_retention_pass(day, status["retention"]),

@@ -67,7 +67,8 @@ def test_latest_acknowledgement_is_visible_on_every_node(nodes: tuple[Node, Node
 def test_acknowledgement_survives_flapping_and_ends_with_the_alert(
     nodes: tuple[Node, Node], clock: ManualClock
 ) -> None:
-    node, diverged_facts = nodes[0], replace(nodes[0].facts, diverged="n3 had another state")
+    node = nodes[0]
+    diverged_facts = replace(nodes[0].facts, diverged="n3 had another state")
     node.facts = diverged_facts
     node.look()
     node.alerts.acknowledge("state_differs", actor=Actor("ana", operator=True))

@@ -108,7 +108,8 @@ def test_clock_jumps_suppress_no_notification(looks: list[tuple[int, bool, bool]
 
 @given(st.lists(st.sets(st.sampled_from([CRITICAL, WARNING])), max_size=30))
 def test_alerts_have_independent_episodes(looks: list[set[Alert]]) -> None:
-    both, alone = Recipient(), Recipient()
+    both = Recipient()
+    alone = Recipient()
     for alerts in looks:
         both.observe(*alerts, after_ms=QUIET_MS // 2)
         alone.observe(*(alerts & {CRITICAL}), after_ms=QUIET_MS // 2)

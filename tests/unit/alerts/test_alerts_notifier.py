@@ -48,7 +48,8 @@ def make_notifier(channel: Channel, path: Path | None = None) -> Notifier:
 
 
 def test_sender_notifies_shared_alerts_and_others_only_local_ones() -> None:
-    leader, follower = Channel(), Channel()
+    leader = Channel()
+    follower = Channel()
     make_notifier(leader).notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     make_notifier(follower).notify(Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n2"))
     assert (leader.heard, follower.heard) == (
@@ -68,7 +69,8 @@ def test_new_sender_repeats_only_recent_alerts(age_ms: int, is_sent: bool) -> No
 
 
 def test_restart_repeats_nothing_and_still_notifies_the_end(tmp_path: Path) -> None:
-    channel, path = Channel(), tmp_path / "alerts" / "chat.json"
+    channel = Channel()
+    path = tmp_path / "alerts" / "chat.json"
     snapshot = Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n1")
     make_notifier(channel, path).notify(snapshot)
     again = make_notifier(channel, path)
@@ -174,12 +176,14 @@ def test_clock_set_back_does_not_extend_retry_after() -> None:
 def test_end_is_notified_by_the_original_sender_or_the_leader(
     own: str, others: set[str], is_sent: bool
 ) -> None:
-    channel, known = Channel(), Channel()
+    channel = Channel()
+    known = Channel()
     node = Notifier(known, "prod", own)
     sender_name = "notifier"
     for now_ms in (NOW_MS, NOW_MS + HAND_OVER_MS):
         node.notify(Evaluation(now_ms, (SHARED,), own, sender_name, frozenset(others)))
-    node.channel, sender_name = channel, "leader"
+    node.channel = channel
+    sender_name = "leader"
     for now_ms in (NOW_MS + HAND_OVER_MS + 1, NOW_MS + HAND_OVER_MS + 1 + QUIET_MS):
         node.notify(Evaluation(now_ms, (), own, sender_name, frozenset(others)))
     assert channel.heard == (["ended backup_overdue"] if is_sent else [])

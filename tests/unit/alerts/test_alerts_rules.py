@@ -104,7 +104,8 @@ def test_timeline_conflict_is_an_alert() -> None:
 @pytest.mark.parametrize("ahead_ms", [2 * HOUR_MS, 365 * DAY_MS])
 def test_future_dated_success_does_not_count(ahead_ms: int) -> None:
     """It would suppress the overdue alert until its date."""
-    ahead, old = archive(-ahead_ms, near=CopyState.OK), archive(3 * MAX_AGE_MS, near=CopyState.OK)
+    ahead = archive(-ahead_ms, near=CopyState.OK)
+    old = archive(3 * MAX_AGE_MS, near=CopyState.OK)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(old, ahead))
     passed = RestoreTest(NOW_MS + ahead_ms, NOW_MS + ahead_ms, Verdict.PASSED)
     tests = RestoreTestFacts(max_age_ms=MAX_AGE_MS, ended=(passed,))

@@ -92,7 +92,8 @@ def test_channel_test_reports_each_result_and_needs_permission(
 def test_starting_node_waits_a_minute_for_leader_contact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    clock, facts = ManualClock(time_ms=NOW_MS), replace(FACTS, now_ms=NOW_MS)
+    clock = ManualClock(time_ms=NOW_MS)
+    facts = replace(FACTS, now_ms=NOW_MS)
     replicator = InMemoryReplicator(clock)
     watching = Alerts(
         replicator,
@@ -120,7 +121,8 @@ def test_starting_node_waits_a_minute_for_leader_contact(
 
 
 def test_paused_cluster_reports_only_local_alerts(tmp_path: Path) -> None:
-    facts, replicator = replace(FACTS, disk=(1, 10**12)), InMemoryReplicator()
+    facts = replace(FACTS, disk=(1, 10**12))
+    replicator = InMemoryReplicator()
     watching = Alerts(
         replicator,
         lambda _: facts,
@@ -140,7 +142,8 @@ def test_paused_cluster_reports_only_local_alerts(tmp_path: Path) -> None:
 
 
 def test_failing_channel_alerts_after_five_minutes(tmp_path: Path) -> None:
-    clock, seen = ManualClock(time_ms=NOW_MS), []
+    clock = ManualClock(time_ms=NOW_MS)
+    seen = []
     broken = Channel("mail", "no route to host")
 
     def facts(failing: Mapping[str, str]) -> AlertFacts:
@@ -172,8 +175,10 @@ def test_failing_channel_alerts_after_five_minutes(tmp_path: Path) -> None:
 
 def test_endless_response_counts_as_a_channel_failure(tmp_path: Path) -> None:
     """A server that trickles bytes never triggers the socket timeout."""
-    clock, seen = ManualClock(time_ms=NOW_MS), []
-    begun, end = threading.Event(), threading.Event()
+    clock = ManualClock(time_ms=NOW_MS)
+    seen = []
+    begun = threading.Event()
+    end = threading.Event()
 
     class Endless(Channel):
         def send(self, message: AlertMessage) -> None:
@@ -184,7 +189,8 @@ def test_endless_response_counts_as_a_channel_failure(tmp_path: Path) -> None:
         seen.append(dict(failing))
         return FACTS
 
-    replicator, channels = InMemoryReplicator(clock), [Endless("hook")]
+    replicator = InMemoryReplicator(clock)
+    channels = [Endless("hook")]
     watching = Alerts(
         replicator,
         facts,

@@ -17,7 +17,9 @@ from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
-DONE, FAILED, RUNNING = TaskRunState.DONE, TaskRunState.FAILED, TaskRunState.RUNNING
+DONE = TaskRunState.DONE
+FAILED = TaskRunState.FAILED
+RUNNING = TaskRunState.RUNNING
 
 
 def task(*states: TaskRunState, late_ms: int = -1, paused_by: str | None = None) -> Task:

@@ -100,7 +100,8 @@ class ContinuousNode(BackedUp):
         archives = self.stores[place]
         parsed_names = {listed.name: parse_archive_name(listed.name) for listed in archives.list()}
         newest = max((named.state, name) for name, named in parsed_names.items() if named)[1]
-        snapshot, made = folder / "snapshot", folder / "made"
+        snapshot = folder / "snapshot"
+        made = folder / "made"
         snapshot.write_bytes(archives._objects[newest][0])
         made.unlink(missing_ok=True)
         head = rebuild_archive(

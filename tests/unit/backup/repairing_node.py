@@ -21,7 +21,8 @@ from heroctl_core.crypto.keys import BackupKey
 from tests.harness.damage import overwrite
 from tests.harness.memory_node import CLUSTER, KEY
 
-HOUR_S, DAY_S = 3600, 86_400
+HOUR_S = 3600
+DAY_S = 86_400
 
 
 def flip_byte(path: Path) -> None:

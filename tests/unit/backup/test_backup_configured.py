@@ -41,7 +41,8 @@ def load_backup_config(folder: Path, block: str) -> Config:
 
 def first_run(folder: Path, block: str, now_ms: int) -> int:
     """Return the scheduled time of a new cluster's first run."""
-    config, clock = load_backup_config(folder, f"enabled: true, {block}"), ManualClock(now_ms)
+    config = load_backup_config(folder, f"enabled: true, {block}")
+    clock = ManualClock(now_ms)
     node = MemoryNode(folder, clock=clock)
     with closing(
         DataDirectory.open(folder / "data", node_name="n1", cluster_name="heroctl")
@@ -95,7 +96,8 @@ def test_retention_follows_keep(tmp_path: Path) -> None:
     usb = tmp_path / "usb"
     usb.mkdir()
     block = f"keep: {{monthly: 3}}, storage: {{type: local, name: usb, path: {usb}}}"
-    config, shop = load_backup_config(tmp_path, block), Shop(tmp_path)
+    config = load_backup_config(tmp_path, block)
+    shop = Shop(tmp_path)
     config = replace(config, cluster=Cluster("shop"))
     storage = open_storage(config.backup.storage[0])
     *_, last_of_october, old = shop.fill(storage, [0, 1, 2, 16, 46, 47])
@@ -111,10 +113,14 @@ def test_upload_to_a_hanging_mount_records_an_error(
 ) -> None:
     (mount := tmp_path / "mount").mkdir()
     block = f"enabled: true, storage: [{{type: local, name: nas, path: {mount}}}]"
-    config, clock = load_backup_config(tmp_path, block), ManualClock(MIDNIGHT_MS)
+    config = load_backup_config(tmp_path, block)
+    clock = ManualClock(MIDNIGHT_MS)
     config = replace(config, cluster=Cluster(name=CLUSTER), node=replace(config.node, name=CLUSTER))
-    node, hanging, released = MemoryNode(tmp_path, clock=clock), Event(), Event()
-    put, check_silence = DirectoryStorage.put, Watchdog._check_silence
+    node = MemoryNode(tmp_path, clock=clock)
+    hanging = Event()
+    released = Event()
+    put = DirectoryStorage.put
+    check_silence = Watchdog._check_silence
 
     def hang(storage: DirectoryStorage, *args: Any) -> None:
         if storage.name == "nas":

@@ -148,7 +148,8 @@ def test_restore_of_identical_rows_also_triggers_a_snapshot(
     node: ContinuousNode, tmp_path: Path
 ) -> None:
     store_first_backup(node)
-    write, view = node.node.jobs._writer.write, node.node.replicator.machine.view()
+    write = node.node.jobs._writer.write
+    view = node.node.replicator.machine.view()
     write(StageRows("r", "", []), LEADER)
     write(StageRows("r", "jobs", [[*row] for row in view.tables["jobs"].items()]), LEADER)
     prints = {"jobs": view.fingerprint("jobs").to_bytes(32)}
@@ -168,13 +169,15 @@ def test_restore_of_identical_rows_also_triggers_a_snapshot(
 def test_undecryptable_former_keyring_triggers_a_snapshot(
     node: ContinuousNode, tmp_path: Path
 ) -> None:
-    keyring, old = node.node._keyring, BackupKey(bytes(range(1, 33)))
+    keyring = node.node._keyring
+    old = BackupKey(bytes(range(1, 33)))
     keyring._keys = lambda: [old]
     store_first_backup(node)
     node.node.secrets.put("pw", b"x")
     keyring._keys = lambda: [KEY, old]
     node.node.rotation.begin()
-    keyring._keys, keyring._cached = lambda: [KEY], None
+    keyring._keys = lambda: [KEY]
+    keyring._cached = None
     node.begin()
     node.advance()
     assert is_snapshot_requested(node)
@@ -226,12 +229,14 @@ def test_reload_starts_and_stops_continuous_backup(
 ) -> None:
     # On a busy machine, the last upload can take longer than a reload normally waits for it.
     monkeypatch.setattr("heroctl_core.backup.continuous.service._CLOSE_TIMEOUT_S", DEADLINE_S)
-    key, near = tmp_path / "key", tmp_path / "near"
+    key = tmp_path / "key"
+    near = tmp_path / "near"
     generate_key_file(key)
     near.mkdir()
     storage = (model.Storage("local", "near", path=near),)
     with ControlPlane.open(data_dir=tmp_path / "state", key_file=key) as plane:
-        machine, before = plane._runtime.machine, plane.config
+        machine = plane._runtime.machine
+        before = plane.config
         assert machine.journal is None
         backup = replace(before.backup, enabled=True, storage=storage)
         backup = replace(backup, continuous=model.Continuous(every_s=10))

@@ -35,7 +35,8 @@ class Story:
         self.replicator = self.node.node.replicator
 
     def happens(self, event: str) -> None:
-        node, plane = self.node, self.node.node
+        node = self.node
+        plane = self.node.node
         match event:
             case "write":
                 self.write()
@@ -68,7 +69,8 @@ class Story:
                 node.save()
 
     def write(self) -> None:
-        plane, name = self.node.node, f"n{self.random.randrange(5)}"
+        plane = self.node.node
+        name = f"n{self.random.randrange(5)}"
         plane.jobs.put(name, {"image": self.random.random()})
         plane.secrets.put(name, self.random.randbytes(4))
         plane.settings.put(name, self.random.random())

@@ -176,7 +176,8 @@ def test_clean_restart_leaves_no_gap_at_a_write_only_write_once_store(
 @pytest.mark.parametrize("is_write_only", [False, True])
 def test_denied_segment_does_not_count_as_stored(node: ContinuousNode, is_write_only: bool) -> None:
     store_first_backup(node)
-    near, sender = node.changes["near"], node.senders["near"]
+    near = node.changes["near"]
+    sender = node.senders["near"]
     if is_write_only:
         near.failures["head"] = PermissionMissing("near: AccessDenied")
     stored = node.get_lag().sent_revision
@@ -223,9 +224,12 @@ def test_nothing_more_is_sent_after_close(
         put(node, name)
         node.advance()
     node.clock.advance(60)
-    near, asked_for, answers = node.changes["near"], threading.Event(), threading.Event()
+    near = node.changes["near"]
+    asked_for = threading.Event()
+    answers = threading.Event()
     del near.failures["put"]
-    put_bytes, count = near.put_bytes, len(node.ranges("near"))
+    put_bytes = near.put_bytes
+    count = len(node.ranges("near"))
 
     def silent(name: str, data: bytes) -> None:
         asked_for.set()
@@ -248,7 +252,8 @@ def test_segment_is_sent_as_soon_as_quorum_returns(node: ContinuousNode) -> None
     put(node, "c")
     node.clock.advance(10)
     assert node.segment_writer.flush_if_due()
-    sender, before = node.senders["near"], len(node.ranges())
+    sender = node.senders["near"]
+    before = len(node.ranges())
     node.node.replicator.go_read_only()
     assert sender.send_due() == 1.0
     node.node.replicator.go_normal()
@@ -271,7 +276,8 @@ def test_stored_segments_are_checked_at_most_once_a_minute(
     node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store_first_backup(node)
-    near, checked = node.changes["near"], list[str]()
+    near = node.changes["near"]
+    checked = list[str]()
     monkeypatch.setattr(near, "head", checked.append)
     for number in range(18):
         put(node, f"job-{number}")

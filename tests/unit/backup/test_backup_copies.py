@@ -16,7 +16,8 @@ from heroctl_core.config.model import Storage
 
 NEAR = Storage("s3", "near")
 FAR = Storage("s3", "far", offsite=True)
-OK, MISSING = CopyState.OK, CopyState.MISSING
+OK = CopyState.OK
+MISSING = CopyState.MISSING
 
 
 def coverage(*storages: Storage, stale: bool = False, **states: CopyState) -> CopyRedundancy:

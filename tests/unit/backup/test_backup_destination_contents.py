@@ -100,7 +100,8 @@ class Vast(MemoryStorage):
 
 
 def test_huge_object_without_metadata_is_not_downloaded(shop: Shop, tmp_path: Path) -> None:
-    far, name = Vast("far"), build_archive_record(outline_of(0)).name
+    far = Vast("far")
+    name = build_archive_record(outline_of(0)).name
     (tmp_path / "vast").write_bytes(b"x")
     far.put(name, tmp_path / "vast", {})
     reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
@@ -112,7 +113,8 @@ def test_object_with_unrecordable_metadata_is_ignored(
     shop: Shop, far: MemoryStorage, lie: dict[str, Any]
 ) -> None:
     """Otherwise anyone who can write to the bucket could stop retention with one object."""
-    ours, other = shop.put(far, outline_of(1)), outline_of(0)
+    ours = shop.put(far, outline_of(1))
+    other = outline_of(0)
     if "revision" in lie:
         header = replace(other.manifest.header, **lie)
         other = replace(other, manifest=replace(other.manifest, header=header))

@@ -26,7 +26,8 @@ SECOND = Storage("s3", "far", bucket="second")
 
 def try_update(node: ContinuousNode, storages: list[Storage], writes: int = 1000) -> bool:
     """Update the records, losing the quorum after `writes`. Return whether the update ended."""
-    change, attempts = node.backups.change, count()
+    change = node.backups.change
+    attempts = count()
 
     def change_or_fail(*arguments: Any) -> None:
         if next(attempts) == writes:
@@ -44,7 +45,8 @@ def try_update(node: ContinuousNode, storages: list[Storage], writes: int = 1000
 def test_swap_that_is_interrupted_at_any_write_is_finished(tmp_path: Path) -> None:
     node = ContinuousNode(tmp_path)
     store_first_backup(node)
-    first, second = FIRST, SECOND
+    first = FIRST
+    second = SECOND
     assert try_update(node, [first, second])
     finding = build_finding(node.newest.name, 1, "verification")
     change_damage(node.backups, first.name, lambda damage: damage.add([finding]))

@@ -100,7 +100,8 @@ def test_destination_that_alters_bytes_fails() -> None:
 
 
 def test_future_dated_backup_is_newest_only_if_alone(tmp_path: Path) -> None:
-    storage, clock = MemoryStorage(), ManualClock(time_ms=10**12 - 365 * 86_400_000)
+    storage = MemoryStorage()
+    clock = ManualClock(time_ms=10**12 - 365 * 86_400_000)
     archive(storage, tmp_path, "a" * 16)
     assert "the newest from 2001-" in levels(check_destination(storage, [], clock), "ok")[0]
     name = build_archive_name("prod", "c" * 32, 1, 9, clock.time_ms(), "cd" * 32)

@@ -57,7 +57,8 @@ def list_ranges(listing: Listing, reads: ReadResults) -> list[tuple[int, int]]:
 def test_uploaded_objects_that_retention_keeps_must_be_listed(
     deleted: set[str], ranges: list[tuple[int, int]]
 ) -> None:
-    listing, reads = build_listing(STORED - deleted), ReadResults(intact=STORED - deleted)
+    listing = build_listing(STORED - deleted)
+    reads = ReadResults(intact=STORED - deleted)
     assert list_ranges(listing, reads) == ranges
     assert list_ranges(replace(listing, is_complete=False), reads) == []
     assert list_ranges(build_listing(STORED), replace(reads, unreadable=deleted)) == []
@@ -65,7 +66,8 @@ def test_uploaded_objects_that_retention_keeps_must_be_listed(
 
 def test_expired_and_foreign_objects_are_no_findings() -> None:
     damaged = {segment(10), segment(30, "other"), snapshot(40, "f" * 12)}
-    listing, reads = build_listing(STORED - {segment(20)} | damaged), ReadResults(damaged=damaged)
+    listing = build_listing(STORED - {segment(20)} | damaged)
+    reads = ReadResults(damaged=damaged)
     assert list_ranges(listing, reads) == [(10, 20), (20, 30)]
     assert list_ranges(replace(listing, floors={EXPECTED.timeline: 30}), reads) == []
 
@@ -76,8 +78,10 @@ def test_only_authenticated_objects_disprove_a_finding() -> None:
         DamageFinding("segment", None, 1, 30, 50, 1, "verification"),
         DamageFinding("snapshot", None, 1, 0, 30, 1, "verification"),
     )
-    expected, unread = replace(EXPECTED, findings=known), {segment(40), snapshot(10)}
-    listing, reads = build_listing(STORED), ReadResults(intact=STORED - unread, unreadable=unread)
+    expected = replace(EXPECTED, findings=known)
+    unread = {segment(40), snapshot(10)}
+    listing = build_listing(STORED)
+    reads = ReadResults(intact=STORED - unread, unreadable=unread)
     assert assess(listing, expected, reads).judgement == Judgement()
     assert assess(listing, expected, ReadResults(intact=STORED)).judgement == Judgement(
         disproved=known

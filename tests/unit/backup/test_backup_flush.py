@@ -57,7 +57,8 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ContinuousNode:
 
 
 def open_backup(node: ContinuousNode, *, reacts: bool = True) -> ContinuousBackup:
-    threads, replicator = Threads(node, reacts), node.node.replicator
+    threads = Threads(node, reacts)
+    replicator = node.node.replicator
     locations = [
         Location(store, node.changes[name], is_directory=name == "near")
         for name, store in node.stores.items()
@@ -68,7 +69,8 @@ def open_backup(node: ContinuousNode, *, reacts: bool = True) -> ContinuousBacku
 
 
 def test_flush_stores_and_records_pending_changes_before_they_are_due(node: ContinuousNode) -> None:
-    pending, started_s = node.node.revision, node.clock.monotonic_s()
+    pending = node.node.revision
+    started_s = node.clock.monotonic_s()
     position = open_backup(node).flush()
     assert node.clock.monotonic_s() - started_s == 1
     assert position.revision == node.ranges("far")[-1][1] >= pending
@@ -113,7 +115,8 @@ def test_write_only_destination_does_not_look_wiped(node: ContinuousNode) -> Non
 
 @pytest.mark.parametrize("name", ["near", "far"])
 def test_destination_that_lost_a_segment_stays_behind(node: ContinuousNode, name: str) -> None:
-    [*_, segment], (after, _) = node.changes[name].list(), node.ranges(name)[-1]
+    [*_, segment] = node.changes[name].list()
+    (after, _) = node.ranges(name)[-1]
     node.changes[name].delete(segment.name)
     position = open_backup(node).flush()
     assert (position.behind, position.stored[name]) == ([name], after)
@@ -121,7 +124,8 @@ def test_destination_that_lost_a_segment_stays_behind(node: ContinuousNode, name
 
 @pytest.mark.parametrize("is_emptied", [False, True])
 def test_lost_segment_is_recorded(node: ContinuousNode, is_emptied: bool) -> None:
-    [*_, segment], extent = node.changes["far"].list(), node.ranges("far")[-1]
+    [*_, segment] = node.changes["far"].list()
+    extent = node.ranges("far")[-1]
     node.changes["far"].delete(segment.name)
     if is_emptied:
         node.changes["far"].put_bytes(segment.name, b"")
@@ -171,7 +175,8 @@ def test_snapshot_that_is_being_deleted_is_not_recorded(node: ContinuousNode) ->
 
 
 def test_rewrapped_snapshot_is_not_recorded_with_a_lost_segment(node: ContinuousNode) -> None:
-    name, [*_, segment] = node.newest.name, node.changes["far"].list()
+    name = node.newest.name
+    [*_, segment] = node.changes["far"].list()
     rewrapped = name.removesuffix(".tar.gz")[:-8] + "00000000.tar.gz"
     node.stores["far"].put_bytes(rewrapped, b"rewrapped")
     node.stores["far"].delete(name)
@@ -201,7 +206,8 @@ def test_unreachable_destination_is_unchecked_and_a_directory_is_behind(
 def test_follower_judges_a_directory_only_if_it_sees_the_newest_snapshot(
     node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backup, replicator = open_backup(node), node.node.replicator
+    backup = open_backup(node)
+    replicator = node.node.replicator
     backup.flush()
     as_follower = replace(replicator.status(), role="follower")
     monkeypatch.setattr(replicator, "status", lambda: as_follower)
@@ -227,7 +233,8 @@ def test_recovery_can_stop_waiting_once_one_destination_has_the_changes(
 
 
 def test_flush_waits_while_a_destination_works_off_its_backlog(node: ContinuousNode) -> None:
-    started_s, backlog = node.clock.monotonic_s(), 3 * int(flush.FLUSH_TIMEOUT_S)
+    started_s = node.clock.monotonic_s()
+    backlog = 3 * int(flush.FLUSH_TIMEOUT_S)
     for number in range(backlog):
         put(node, f"job-{number}")
 
@@ -250,7 +257,8 @@ def test_flush_waits_for_the_listing_before_the_first_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, falls_silent: bool
 ) -> None:
     monkeypatch.setattr(flush, "_POLL_S", 0)
-    node, responses = ContinuousNode(tmp_path), Counter[str]()
+    node = ContinuousNode(tmp_path)
+    responses = Counter[str]()
     put(node, "pending")
     started_s = node.clock.monotonic_s()
 
@@ -287,7 +295,8 @@ def test_flush_without_continuous_backup_is_refused(node: ContinuousNode) -> Non
 
 
 def test_flush_does_not_wait_during_a_collision(node: ContinuousNode) -> None:
-    replicator, started_s = node.node.replicator, node.clock.monotonic_s()
+    replicator = node.node.replicator
+    started_s = node.clock.monotonic_s()
     restore_id = replicator.status().lineage[-1].restore_id
     record_collision(
         node.backups, Collision("far", "ahead", 1), restore_id, replicator.machine.epoch

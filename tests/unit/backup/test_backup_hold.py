@@ -60,7 +60,8 @@ def test_older_backups_are_deleted_only_if_both_policies_allow_it(
 
 
 def test_confirmed_prune_ends_the_hold_at_that_destination_only(shop: Shop) -> None:
-    far, near = MemoryStorage("far"), MemoryStorage("near")
+    far = MemoryStorage("far")
+    near = MemoryStorage("near")
     names = fill(shop, far)
     put_hold(shop, None)
     stored = StoredBackups(
@@ -88,7 +89,9 @@ def test_confirming_a_blocked_plan_does_not_end_the_hold(shop: Shop) -> None:
 def test_older_segments_are_kept_for_the_stored_window(
     shop: Shop, stored_days: int | None, *, is_held: bool
 ) -> None:
-    far, changes, segments = MemoryStorage("far"), MemoryStorage("far", shop.clock), {}
+    far = MemoryStorage("far")
+    changes = MemoryStorage("far", shop.clock)
+    segments = {}
     for days in (7, 4):
         revision = outline_of(days).manifest.header.revision
         head = SegmentHeader(OURS, ((1, "ab"),), 1, revision - 1, revision)
@@ -99,14 +102,16 @@ def test_older_segments_are_kept_for_the_stored_window(
     shop.fill(far, range(7))
     put_hold(shop, None if stored_days is None else RetentionPolicy(5, 3, changes_days=stored_days))
     retention = shop.retention(far, changes=changes, changes_days=2)
-    automatic, manual = retention.plan_all().segments, retention.plan_all(manual=True).segments
+    automatic = retention.plan_all().segments
+    manual = retention.plan_all(manual=True).segments
     assert automatic is not None and manual is not None
     assert automatic.deletes == ((segments[4],) if is_held else (segments[7], segments[4]))
     assert manual.deletes == (segments[7], segments[4])
 
 
 def test_new_snapshots_store_both_policies_until_the_hold_has_ended_everywhere() -> None:
-    configured, hold = RetentionPolicy(30, 2), RetentionHold(2, 100, 0, MONTHLY, ended_at=("near",))
+    configured = RetentionPolicy(30, 2)
+    hold = RetentionHold(2, 100, 0, MONTHLY, ended_at=("near",))
     both = ["near", "far"]
     assert get_policy_in_force(configured, hold, both) == RetentionPolicy(30, 3, Keep(monthly=3))
     assert get_policy_in_force(configured, replace(hold, policy=None), both) is None

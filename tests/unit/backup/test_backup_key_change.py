@@ -32,7 +32,8 @@ def change_key(node: ContinuousNode) -> None:
 
 
 def examine(node: ContinuousNode, *keys: BackupKey) -> list[Finding]:
-    key_ids, backup = [key.key_id for key in keys], Backup(continuous=Continuous(keep_days=7))
+    key_ids = [key.key_id for key in keys]
+    backup = Backup(continuous=Continuous(keep_days=7))
     return check_former_key(node.stores["far"], node.changes["far"], bool, key_ids, backup)
 
 

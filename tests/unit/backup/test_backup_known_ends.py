@@ -33,7 +33,9 @@ class RestoredSite:
     """A bucket with one snapshot and its segments. `listed` counts the listed segments."""
 
     def __init__(self, directory: Path) -> None:
-        self.bucket, self.old, self.listed = Bucket(directory), ChangingCluster(), 0
+        self.bucket = Bucket(directory)
+        self.old = ChangingCluster()
+        self.listed = 0
         self.bucket.store_snapshot(self.old)
         self.names = [self.store_changes() for _ in range(SEGMENTS)]
         self.seen = {get_timeline_id(self.old): self.old.machine.revision}
@@ -88,8 +90,10 @@ def test_end_is_found_if_the_known_one_is_unusable(site: RestoredSite, is_delete
 def test_surveys_and_missed_write_check_list_from_the_known_end(
     site: RestoredSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, revision = BackedUp(tmp_path), site.old.machine.revision
-    replicator, lineage = node.node.replicator, tuple(Generation(*g) for g in site.new.lineage)
+    node = BackedUp(tmp_path)
+    revision = site.old.machine.revision
+    replicator = node.node.replicator
+    lineage = tuple(Generation(*g) for g in site.new.lineage)
     status = replace(replicator.status(), cluster_id=CLUSTER_ID, lineage=lineage)
     monkeypatch.setattr(replicator, "status", lambda: status)
     replicator.machine._rows.epoch = 2

@@ -29,7 +29,8 @@ class Restored(BackedUp):
 
     def __init__(self, folder: Path, stored_revision: int) -> None:
         super().__init__(folder)
-        self.far, self.changes = self.stores["far"], MemoryStorage("far")
+        self.far = self.stores["far"]
+        self.changes = MemoryStorage("far")
         self.store_segment(stored_revision)
         record = MissedWrites(CLUSTER, OLD_ID[:12], 1, 10, 1000, {"1": 12}, is_continuous=True)
         self.backups.change(MISSED_WRITES.name, lambda _: record)
@@ -135,7 +136,9 @@ def test_write_that_arrives_before_the_first_snapshot_is_found(tmp_path: Path) -
 def test_directory_that_stays_without_earlier_backups_is_listed_hourly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, directory, listings = Restored(tmp_path, 12), MemoryStorage("far"), []
+    node = Restored(tmp_path, 12)
+    directory = MemoryStorage("far")
+    listings = []
     monkeypatch.setattr(directory, "list", lambda: listings.append(1) or [])
     location = Location(directory, is_directory=True)
     check = MissedWriteCheck(node.node.replicator, node.backups, location, [KEY], node.clock)

@@ -6,7 +6,8 @@ import pytest
 
 from heroctl_core.backup.naming.names import ArchiveName, build_archive_name, parse_archive_name
 
-ID, DIGEST = "c3f9a1b2c4d5" + 20 * "0", "8e7f6a5b" + 56 * "0"
+ID = "c3f9a1b2c4d5" + 20 * "0"
+DIGEST = "8e7f6a5b" + 56 * "0"
 CREATED_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
 
 

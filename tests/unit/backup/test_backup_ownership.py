@@ -33,8 +33,10 @@ class Tenant:
     """A cluster with two snapshots and the segments between them, all expired."""
 
     def __init__(self, cluster: ChangingCluster, bucket: Bucket) -> None:
-        self.cluster, self.bucket = cluster, bucket
-        self.snapshots, self.segments = list[str](), list[str]()
+        self.cluster = cluster
+        self.bucket = bucket
+        self.snapshots = list[str]()
+        self.segments = list[str]()
         for _ in range(2):
             cluster.apply_random_changes(5)
             self.segments.append(bucket.store_segment(cluster))
@@ -120,5 +122,6 @@ def test_key_of_the_other_cluster_is_not_taken_for_a_former_key(pair: Pair) -> N
         other.bucket.segments.delete(name)
     other.cluster.apply_random_changes(5)
     other.bucket.store_segment(other.cluster)
-    owner, bucket = Owner(own.cluster.name, own.cluster.cluster_id), own.bucket
+    owner = Owner(own.cluster.name, own.cluster.cluster_id)
+    bucket = own.bucket
     assert find_former_key_uses(bucket.snapshots, bucket.segments, owner.owns, [KEY.key_id]) == []

@@ -20,7 +20,11 @@ BLOCK = Backup(enabled=True, schedule="0 */6 * * *", jitter_s=600)
 def build_planner(
     node: BackedUp, block: Backup = BLOCK, sent: Mapping[str, int] | None = None
 ) -> Planned:
-    replicator, local = node.node.replicator, lambda: node.own
+    replicator = node.node.replicator
+
+    def local():
+        return node.own
+
     return Planned(replicator, node.backups, block, node="memory", local=local, sent=sent)
 
 
@@ -102,7 +106,8 @@ def test_only_the_uploading_node_reports_sent_bytes(node: BackedUp) -> None:
 def test_run_that_finishes_during_a_read_is_never_done_without_copies(
     node: BackedUp, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    planner, read_archives = build_planner(node), node.backups.archives
+    planner = build_planner(node)
+    read_archives = node.backups.archives
     name = planner.request_run().run.name
 
     def read_and_finish_run():

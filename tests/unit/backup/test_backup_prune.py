@@ -74,7 +74,8 @@ def test_nothing_is_deleted_while_a_record_cannot_be_decoded(shop: Shop, name: s
 
 @pytest.mark.parametrize("is_clock_ahead", [False, True])
 def test_time_that_is_ahead_expires_no_backup(shop: Shop, *, is_clock_ahead: bool) -> None:
-    storage, now_ms = MemoryStorage("far"), shop.clock.time_ms()
+    storage = MemoryStorage("far")
+    now_ms = shop.clock.time_ms()
     names = shop.fill(storage, range(5))
     if is_clock_ahead:
         shop.replicator.time_ms = lambda: now_ms  # type: ignore[method-assign]
@@ -122,7 +123,9 @@ def test_each_destination_waits_for_its_own_copy(shop: Shop) -> None:
 
 def test_bulk_delete_reads_the_runs_once(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     storage = MemoryStorage("far")
-    names, reads, runs = shop.fill(storage, range(12)), [], shop.backups.runs
+    names = shop.fill(storage, range(12))
+    reads = []
+    runs = shop.backups.runs
     monkeypatch.setattr(shop.backups, "runs", lambda: reads.append(1) or runs())
     retention = shop.retention(storage)
     assert retention.delete(names[2:]).names == tuple(names[2:])

@@ -22,7 +22,8 @@ def archive(hours: int, **states: CopyState) -> Archive:
     return Archive(f"a-{hours}", "id", 1, 1, made_ms, 1000, "00", copies=copies)
 
 
-OK, PENDING = CopyState.OK, CopyState.PENDING
+OK = CopyState.OK
+PENDING = CopyState.PENDING
 ARCHIVES = (archive(4, near=OK, far=PENDING), archive(28, near=OK, far=OK))
 
 

@@ -26,7 +26,8 @@ def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None
 
 
 def test_rehearsal_deletes_nothing(tmp_path: Path) -> None:
-    shop, far = Shop(tmp_path), MemoryStorage("far")
+    shop = Shop(tmp_path)
+    far = MemoryStorage("far")
     names = shop.fill(far, range(7))
     shop.backups.change(REHEARSAL, lambda _: {})
     assert shop.retention(far).plan().deletes

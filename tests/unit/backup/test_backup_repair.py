@@ -67,7 +67,8 @@ def record_reads(node: RepairingNode, patch: pytest.MonkeyPatch) -> list[str]:
 
 
 def delete_snapshot(node: RepairingNode, name: str) -> None:
-    replicator, policy = node.node.replicator, RetentionPolicy(30, 1)
+    replicator = node.node.replicator
+    policy = RetentionPolicy(30, 1)
     near = node.stores["near"]
     retention = Retention(replicator, node.backups, near, policy, cluster=CLUSTER, node="memory")
     StoredBackups(replicator, node.backups, [retention], {}).delete(name, "near", newest=True)
@@ -108,7 +109,8 @@ def test_segment_is_replaced_from_the_spool(
 
 
 def test_segment_is_replaced_from_a_former_version(node: RepairingNode) -> None:
-    bucket, (_, lost, _) = VersionedStorage("near"), node.list_segment_files("far")
+    bucket = VersionedStorage("near")
+    (_, lost, _) = node.list_segment_files("far")
     for path in node.list_segment_files():
         bucket.put_bytes(path.name, path.read_bytes())
     bucket.hide(lost.name)
@@ -123,7 +125,8 @@ def test_finding_is_repaired_immediately_and_a_false_one_overwrites_nothing(
     node: RepairingNode,
 ) -> None:
     damaged, intact, _ = node.list_segment_files()
-    data, inode = damaged.read_bytes(), intact.stat().st_ino
+    data = damaged.read_bytes()
+    inode = intact.stat().st_ino
     flip_byte(damaged)
     node.report(damaged.name)
     node.report(intact.name)
@@ -285,7 +288,8 @@ def test_nothing_happens_in_a_cluster_that_may_not_write(
 def test_deleted_snapshot_stays_deleted_even_if_a_round_runs_meanwhile(
     node: RepairingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    near, delete = node.stores["near"], node.stores["near"].delete
+    near = node.stores["near"]
+    delete = node.stores["near"].delete
 
     def delete_then_repair(name: str) -> None:
         delete(name)
@@ -310,7 +314,8 @@ def test_snapshot_is_still_repaired_after_its_deletion_failed(
 def test_deletion_during_the_upload_wins(
     node: RepairingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    near, upload = node.stores["near"], node.stores["near"].put
+    near = node.stores["near"]
+    upload = node.stores["near"].put
 
     def delete_then_upload(name: str, *rest: Any) -> None:
         delete_snapshot(node, name)
@@ -396,7 +401,8 @@ def test_objects_of_another_cluster_are_not_touched(node: RepairingNode) -> None
 def test_follower_uploads_the_copy_that_only_it_has(
     node: RepairingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    data, replicator = get_snapshot_file(node).read_bytes(), node.node.replicator
+    data = get_snapshot_file(node).read_bytes()
+    replicator = node.node.replicator
     for destination in node.stores:
         flip_byte(get_snapshot_file(node, destination))
     node.restart_repairs(node="leader")
@@ -429,7 +435,8 @@ def test_snapshot_lost_before_its_upload_is_made_up_for(
 
 def test_restore_test_that_keeps_failing_causes_one_snapshot(node: RepairingNode) -> None:
     for _ in range(3):
-        now_ms, checks = node.clock.time_ms(), (Check("secrets", False, "cannot decrypt"),)
+        now_ms = node.clock.time_ms()
+        checks = (Check("secrets", False, "cannot decrypt"),)
         test = RestoreTest(now_ms, now_ms, Verdict.FAILED, node.newest.name, checks=checks)
         node.backups.change(RESTORE_TESTS.prefix + test.name, lambda _, test=test: test)  # type: ignore[misc]
         node.repair(1)
@@ -462,7 +469,8 @@ def test_object_above_the_byte_budget_delays_the_next_one(
     node.turn_off_continuous_backup()
     node.take_snapshot()
     monkeypatch.setattr(verification, "ROUND_BYTES", node.newest.size_bytes // 3 + 1)
-    reads, counts = record_reads(node, monkeypatch), []
+    reads = record_reads(node, monkeypatch)
+    counts = []
     for _ in range(4):
         node.repair(HOUR_S)
         counts.append(len(reads))

@@ -21,8 +21,10 @@ from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.retention_policy import RetentionPolicy
 
-CLUSTER_ID, NOW_MS = "a1" * 16, 1000 * DAY_MS
-CONTINUOUS, DAILY = RetentionPolicy(30, 1, changes_days=7), RetentionPolicy(30, 1)
+CLUSTER_ID = "a1" * 16
+NOW_MS = 1000 * DAY_MS
+CONTINUOUS = RetentionPolicy(30, 1, changes_days=7)
+DAILY = RetentionPolicy(30, 1)
 
 
 def make_archive(age_days: int, revision: int) -> Archive:

@@ -24,7 +24,8 @@ from heroctl_core.recovery.selftest.restore_tests import RestoreTests
 from tests.harness.memory_storage import MemoryStorage
 
 BOTH = ["far", "near"]
-READABLE, WRITE_ONLY = Copy(CopyState.OK, 0, verified_ms=0), Copy(CopyState.OK, 0)
+READABLE = Copy(CopyState.OK, 0, verified_ms=0)
+WRITE_ONLY = Copy(CopyState.OK, 0)
 OLD = replace(build_archive_record(outline_of(1)), copies={"far": READABLE, "near": READABLE})
 NEW = replace(build_archive_record(outline_of(0)), copies=OLD.copies)
 TESTED_MS = NOW_MS - 60_000
@@ -36,7 +37,8 @@ def make_test(destination: str, verdict: Verdict, archive: Archive = OLD) -> Res
 
 def test_destinations_take_turns_and_write_only_ones_are_skipped() -> None:
     archive = replace(OLD, copies={**OLD.copies, "vault": WRITE_ONLY})
-    destinations, tests = ["vault", "empty", *BOTH], list[RestoreTest]()
+    destinations = ["vault", "empty", *BOTH]
+    tests = list[RestoreTest]()
     for _ in range(4):
         chosen = choose_destination(destinations, [archive], tests, is_scheduled=True)
         tests.insert(0, make_test(str(chosen), Verdict.PASSED))
@@ -52,7 +54,8 @@ def test_only_a_scheduled_test_returns_to_a_destination_that_gave_no_verdict() -
 
 
 def test_pass_at_another_destination_does_not_clear_a_failure() -> None:
-    failed, earlier = make_test("far", Verdict.FAILED), make_test("far", Verdict.PASSED)
+    failed = make_test("far", Verdict.FAILED)
+    earlier = make_test("far", Verdict.PASSED)
     tests = [make_test("near", Verdict.PASSED), failed, make_test("near", Verdict.PASSED), earlier]
     assert [(f.test, f.last_pass) for f in find_failures(tests, BOTH)] == [(failed, earlier)]
     assert not find_failures([make_test("far", Verdict.PASSED), *tests], BOTH)
@@ -61,7 +64,8 @@ def test_pass_at_another_destination_does_not_clear_a_failure() -> None:
 
 
 def test_failed_test_is_repeated_after_the_next_snapshot_at_most_hourly() -> None:
-    tests, due_ms = [make_test("far", Verdict.FAILED)], TESTED_MS + REPEAT_INTERVAL_MS
+    tests = [make_test("far", Verdict.FAILED)]
+    due_ms = TESTED_MS + REPEAT_INTERVAL_MS
     assert not is_repeat_due(BOTH, [OLD], tests, due_ms)
     assert not is_repeat_due(BOTH, [NEW, OLD], tests, due_ms - 1)
     assert is_repeat_due(BOTH, [NEW, OLD], tests, due_ms)
@@ -73,7 +77,8 @@ def test_failed_test_is_repeated_after_the_next_snapshot_at_most_hourly() -> Non
 
 
 def test_leader_repeats_a_failed_test_without_a_schedule(tmp_path: Path) -> None:
-    shop, started = Shop(tmp_path), SimpleQueue[int]()
+    shop = Shop(tmp_path)
+    started = SimpleQueue[int]()
 
     class RecordingDrills:
         def run(self, started_ms: int, *_: object) -> None:
@@ -91,7 +96,9 @@ def test_leader_repeats_a_failed_test_without_a_schedule(tmp_path: Path) -> None
 
 
 def test_failure_holds_backups_at_destinations_but_not_their_local_copies(tmp_path: Path) -> None:
-    shop, far, local = Shop(tmp_path), MemoryStorage("far"), MemoryStorage("local@n1")
+    shop = Shop(tmp_path)
+    far = MemoryStorage("far")
+    local = MemoryStorage("local@n1")
     names = shop.fill(far, range(7))
     only_local = shop.remember(outline_of(8), local=CopyState.OK).name
     for days in (*range(7), 8):

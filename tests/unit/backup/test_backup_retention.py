@@ -19,7 +19,8 @@ from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import ConfigError
 
 NOW_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
-OURS, THEIRS = "a1" * 16, "b2" * 16
+OURS = "a1" * 16
+THEIRS = "b2" * 16
 MONTH = RetentionPolicy(retention_days=30, keep_at_least=3)
 
 
@@ -110,7 +111,8 @@ def test_failed_restore_test_holds_a_later_state_despite_an_earlier_date() -> No
 
 @pytest.mark.parametrize("verdict", [Verdict.ERROR, Verdict.CANNOT_TEST])
 def test_inconclusive_restore_test_is_ignored(verdict: Verdict) -> None:
-    names, unknown = daily(40), make_restore_test(verdict)
+    names = daily(40)
+    unknown = make_restore_test(verdict)
     assert plan(names, tests=[unknown]) == plan(names)
     assert plan(names, tests=[unknown, make_restore_test(Verdict.PASSED, names[5])]) == plan(names)
     assert plan(names, tests=[unknown, make_restore_test(Verdict.FAILED, names[5])]).deletes == ()

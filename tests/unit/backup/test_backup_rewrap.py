@@ -30,7 +30,8 @@ from tests.harness.memory_storage import MemoryStorage
 if TYPE_CHECKING:
     from conftest import Killed
 
-OLD, NEW = BackupKey(bytes(32), source="old.key"), BackupKey(bytes(range(32)), source="new.key")
+OLD = BackupKey(bytes(32), source="old.key")
+NEW = BackupKey(bytes(range(32)), source="new.key")
 HEADER = ManifestHeader("prod", "c" * 32, ((1, "ab"),), 1, 41, 57, 3, 10**12, 10**12, "node-1")
 
 
@@ -149,7 +150,8 @@ class Versioned(MemoryStorage):
 @pytest.mark.parametrize("held", ["our key", "another key", "damage"])
 def test_old_version_is_deleted_only_after_verifying_the_new_one(tmp_path: Path, held: str) -> None:
     """Any writer could forge the new name, and the old version may be the only backup left."""
-    shop, storage = Shop(tmp_path), Versioned("far")
+    shop = Shop(tmp_path)
+    storage = Versioned("far")
     shop.fill(storage, range(2))
     header = replace(
         HEADER, cluster_name="shop", cluster_id=OURS, created_ms=NOW_MS - 1000, revision=9_999

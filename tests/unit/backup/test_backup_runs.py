@@ -91,7 +91,8 @@ def test_each_scheduled_time_makes_a_new_archive(node: BackedUp) -> None:
 
 
 def test_run_starts_when_due_including_jitter(node: BackedUp) -> None:
-    schedule, cluster_id = Schedule("0 3 * * *"), node.node.replicator.status().cluster_id
+    schedule = Schedule("0 3 * * *")
+    cluster_id = node.node.replicator.status().cluster_id
     planner = RunPlanner(node.node.replicator, node.backups, node.runner, schedule, jitter_s=600)
     planner.run_due()
     now_ms = node.clock.time_ms()
@@ -124,7 +125,8 @@ def test_failed_run_is_logged_recorded_and_retried(
 def test_failing_destination_task_is_logged(
     node: BackedUp, caplog: pytest.LogCaptureFixture
 ) -> None:
-    looked, closing = threading.Event(), threading.Event()
+    looked = threading.Event()
+    closing = threading.Event()
 
     def look() -> None:
         looked.set()

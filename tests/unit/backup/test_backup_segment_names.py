@@ -14,7 +14,8 @@ from heroctl_core.backup.naming.names import (
 from heroctl_core.backup.storage.base import is_object_name
 from heroctl_core.snapshot.change_segment import SegmentHeader
 
-ID, DIGEST = "c3f9a1b2c4d5" + 20 * "0", "8e7f6a5b8e7f6a5b" + 48 * "0"
+ID = "c3f9a1b2c4d5" + 20 * "0"
+DIGEST = "8e7f6a5b8e7f6a5b" + 48 * "0"
 
 
 LINEAGE = ((1, "ab" * 8), (2, "cd" * 8))

@@ -52,7 +52,8 @@ def far(shop: Shop) -> MemoryStorage:
 @pytest.fixture
 def changes(shop: Shop) -> MemoryStorage:
     """Return eight days of segments at the same destination."""
-    storage, days = MemoryStorage("far", shop.clock), [day / 2 for day in range(16)]
+    storage = MemoryStorage("far", shop.clock)
+    days = [day / 2 for day in range(16)]
     for day in days:
         shop.clock.set_time_ms(NOW_MS - int(day * DAY_MS))
         storage.put_bytes(segment_name(day), b"changes")
@@ -181,10 +182,12 @@ def test_denied_segment_deletion_is_not_retried_for_each(
 
 
 def test_deletion_resumes_after_an_outage_or_time_limit() -> None:
-    storage, names = MemoryStorage("far"), [f"{number:03}" for number in range(100)]
+    storage = MemoryStorage("far")
+    names = [f"{number:03}" for number in range(100)]
     for name in names:
         storage.put_bytes(name, b"")
-    left, delete = deque(names), storage.delete
+    left = deque(names)
+    delete = storage.delete
     assert delete_within_time_limit(storage, left, seconds=0) == 0 and len(left) == 100
 
     def cut_off(name: str) -> None:

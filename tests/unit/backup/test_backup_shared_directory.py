@@ -16,7 +16,8 @@ from heroctl_core.backup.storage.directory import DirectoryStorage
 def test_doctor_names_the_node_that_does_not_see_the_newest_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop, mounts = Shop(tmp_path), {}
+    shop = Shop(tmp_path)
+    mounts = {}
     status = shop.replicator.status()
     monkeypatch.setattr(
         shop.replicator, "status", lambda: replace(status, members=status.members * 2)

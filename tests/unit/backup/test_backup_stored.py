@@ -26,7 +26,8 @@ from tests.harness.memory_storage import MemoryStorage
 
 
 def test_silent_destination_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    end, gone = threading.Event(), MemoryStorage("gone")
+    end = threading.Event()
+    gone = MemoryStorage("gone")
     monkeypatch.setattr(watchdog, "SILENCE_LIMIT_S", 0.05)
     monkeypatch.setattr(gone, "head", lambda _: end.wait())
     guarded = watchdog.Watchdog().guard(gone)
@@ -74,14 +75,16 @@ def test_delete_does_not_wait_for_a_silent_destination(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchdog, "SILENCE_LIMIT_S", 0.5)
-    shop, end = Shop(tmp_path), threading.Event()
+    shop = Shop(tmp_path)
+    end = threading.Event()
 
     class Silent(MemoryStorage):
         def head(self, name: str) -> ObjectHead:
             end.wait()
             return super().head(name)
 
-    near, gone = MemoryStorage("near"), watchdog.Watchdog.guard_each_request(Silent("gone"))
+    near = MemoryStorage("near")
+    gone = watchdog.Watchdog.guard_each_request(Silent("gone"))
     [*_, old] = shop.fill(near, range(3))
     stored = StoredBackups(shop.replicator, shop.backups, map(shop.retention, (near, gone)), {})
     done = stored.delete(old)
@@ -91,7 +94,8 @@ def test_delete_does_not_wait_for_a_silent_destination(
 
 
 def test_missing_copy_can_be_deleted_from_the_record(tmp_path: Path) -> None:
-    shop, near = Shop(tmp_path), MemoryStorage("near")
+    shop = Shop(tmp_path)
+    near = MemoryStorage("near")
     [*_, old] = shop.fill(near, range(3))
     shop.remember(outline_of(2), near=CopyState.MISSING)
     near.delete(old)

@@ -74,10 +74,14 @@ class Leader(BackedUp):
     ) -> str:
         """Put another cluster's snapshot into `far`, and return its timeline id."""
         cluster_id = cluster_id or self.node.replicator.status().cluster_id
-        other, file = ChangingCluster(), self.folder.parent / f"planted-{revision}"
-        view, now_ms = other.machine.view(), self.clock.time_ms()
+        other = ChangingCluster()
+        file = self.folder.parent / f"planted-{revision}"
+        view = other.machine.view()
+        now_ms = self.clock.time_ms()
         other.machine.load(view.rows(), revision=revision, epoch=1, time_ms=now_ms)
-        other.name, other.cluster_id, other.lineage = CLUSTER, cluster_id, lineage
+        other.name = CLUSTER
+        other.cluster_id = cluster_id
+        other.lineage = lineage
         other.save(file)
         found = outline(file)
         self.stores["far"].put(build_archive_record(found).name, file, build_metadata(found))
@@ -162,7 +166,8 @@ def test_earlier_cluster_is_recorded_despite_outages_until_it_is_given_up(leader
     leader.plant(((1, "a" * 16),), 50, OTHER_ID)
     leader.clock.advance(60)
     leader.plant(((1, "b" * 16),), 2, "e" * 32)  # The disks were lost twice.
-    failures, outage = leader.stores["far"].failures, StorageUnavailable("far: no answer")
+    failures = leader.stores["far"].failures
+    outage = StorageUnavailable("far: no answer")
     failures["list"] = outage
     leader.monitor.check_due()
     failures.clear()
@@ -260,7 +265,8 @@ def test_accept_older_advances_past_a_reverted_disk_or_without_a_listing(leader:
 def test_retention_waits_for_a_complete_conflict_check(
     leader: Leader, destination: str, operation: str
 ) -> None:
-    expired, retention = leader.back_up_with_one_expired(), leader.open_retention()
+    expired = leader.back_up_with_one_expired()
+    retention = leader.open_retention()
     leader.plant(((1, "a" * 16),), 50, OTHER_ID)  # Its manifest has not been read yet.
     leader.stores[destination].failures[operation] = StorageUnavailable("no answer")
     assert retention.plan(manual=True).deletes == ()
@@ -309,7 +315,8 @@ def test_abandoned_snapshot_neither_displaces_production_nor_stays_on_record(
 
 
 def test_junk_with_a_future_name_does_not_stop_retention(leader: Leader) -> None:
-    expired, future_ms = leader.back_up_with_one_expired(), leader.clock.time_ms() + 10**10
+    expired = leader.back_up_with_one_expired()
+    future_ms = leader.clock.time_ms() + 10**10
     junk = build_archive_name(CLUSTER, leader.newest.cluster_id, 1, 10**9, future_ms, "0" * 64)
     leader.stores["far"].put_bytes(junk, b"junk")
     leader.open_retention().prune_due()

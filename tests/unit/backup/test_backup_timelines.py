@@ -18,7 +18,9 @@ from heroctl_core.backup.naming.timelines import (
 )
 from heroctl_core.values.timeline_ids import Lineage, list_ancestry
 
-MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
+MINUTE = 60_000
+HOUR = 3_600_000
+DAY = 86_400_000
 REFUSED = "refused"
 _ids = (f"{number:04x}" * 4 for number in count(1))
 

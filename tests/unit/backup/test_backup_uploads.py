@@ -112,7 +112,8 @@ def test_upload_resumes_after_a_restart_without_duplicates(node: BackedUp) -> No
 
 def test_upload_with_a_lost_response_is_not_repeated(node: BackedUp) -> None:
     """A write-once store would reject the repeat forever."""
-    near, puts = node.stores["near"], list[str]()
+    near = node.stores["near"]
+    puts = list[str]()
     put = near.put
 
     def put_and_hang_up(name: str, *rest: object) -> None:
@@ -156,7 +157,8 @@ def test_copy_found_damaged_is_replaced_and_fully_verified(node: BackedUp) -> No
     node.planner.run_due()
     node.store()
     assert node.copy("near").opened_ms is None
-    near, name = node.stores["near"], node.newest.name
+    near = node.stores["near"]
+    name = node.newest.name
     near.damage(name, bytes(node.newest.size_bytes))
     damaged = Copy(CopyState.PENDING, node.clock.time_ms(), error="damaged")
     node.backups.change_archive(name, partial(replace_archive_copy, "near", damaged))
@@ -233,7 +235,8 @@ def test_copy_whose_source_node_is_gone_fails_and_is_redone(
 
 
 def test_backup_held_only_by_an_unreachable_node_is_redone(node: BackedUp) -> None:
-    status, heard_s = node.node.replicator.status, 0.0
+    status = node.node.replicator.status
+    heard_s = 0.0
 
     def with_another() -> RaftStatus:
         own = status()

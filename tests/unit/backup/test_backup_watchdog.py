@@ -29,8 +29,10 @@ class StallingStorage(MemoryStorage):
 
     def __init__(self, seconds: int, *, is_answering: bool = False) -> None:
         super().__init__("far")
-        self.requests, self.now_s = 0, 0
-        self._seconds, self._is_answering = seconds, is_answering
+        self.requests = 0
+        self.now_s = 0
+        self._seconds = seconds
+        self._is_answering = is_answering
         self._polls = threading.Semaphore(0)
 
     def read_clock(self) -> float:
@@ -61,13 +63,15 @@ def stall(monkeypatch: pytest.MonkeyPatch, seconds: int, **options: bool) -> Sta
 def test_destination_that_answers_or_is_the_only_one_is_awaited(
     monkeypatch: pytest.MonkeyPatch, other: str, *, is_answering: bool
 ) -> None:
-    far, watch = stall(monkeypatch, 30, is_answering=is_answering), Watchdog()
+    far = stall(monkeypatch, 30, is_answering=is_answering)
+    watch = Watchdog()
     assert not list(watch.guard(MemoryStorage(other), 120).list())
     assert len(list(watch.guard(far, 120).list())) == 1
 
 
 def test_slow_upload_is_awaited_while_it_progresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    far, sent = stall(monkeypatch, 5), list[int]()
+    far = stall(monkeypatch, 5)
+    sent = list[int]()
 
     def put(_name: str, _source: Path, _metadata: object, progress: ProgressCallback) -> None:
         for _ in range(6):
@@ -80,8 +84,10 @@ def test_slow_upload_is_awaited_while_it_progresses(monkeypatch: pytest.MonkeyPa
 
 
 def test_hanging_mount_blocks_a_limited_number_of_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    far, released = MemoryStorage("far"), threading.Event()
-    started, blocked = SimpleQueue[threading.Thread](), list[threading.Thread]()
+    far = MemoryStorage("far")
+    released = threading.Event()
+    started = SimpleQueue[threading.Thread]()
+    blocked = list[threading.Thread]()
 
     def hang(_name: str) -> None:
         started.put(threading.current_thread())
@@ -130,9 +136,12 @@ def test_restore_waits_long_only_for_a_named_destination(
 def test_recovery_sends_one_request_to_a_hanging_destination(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    near, far, reporter = Bucket(tmp_path, "near"), StallingStorage(0), Reporter()
+    near = Bucket(tmp_path, "near")
+    far = StallingStorage(0)
+    reporter = Reporter()
     near.store_snapshot(ChangingCluster())
-    released, clock = threading.Event(), count()
+    released = threading.Event()
+    clock = count()
 
     def hang(_after: str = "") -> Iterator[ListedObject]:
         far.requests += 1

@@ -51,7 +51,8 @@ def test_reload_reports_only_the_differences() -> None:
 
 @pytest.mark.parametrize("dump", [yaml.safe_dump, yaml.dump])
 def test_cached_value_is_written_as_plain_yaml(dump: Callable[[object], str]) -> None:
-    contents, value = CacheContents(), {"ports": [80, {"tls": 443}]}
+    contents = CacheContents()
+    value = {"ports": [80, {"tls": 443}]}
     contents.begin_reload()
     contents.apply_change("", 5, "web", value)
     contents.advance_to("1.5", 0.0)

@@ -17,7 +17,8 @@ class ManualSource:
     """A cache source whose contents the test fills in."""
 
     def __init__(self) -> None:
-        self.begun, self.closed = threading.Event(), threading.Event()
+        self.begun = threading.Event()
+        self.closed = threading.Event()
 
     def stream_into(self, contents: CacheContents[int], reported: threading.Event) -> None:
         self.contents = contents

@@ -95,7 +95,8 @@ def test_access_ends_when_the_job_is_stopped_or_the_secret_is_unshared(placed: C
 
 def test_machine_that_keeps_its_previous_order_gains_no_secret(placed: Catalogue) -> None:
     version = make_version("db")
-    versions, digest = {version.digest: version}, version.digest
+    versions = {version.digest: version}
+    digest = version.digest
     keeping = Allocation(1, {"n1": KEEP, "n2": digest}, versions, digest, digest)
     placed.settings.put("heroctl/allocations/shop-web", keeping.to_json())
     assert not may_read(placed, "db")
@@ -126,7 +127,8 @@ def test_run_must_be_named_and_denials_win(
 
 
 def test_run_is_granted_only_by_those_who_have_it(catalogue: Catalogue) -> None:
-    acl, hidden = Rule("acl", "*", ("write",)), Rule("secret", "db", ("read",), "deny")
+    acl = Rule("acl", "*", ("write",))
+    hidden = Rule("secret", "db", ("read",), "deny")
     for rules in ([Rule("node", "*", ("*",))], [RUN, hidden]):
         with pytest.raises(Denied, match="run node n1"):
             catalogue.acl.policies.put("new", [RUN], actor=make_actor(acl, *rules))

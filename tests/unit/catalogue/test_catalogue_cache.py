@@ -144,7 +144,8 @@ def test_cache_reports_its_age_without_a_quorum(
 
 
 def test_closed_cache_raises_instead_of_serving_old_rows(catalogue: Catalogue) -> None:
-    copy, other = catalogue.jobs.follow(), catalogue.jobs.follow()
+    copy = catalogue.jobs.follow()
+    other = catalogue.jobs.follow()
     copy.close()
     copy.close()
     with pytest.raises(UsageError, match="this job cache is closed"):

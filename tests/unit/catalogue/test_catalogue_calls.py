@@ -86,7 +86,8 @@ class Node:
     def _apply(self, rows: TableView, payload: bytes, stamp: CallStamp) -> Any:
         assert isinstance(rows, TableView) and isinstance(stamp, CallStamp)
         self.runs += 1
-        interfere, self.interfere = self.interfere, None
+        interfere = self.interfere
+        self.interfere = None
         try:
             return apply(rows, payload, stamp)
         finally:
@@ -450,7 +451,9 @@ def test_apply_cannot_wait_for_another_call(a: Node) -> None:
 def test_calls_expire_behind_an_apply_that_hangs(
     a: Node, raft: LoggingReplicator, clock: ManualClock
 ) -> None:
-    calls, is_hanging, may_continue = a.catalogue.calls, threading.Event(), threading.Event()
+    calls = a.catalogue.calls
+    is_hanging = threading.Event()
+    may_continue = threading.Event()
     calls._clock_s = clock.monotonic_s
     a.interfere = lambda: (is_hanging.set(), may_continue.wait(DEADLINE_S))
     futures = [a.submit(b"add n"), a.submit(b"add n")]

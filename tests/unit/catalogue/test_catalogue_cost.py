@@ -100,7 +100,8 @@ def test_listing_tasks_has_no_cliff_above_1024_schedules(catalogue: Catalogue) -
 
 def test_catching_up_does_not_visit_every_missed_time() -> None:
     """The task was due every minute of January, and is claimed in April."""
-    plan, day_ms = TaskPlan(Schedule("* * * 1 *")), 86_400_000
+    plan = TaskPlan(Schedule("* * * 1 *"))
+    day_ms = 86_400_000
     claim = partial(
         claim_next_run,
         TaskRecord("* * * 1 *", "UTC", 0, 0),
@@ -162,10 +163,8 @@ def test_one_token_leaves_a_tenth_of_the_locks_to_others(
         acquire_lock(catalogue, "a36", greedy)
     assert refusal.value.reason == "too_large"
     catalogue.locks.drop("a0", now=True)
-    last, request_id = (
-        TakeLock("a36", b"l" * 16, "holder", 15_000),
-        catalogue.writer.new_request_id(),
-    )
+    last = TakeLock("a36", b"l" * 16, "holder", 15_000)
+    request_id = catalogue.writer.new_request_id()
     first, retry = (catalogue.submit(last, greedy, request_id).result() for _ in range(2))
     assert unwrap_outcome(first) == unwrap_outcome(retry)
     acquire_lock(catalogue, "b", replace(greedy, name="other"))

@@ -23,11 +23,9 @@ def token_actor(name: str, series: str) -> Actor:
     return Actor(name, (Policy(name, rules),))
 
 
-SHOP, BANK, COLLECTOR = (
-    token_actor("shop", "shop_*"),
-    token_actor("bank", "bank_*"),
-    token_actor("collector", "*"),
-)
+SHOP = token_actor("shop", "shop_*")
+BANK = token_actor("bank", "bank_*")
+COLLECTOR = token_actor("collector", "*")
 
 
 @pytest.fixture

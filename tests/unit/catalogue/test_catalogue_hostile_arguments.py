@@ -178,7 +178,8 @@ def test_no_payload_depth_overflows_the_stack_of_the_engine(
         "json", lambda _rows, payload, stamp: {str(stamp.revision): bytes(len(json.loads(payload)))}
     )
     with ControlPlane.open(data_dir=tmp_path, extensions=[parser]) as plane:
-        accepted, refused = 0, 100_000
+        accepted = 0
+        refused = 100_000
         while refused - accepted > 1:
             depth = (accepted + refused) // 2
             try:

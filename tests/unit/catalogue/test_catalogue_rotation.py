@@ -82,7 +82,8 @@ def test_new_leader_resumes_the_rotation(
 ) -> None:
     """All progress is in the replicated state, and calling `begin` again also resumes."""
     node.rotation.begin()
-    submit, sent = node.rotation._writer.submit, iter(range(200))
+    submit = node.rotation._writer.submit
+    sent = iter(range(200))
 
     def submit_until_quorum_loss(command: Command, actor: Actor) -> Future[Outcome]:
         if next(sent) == 70:
@@ -106,7 +107,8 @@ def test_keyring_from_a_view_decrypts_that_views_secrets(node: RotatingNode) -> 
     node.rotation.begin()
     node.finish()
     row = unpack(view.get("secrets", "s-1") or b"")
-    now, then = node._keyring.get_stored_keyring(), node._keyring.get_from_view(view)
+    now = node._keyring.get_stored_keyring()
+    then = node._keyring.get_from_view(view)
     assert now is not None and then is not None
     assert then.open("s-1", row["sealed"]) == b"value 1"
     with pytest.raises(WrongKey, match="not in the keyring"):

@@ -107,7 +107,8 @@ def test_lagging_node_does_not_restart_a_finished_run(
     catalogue: Catalogue, owner: TaskHolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The holder may have switched to it from a node that knows that the run ended."""
-    claimed, find = catalogue.tasks.claim("invoices", HOURLY, owner), catalogue.reader.find
+    claimed = catalogue.tasks.claim("invoices", HOURLY, owner)
+    find = catalogue.reader.find
     assert claimed is not None
     behind = find(TASKS, "invoices", "stale")
     catalogue.tasks.record_end("invoices", claimed, TaskRunState.DONE, None)
@@ -131,7 +132,8 @@ def test_no_task_runs_in_a_paused_cluster(catalogue: Catalogue, owner: TaskHolde
 def test_task_can_be_paused_run_manually_resumed_and_deleted(
     catalogue: Catalogue, owner: TaskHolder, clock: ManualClock
 ) -> None:
-    tasks, ann = catalogue.tasks, Actor("ann", operator=True)
+    tasks = catalogue.tasks
+    ann = Actor("ann", operator=True)
     tasks.pause("invoices", actor=ann)
     assert tasks.get("invoices").paused_by == "ann"
     assert tasks.claim("invoices", HOURLY, owner) is None
@@ -155,7 +157,8 @@ def test_task_operations_are_authorized_by_task_name(
     catalogue: Catalogue, owner: TaskHolder
 ) -> None:
     rules = (Rule("task", "mail*", ("write",)), Rule("task", "*", ("list",)))
-    runner, tasks = Actor("runner", (Policy("p", rules),)), catalogue.tasks
+    runner = Actor("runner", (Policy("p", rules),))
+    tasks = catalogue.tasks
     assert tasks.claim("mails", HOURLY, take_over(catalogue, "mails"), actor=runner) is None
     for denied in (tasks.run, tasks.pause, tasks.resume, tasks.delete, tasks.get):
         with pytest.raises(CommandRejected, match="runner may not") as refusal:

@@ -126,7 +126,8 @@ def test_token_expires_at_the_exact_millisecond(catalogue: Catalogue, clock: Man
 
 def test_token_with_too_many_rules_is_rejected(catalogue: Catalogue) -> None:
     """Rules are checked for each row, so 13,200 of them kept a node busy for minutes."""
-    acl, rule = catalogue.acl, {"resource": "job", "name": "*", "actions": ["read"]}
+    acl = catalogue.acl
+    rule = {"resource": "job", "name": "*", "actions": ["read"]}
     acl.put_policy("most", [rule] * limits.TOKEN_RULES)
     acl.put_policy("more", [rule])
     text = acl.put_token("web", ["most"]).text

@@ -118,7 +118,8 @@ def test_label_filter_requires_all_labels_and_fills_pages(catalogue: Catalogue) 
 
 def test_status_and_write_permissions_are_separate(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {})
-    agent, author = actor(Rule("job", "*", ("status",))), actor(Rule("job", "*", ("write",)))
+    agent = actor(Rule("job", "*", ("status",)))
+    author = actor(Rule("job", "*", ("write",)))
     catalogue.jobs.put_status("web", {"running": 1}, actor=agent)
     with pytest.raises(CommandRejected, match="may not write job web"):
         catalogue.jobs.put("web", {}, actor=agent)

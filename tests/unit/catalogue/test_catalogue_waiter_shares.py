@@ -13,7 +13,8 @@ from tests.harness.clock import ManualClock, patch_time
 def test_last_tenth_of_the_waiters_is_kept_for_other_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    clock, shares = ManualClock(), lock_shares.WaiterShares()
+    clock = ManualClock()
+    shares = lock_shares.WaiterShares()
     patch_time(monkeypatch, lock_shares, monotonic=clock.monotonic_s)
     monkeypatch.setattr(limits, "LOCK_WAITERS", 100)
     ids = [bytes([number]) for number in range(200)]

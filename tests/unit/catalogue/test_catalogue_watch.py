@@ -38,7 +38,8 @@ def close_watches(catalogue: Catalogue) -> Iterator[None]:
 def test_unwatched_write_advances_the_cursor_without_waking_a_thread(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wakeups, wake = list[int](), catalogue.watches._changed.set
+    wakeups = list[int]()
+    wake = catalogue.watches._changed.set
     monkeypatch.setattr(catalogue.watches._changed, "set", lambda: wakeups.append(1) or wake())
     with catalogue.watches.open("jobs/web") as watch:
         catalogue.jobs.put("worker", {})
@@ -279,7 +280,8 @@ def test_reading_rows_first_ends_a_watch_with_outdated_permissions(
 
 def test_only_changes_to_the_actors_own_acl_end_its_watch(catalogue: Catalogue) -> None:
     """An unrelated ACL change must not make every watcher reconnect."""
-    acl, texts = catalogue.acl, {}
+    acl = catalogue.acl
+    texts = {}
     for name in ("mine", "other"):
         acl.put_policy(name, [{"resource": "job", "name": "*", "actions": ["read"]}])
         acl.roles.put(name, [name])

@@ -151,7 +151,8 @@ def test_submit_returns_outcomes_in_call_order(catalogue: Catalogue) -> None:
 
 
 def test_acl_revert_and_metric_commands_can_be_submitted(catalogue: Catalogue) -> None:
-    rules, samples = [Rule("job", "*", ("read",))], [(catalogue.reader.clock_ms(), 1.0)]
+    rules = [Rule("job", "*", ("read",))]
+    samples = [(catalogue.reader.clock_ms(), 1.0)]
     catalogue.jobs.put("web", {"a": 1})
     catalogue.jobs.put("web", {"a": 2})
     catalogue.metrics.append("cpu", samples, labels={"core": "0"})
@@ -251,7 +252,8 @@ def test_invalid_argument_error_names_the_argument(
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Deprecated aliases are called too.
 def test_every_call_rejects_an_actor_of_the_wrong_type(catalogue: Catalogue) -> None:
-    c, values = catalogue, {"batch": [], "samples": [], "parts": [], "payload": b"x"}
+    c = catalogue
+    values = {"batch": [], "samples": [], "parts": [], "payload": b"x"}
     values |= {"action": "read", "resource": "job"}
     values["command"] = c.jobs.put_command("web", {})
     parts = [c, c.jobs, c.secrets, c.ingress, c.nodes, c.metrics, c.members, c.audit, c.watches]

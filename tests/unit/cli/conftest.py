@@ -47,8 +47,11 @@ def no_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 def restore_process_settings() -> Iterator[None]:
     """Undo the logging and signal setup of a service such as `heroctl agent` after it ends."""
     signals = {n: signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
-    root, ours = logging.getLogger(), logging.getLogger("heroctl")
-    handlers, root_level, our_level = root.handlers.copy(), root.level, ours.level
+    root = logging.getLogger()
+    ours = logging.getLogger("heroctl")
+    handlers = root.handlers.copy()
+    root_level = root.level
+    our_level = ours.level
     try:
         yield
     finally:

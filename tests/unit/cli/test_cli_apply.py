@@ -315,7 +315,8 @@ def test_invalid_field_type_is_rejected_when_the_resource_exists(
 def test_put_rejects_duplicate_resources_except_metric_samples(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    first, second = write("a.yaml", JOB.format("web")), write("b.yaml", JOB.format("web"))
+    first = write("a.yaml", JOB.format("web"))
+    second = write("b.yaml", JOB.format("web"))
     done = cli("job", "put", "-f", first, "-f", second)
     assert done.code == 2 and f"{second}:1: job web is also defined in {first}:1" in done.err
     done = cli("job", "put", "-f", "-", stdin="---\n".join([JOB.format("web")] * 2))

@@ -14,7 +14,8 @@ from heroctl_cli.documents.old_cache import delete_old_cache
 pytestmark = pytest.mark.usefixtures("served")
 
 JOB = "kind: job\nname: {}\nspec: {{image: 'web:1', ratio: 1.0, text: é😀, tls: true}}\n"
-WEB, DB = JOB.format("web"), JOB.format("db")
+WEB = JOB.format("web")
+DB = JOB.format("db")
 NAME = "0123456789abcdef" * 2
 CONTENT = f'3523407757\n{NAME * 2} [{{"kind":"job","name":"web"}}]\n'
 

@@ -54,7 +54,8 @@ def test_check_describes_the_backup_schedule(cli: Callable[..., Any], tmp_path: 
     "block", ["backup: {encryption_key_file: KEY}", "secrets: {key_file: KEY}"]
 )
 def test_check_validates_key_files(cli: Callable[..., Any], tmp_path: Path, block: str) -> None:
-    key, config = tmp_path / "a.key", tmp_path / "server.yaml"
+    key = tmp_path / "a.key"
+    config = tmp_path / "server.yaml"
     config.write_text(block.replace("KEY", str(key)))
     check = ("config", "check", "--config", config)
     done = cli(*check)
@@ -150,7 +151,8 @@ def test_show_output_is_a_valid_configuration(
     assert cli("tls", "init", "--cluster", "prod", "--out", tmp_path).code == 0
     assert cli("tls", "issue", "--node", "a", "--ca", tmp_path).code == 0
     assert cli("key", "generate", tmp_path / "backup.key").code == 0
-    config, copy = tmp_path / "server.yaml", tmp_path / "copy.yaml"
+    config = tmp_path / "server.yaml"
+    copy = tmp_path / "copy.yaml"
     config.write_text(text.replace("TMP", str(tmp_path)))
     config.chmod(0o600)
     first = cli("config", "show", "--config", config)

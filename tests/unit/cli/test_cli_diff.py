@@ -13,7 +13,8 @@ from tests.harness.memory_node import ServedNode
 def test_diff_against_live_lists_fields_and_hides_secrets(
     cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: Path
 ) -> None:
-    node, path = served.node, tmp_path / "a.tar.gz"
+    node = served.node
+    path = tmp_path / "a.tar.gz"
     node.jobs.put("web", {"image": "web:1", "replicas": 2})
     node.jobs.put("old", {})
     node.secrets.put("db", b"hunter2")

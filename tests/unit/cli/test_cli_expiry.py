@@ -39,9 +39,11 @@ class AgingNode:
     """An in-memory node with real alerts and maintenance, whose clock the test advances."""
 
     def __init__(self, node: MemoryNode, clock: ManualClock, directory: Path) -> None:
-        self.node, self._clock = node, clock
+        self.node = node
+        self._clock = clock
         self.memory = MemoryLimit()
-        catalogue, replicator = node._catalogue, node.replicator
+        catalogue = node._catalogue
+        replicator = node.replicator
         capacity = CapacityReader(
             replicator, node.acl, lambda: catalogue.writer.state_limit_bytes, lambda: self.memory
         )

@@ -154,7 +154,8 @@ def test_project_name_is_a_variable(cli: Any, tmp_path: Path, header: str, name:
 
 def test_override_file_is_reported(cli: Any, write: Any) -> None:
     write("compose.override.yml", "services: {a: {volumes: ['./data:/data']}}")
-    text, line = "services: {a: {image: a}}", "not imported: compose.override.yml: "
+    text = "services: {a: {image: a}}"
+    line = "not imported: compose.override.yml: "
     assert line in cli("import", write("compose.yaml", text)).err
     assert line not in cli("import", write("merged.yaml", text)).err
 

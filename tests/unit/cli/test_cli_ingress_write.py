@@ -14,7 +14,8 @@ from tests.harness.memory_node import ServedNode
 def test_once_writes_the_file_and_reloads(cli: Any, served: ServedNode, tmp_path: Path) -> None:
     served.node.jobs.put("web", {})
     served.node.ingress.put("shop", host="shop.test", job="web", port=8080)
-    file, copy = tmp_path / "routes", tmp_path / "loaded routes"
+    file = tmp_path / "routes"
+    copy = tmp_path / "loaded routes"
     options = ["--once", "--https-port", 8443, "--reload", f"cp {file} '{copy}'"]
     done = cli("ingress", "write", "caddy", file, *options)
     assert (done.code, done.out) == (0, f"wrote {file}\n")

@@ -99,7 +99,8 @@ def test_apply_fails_only_if_a_concurrent_change_replaces_its_version(
         fleet.cp.jobs.put("web", job["spec"] | change)
         monkeypatch.setattr(fleet, "step", step)
 
-    job, step = build_job("web", "v2"), fleet.step
+    job = build_job("web", "v2")
+    step = fleet.step
     monkeypatch.setattr(fleet, "step", change_job)
     done = apply(cli, [job], "--timeout=20")
     assert (done.code, "no longer matches the files" in done.err) == (code, bool(code))

@@ -39,8 +39,10 @@ from tests.harness.site import Site, find_loopback_addresses
 if TYPE_CHECKING:
     from tests.unit.cli.conftest import Cli
 
-OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
-KIT, RIVAL = combine_keys(NEW, [OLD]), combine_keys(BackupKey(b"r" * 32), [OLD])
+OLD = BackupKey(b"o" * 32)
+NEW = BackupKey(b"n" * 32)
+KIT = combine_keys(NEW, [OLD])
+RIVAL = combine_keys(BackupKey(b"r" * 32), [OLD])
 
 
 def write_key(path: Path, key: BackupKey) -> Path:
@@ -93,7 +95,8 @@ def test_node_without_a_quorum_accepts_a_kit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It cannot know the releases of the others, and the kit may be what it lacks to rejoin."""
-    status, keys = {"mode": "NORMAL"}, {"key_ids": [OLD.key_id], "outdated_members": ["b"]}
+    status = {"mode": "NORMAL"}
+    keys = {"key_ids": [OLD.key_id], "outdated_members": ["b"]}
     monkeypatch.setattr("heroctl_cli.setup.key_install._ask_node", lambda: (status, keys))
     monkeypatch.setattr("heroctl_cli.setup.key_install._is_service", lambda: False)
     path = write_key(tmp_path / "backup.key", OLD)
@@ -149,9 +152,11 @@ def test_restart_waits_until_the_others_keep_a_quorum(
 def test_node_is_restarted_under_a_cluster_wide_lock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path, data_dir = write_key(tmp_path / "backup.key", OLD), tmp_path / "data"
+    path = write_key(tmp_path / "backup.key", OLD)
+    data_dir = tmp_path / "data"
     backup = model.Backup(encryption_key_file=(path,))
-    config, held = model.Config(node=model.Node(data_dir=data_dir), backup=backup), []
+    config = model.Config(node=model.Node(data_dir=data_dir), backup=backup)
+    held = []
     monkeypatch.setattr(
         connection, "connect_to_local_node", partial(connection.connect_to_local_node, data_dir)
     )
@@ -171,7 +176,8 @@ def test_unconfirmed_cluster_restarts_without_the_lock_that_it_cannot_grant(
 ) -> None:
     backup = model.Backup(encryption_key_file=(write_key(tmp_path / "backup.key", OLD),))
     status = {"mode": "NORMAL", "fencing": "unconfirmed"}
-    keys, restarts = {"key_ids": [OLD.key_id], "outdated_members": []}, []
+    keys = {"key_ids": [OLD.key_id], "outdated_members": []}
+    restarts = []
     for name, replacement in {
         "_ask_node": lambda: (status, keys),
         "_is_service": lambda: True,
@@ -207,7 +213,8 @@ def test_setup_replaces_a_key_file_only_with_a_kit_that_contains_it(tmp_path: Pa
 
 @pytest.mark.process
 def test_node_with_only_a_retired_key_makes_no_backup_and_alerts(tmp_path: Path) -> None:
-    old, new = write_key(tmp_path / "old", OLD), write_key(tmp_path / "new", NEW)
+    old = write_key(tmp_path / "old", OLD)
+    new = write_key(tmp_path / "new", NEW)
 
     def open_node(*key_files: Path) -> ControlPlane:
         config = model.Config(
@@ -229,7 +236,8 @@ def test_node_with_only_a_retired_key_makes_no_backup_and_alerts(tmp_path: Path)
 @pytest.mark.process
 def test_start_with_a_wrong_key_file_is_not_remembered(tmp_path: Path) -> None:
     """The last line of a kit alone looks like a manual key change."""
-    data_dir, path = tmp_path / "data", tmp_path / "backup.key"
+    data_dir = tmp_path / "data"
+    path = tmp_path / "backup.key"
     with ControlPlane.open(data_dir=data_dir, key_file=write_key(path, OLD)) as node:
         node.secrets.put("password", b"secret")
     with pytest.raises(WrongKey):
@@ -260,7 +268,8 @@ def test_node_without_a_key_cache_presents_the_key_of_its_data(
 
 @pytest.mark.process
 def test_leader_replaces_the_data_key_after_adopting_a_key_without_finish(tmp_path: Path) -> None:
-    data_dir, path = tmp_path / "data", tmp_path / "backup.key"
+    data_dir = tmp_path / "data"
+    path = tmp_path / "backup.key"
 
     def read_keyring(node: ControlPlane, key: BackupKey) -> Keyring:
         row = node._runtime.machine.get("keyring", KEYRING_KEY)

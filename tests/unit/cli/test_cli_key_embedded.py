@@ -49,7 +49,8 @@ def open_node(key_file: Path) -> ControlPlane:
 
 
 def test_key_is_changed_after_600_changes_and_none_is_dropped(cli: Cli, key_file: Path) -> None:
-    earlier, kit = [generate_key() for _ in range(600)], key_file.with_name("kit")
+    earlier = [generate_key() for _ in range(600)]
+    kit = key_file.with_name("kit")
     with open_node(write_key(key_file, combine_keys(OLD, earlier))):
         wait(lambda: read_key_cache(key_file.with_name("state")))
         assert cli("key", "change", kit).code == 0
@@ -92,7 +93,8 @@ def test_node_without_a_key_file_changes_its_generated_key(
     cli: Cli, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("HEROCTL_KEY_FILE")
-    data_dir, kit = key_file.with_name("state"), key_file.with_name("kit")
+    data_dir = key_file.with_name("state")
+    kit = key_file.with_name("kit")
     assert "HEROCTL_KEY_FILE" in cli("key", "change", kit).err
     with ControlPlane.open(data_dir=data_dir):
         wait(lambda: read_key_cache(data_dir))

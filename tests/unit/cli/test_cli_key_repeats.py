@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 @pytest.fixture
 def key_file(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Select a stopped node that uses the old key, and return its key file."""
-    path, config = write_key(tmp_path / "backup.key", OLD), tmp_path / "server.yaml"
+    path = write_key(tmp_path / "backup.key", OLD)
+    config = tmp_path / "server.yaml"
     config.write_text(f"node: {{data_dir: {tmp_path}}}\nbackup: {{encryption_key_file: {path}}}")
     write_key_cache(tmp_path, KeyState(OLD.key_id))
     monkeypatch.setenv("HEROCTL_CONFIG", str(config))
@@ -48,7 +49,8 @@ def test_repeated_change_continues_with_the_first_kit(cli: Cli, key_file: Path) 
 
 
 def test_installing_the_old_kit_says_that_it_stays_valid(cli: Cli, key_file: Path) -> None:
-    old, new = write_key(key_file.with_name("old"), OLD), write_key(key_file.with_name("new"), KIT)
+    old = write_key(key_file.with_name("old"), OLD)
+    new = write_key(key_file.with_name("new"), KIT)
     done = cli("key", "install", old)
     assert done.code == 0 and "this kit has no new key" in done.out
     done = cli("key", "install", new)

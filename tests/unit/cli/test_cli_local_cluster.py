@@ -68,7 +68,8 @@ def test_consecutive_calls_return_different_ports() -> None:
 def test_wait_retries_errors_and_reports_the_last_on_timeout(
     tmp_path: Path, error: HeroctlError
 ) -> None:
-    cluster, answers = LocalCluster(tmp_path, size=1), iter([False, True])
+    cluster = LocalCluster(tmp_path, size=1)
+    answers = iter([False, True])
 
     def ask() -> bool:
         if next(answers, False):

@@ -104,7 +104,8 @@ def test_time_that_is_not_a_number_is_refused_by_name(
 def test_wait_retries_after_an_unknown_outcome(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take, faults = LockSession.acquire_request, [OutcomeUnknown("no answer")]
+    take = LockSession.acquire_request
+    faults = [OutcomeUnknown("no answer")]
 
     def lossy(session: LockSession, request: Any, **more: Any) -> Lock:
         if faults:

@@ -19,8 +19,10 @@ LOGGER = logging.getLogger("heroctl.api")
 @pytest.fixture(autouse=True)
 def restore_logging() -> Iterator[None]:
     """Restore pytest's log handlers after the test."""
-    root, ours = logging.getLogger(), logging.getLogger("heroctl")
-    handlers, levels = root.handlers[:], (root.level, ours.level)
+    root = logging.getLogger()
+    ours = logging.getLogger("heroctl")
+    handlers = root.handlers[:]
+    levels = (root.level, ours.level)
     yield
     root.handlers[:] = handlers
     root.setLevel(levels[0])

@@ -28,7 +28,8 @@ def _poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_running_listing_is_shown(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    storage, shown = MemoryStorage("distant"), threading.Event()
+    storage = MemoryStorage("distant")
+    shown = threading.Event()
     for number in range(100):
         storage.put_bytes(f"{number:02}", b"")
     expected = "listing distant: 100 objects so far"
@@ -61,7 +62,8 @@ def test_export_and_online_restore_show_listings(
     with Client(f"unix:{served.socket}") as client:
         with pytest.raises(ObjectMissing):
             running.download_backed_up_state(client, RecoveryRequest(), tmp_path, with_key=False)
-        send, options = partial(list_until_shown, "restore"), RestoreOptions(online=True)
+        send = partial(list_until_shown, "restore")
+        options = RestoreOptions(online=True)
         with pytest.raises(ObjectMissing):
             online_restore.restore_through_node(client, send, options, dry_run=True, yes=True)
 

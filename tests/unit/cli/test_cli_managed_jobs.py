@@ -92,7 +92,8 @@ def test_resume_all_moves_nothing_off_a_restored_drain(cli: Cli, fleet: Simulate
 def test_status_and_wait_follow_a_rollout(cli: Cli, fleet: SimulatedFleet) -> None:
     fleet.put("web", replicas=2)
     fleet.settle()
-    done, version = cli("job", "wait", "web", "--timeout", 1), fleet.read_status("web").version
+    done = cli("job", "wait", "web", "--timeout", 1)
+    version = fleet.read_status("web").version
     assert (done.code, done.out.splitlines()[0]) == (
         0,
         f"job web: stable, 2 of 2 ready, version {version}",

@@ -164,7 +164,8 @@ def test_damaged_snapshot_is_not_shown_as_a_good_copy(production: Production) ->
 
 
 def test_findings_need_permission_and_must_be_plausible(by_token: Production) -> None:
-    acl, path = by_token.plane.acl, "/v1/backup/findings/far"
+    acl = by_token.plane.acl
+    path = "/v1/backup/findings/far"
     acl.put_policy("list", [Rule("backup", "*", ("list",))])
     gap = DamageFinding("segment", None, 1, 0, 1, 0, "verification")
 
@@ -276,7 +277,8 @@ def test_plan_names_a_newer_state_and_a_new_epoch_keeps_the_rows(
 def test_node_exports_lists_and_verifies_for_a_token(
     cli: Cli, by_token: Production, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    revision, file = by_token.put("kept"), tmp_path / "past.tar.gz"
+    revision = by_token.put("kept")
+    file = tmp_path / "past.tar.gz"
     by_token.put("later")
     done = cli("snapshot", "export", "--before", revision + 1, file, "-o", "json")
     assert json.loads(done.out)["revision"] == revision, done.err
@@ -342,7 +344,8 @@ def test_restore_waits_for_all_destinations_only_if_one_may_not_be_enough(
     if has_config:
         monkeypatch.setenv("HEROCTL_CONFIG", str(by_token.config))
     service = type(by_token.plane.continuous_backup)
-    flush, calls = service._request_flush_and_wait, list[bool]()
+    flush = service._request_flush_and_wait
+    calls = list[bool]()
 
     def record_flush(self: Any, threads: Any, needs_all: bool) -> int | None:
         calls.append(needs_all)

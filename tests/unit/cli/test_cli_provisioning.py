@@ -95,7 +95,8 @@ def test_removed_node_does_not_count_as_set_up(cli: Cli, first: Machine) -> None
 
 
 def test_repeated_init_changes_nothing_and_writes_no_second_kit(cli: Cli, tmp_path: Path) -> None:
-    machine, backups = create_machine(tmp_path, "node"), tmp_path / "backups"
+    machine = create_machine(tmp_path, "node")
+    backups = tmp_path / "backups"
     backups.mkdir()
     command = init(machine, "--backup", backups, "--if-needed", "-o", "json")
     assert json.loads(cli(*command).out)["changed"] is True
@@ -151,7 +152,8 @@ def test_repeated_join_succeeds_only_for_a_member(
 
 
 def test_repeated_join_needs_no_running_member(cli: Cli, first: Machine, tmp_path: Path) -> None:
-    second, stranger = create_machine(tmp_path, "second"), create_machine(tmp_path, "stranger")
+    second = create_machine(tmp_path, "second")
+    stranger = create_machine(tmp_path, "stranger")
     with ControlPlane.open(first.config_file):
         assert run(join(second, first)) == 0
     done = cli(*join(second, first, "--if-needed"))

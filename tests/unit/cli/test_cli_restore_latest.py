@@ -22,7 +22,8 @@ def test_latest_skips_an_archive_with_a_forged_seal(
     cli: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The forgery is deleted before the next download, because many would fill the disk."""
-    key, config = tmp_path / "backup.key", tmp_path / "server.yaml"
+    key = tmp_path / "backup.key"
+    config = tmp_path / "server.yaml"
     key.write_bytes(b64encode(sha256(b"the public key of the test vectors").digest()))
     entries = []
     for place, vector in (("near", "seal-of-another-key.Damaged"), ("far", "good-encrypted")):

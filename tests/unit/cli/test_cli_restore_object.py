@@ -18,7 +18,8 @@ def restore_object(
     cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: Path
 ) -> Any:
     """Return a function that restores from an archive with one object of each kind."""
-    node, path = served.node, tmp_path / "a.tar.gz"
+    node = served.node
+    path = tmp_path / "a.tar.gz"
     node.jobs.put("team/web", {"image": "web:1"}, labels={"team": "a"})
     node.secrets.put("db", b"\xffold")
     node.settings.put("shop/limits", {"rate": None})
@@ -183,7 +184,8 @@ def test_mistyped_object_is_not_taken_for_an_archive(cli: Any, word: str) -> Non
 def test_allocation_is_not_restored_or_applied_without_write_on_operator(
     cli: Any, served: ServedNode, key_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name, archive = "heroctl/allocations/web", tmp_path / "a.tar.gz"
+    name = "heroctl/allocations/web"
+    archive = tmp_path / "a.tar.gz"
     served.node.settings.put(name, 1)
     cli("snapshot", "save", archive)
     served.node.settings.put(name, 2)

@@ -80,7 +80,8 @@ def test_run_ends_when_a_restarted_node_has_forgotten_the_test(
 def test_run_waits_for_a_slow_test(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    released, recorded = Event(), Event()
+    released = Event()
+    recorded = Event()
 
     def run_slowly(_runner: RestoreTestRunner, started_ms: int, *_: object) -> None:
         released.wait()

@@ -173,7 +173,8 @@ def test_ambiguous_local_time_is_refused(cli: Callable[..., Any]) -> None:
 def test_export_without_a_node_writes_an_ordinary_archive(
     cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
 ) -> None:
-    file, revision = tmp_path / "past.tar.gz", cluster.machine.revision
+    file = tmp_path / "past.tar.gz"
+    revision = cluster.machine.revision
     done = cli("snapshot", "export", "--before", revision - 6, file, "-o", "json")
     result = json.loads(done.out)
     assert (result["revision"], result["sha256"]) == (revision - 7, outline(file).sha256)
@@ -251,7 +252,8 @@ def test_export_reports_a_gap_as_a_restore_does(
 def test_plan_lists_the_segments_once(
     cli: Callable[..., Any], cluster: ChangingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listings, original = list[str](), DirectoryStorage.list
+    listings = list[str]()
+    original = DirectoryStorage.list
 
     def record(storage: DirectoryStorage, after: str = "") -> Any:
         listings.append(after)
@@ -296,7 +298,8 @@ def test_empty_mount_point_beside_another_destination_may_have_later_writes(
     cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
 ) -> None:
     (disk := tmp_path / "disk").mkdir()
-    config, added = tmp_path / "server.yaml", f"{{type: local, name: disk, path: {disk}}}"
+    config = tmp_path / "server.yaml"
+    added = f"{{type: local, name: disk, path: {disk}}}"
     config.write_text(config.read_text().replace("storage: [", f"storage: [{added}, "))
     plan = "snapshot", "restore", "--dry-run"
     latest = cli(*plan, "--latest")

@@ -111,7 +111,8 @@ def test_run_waits_for_the_backup_in_progress_and_then_makes_its_own(
     node = served.node
     scheduled = Run(1, 1, "n1", "m1", state=RunState.RUNNING)
     node.backups.put_run(scheduled)
-    attempts, ask = list[int](), node.planned.request_run
+    attempts = list[int]()
+    ask = node.planned.request_run
     monkeypatch.setattr(
         node.planned, "request_run", lambda **kwargs: attempts.append(1) or ask(**kwargs)
     )

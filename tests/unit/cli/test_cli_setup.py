@@ -376,7 +376,8 @@ def test_recover_from_an_archive_of_release_0_5_0(
     archive = ROOT / "tests/vectors/releases/schema-8.tar.gz"
     vector = json.loads(archive.with_name("schema-8.json").read_text())
     found = outline(archive)
-    head, backups = found.manifest.header, shutil.copytree(lost.backups, tmp_path / "backups")
+    head = found.manifest.header
+    backups = shutil.copytree(lost.backups, tmp_path / "backups")
     position = head.cluster_name, head.cluster_id, 1, head.revision, head.created_ms
     shutil.copy(archive, backups / build_archive_name(*position, found.sha256))
     command = build_command(machine, "recover", backups, "--yes", "--confirm-cluster", "heroctl")
@@ -557,7 +558,8 @@ class TestBesideRunningCluster:
     def test_join_waits_for_a_busy_member_but_not_for_a_frozen_one(
         self, cli, machine, live, monkeypatch, timeouts, code
     ):
-        attempts, run_handshake = itertools.count(), probe.run_handshake
+        attempts = itertools.count()
+        run_handshake = probe.run_handshake
 
         def time_out_first(*arguments):
             if next(attempts) < timeouts:

@@ -18,7 +18,8 @@ from heroctl_core.errors import StorageUnavailable
 
 
 def test_silent_directory_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    storage, released = parse_destination(str(tmp_path)), threading.Event()
+    storage = parse_destination(str(tmp_path))
+    released = threading.Event()
     caller = threading.current_thread()
 
     def hang(*_: object) -> Iterator[ListedObject]:

@@ -208,7 +208,8 @@ def test_inspect_names_the_matching_key_file(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path
 ) -> None:
     """An unusable key file is only a warning, because inspect needs no key."""
-    path, other = tmp_path / "s", tmp_path / "other.key"
+    path = tmp_path / "s"
+    other = tmp_path / "other.key"
     cli("snapshot", "save", path)
     cli("key", "generate", other)
     flags = ("--key-file", other, "--key-file", key_file)
@@ -223,7 +224,8 @@ def test_inspect_names_the_matching_key_file(
 def test_rewrap_switches_the_archive_to_the_new_key(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path
 ) -> None:
-    path, new = tmp_path / "s", tmp_path / "new.key"
+    path = tmp_path / "s"
+    new = tmp_path / "new.key"
     cli("snapshot", "save", path)
     cli("key", "generate", new)
     lost = cli("snapshot", "rewrap", path, "--key-file", new)
@@ -257,10 +259,8 @@ def test_inspect_and_verify_read_from_stdin(
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     content = path.read_bytes()
-    inspect, verify = (
-        ("snapshot", "inspect", "-"),
-        ("snapshot", "verify", "-", "--key-file", key_file),
-    )
+    inspect = ("snapshot", "inspect", "-")
+    verify = ("snapshot", "verify", "-", "--key-file", key_file)
     result = json.loads(cli(*inspect, "-o", "json", stdin=content).out)
     assert result == json.loads(cli("snapshot", "inspect", path, "-o", "json").out)
     done = cli(*verify, stdin=content)

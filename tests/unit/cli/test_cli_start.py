@@ -87,7 +87,8 @@ def test_exit_codes_match_the_documented_values() -> None:
 
 def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:
     epilog = cli("--help").out.partition("Exit codes: ")[2]
-    waiting, codes = [errors.HeroctlError], {0}
+    waiting = [errors.HeroctlError]
+    codes = {0}
     while waiting:
         kind = waiting.pop()
         waiting += kind.__subclasses__()

@@ -56,9 +56,11 @@ DAY_MS = 86_400_000
 @pytest.fixture
 def names(served: ServedNode, tmp_path: Path) -> list[str]:
     """Store verified backups aged 0, 9, ... 54 days and one run; return their names."""
-    node, path = served.node, tmp_path / "snap"
+    node = served.node
+    path = tmp_path / "snap"
     node.snapshot.save(path)
-    real, made = outline(path), []
+    real = outline(path)
+    made = []
     now_ms = node.replicator.time_ms()
     for days in range(0, 63, 9):
         header = replace(real.manifest.header, created_ms=now_ms - days * DAY_MS)
@@ -84,7 +86,8 @@ def test_slow_destination_does_not_cause_failover(
     cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch, words: str
 ) -> None:
     """The next node would only query it again, or find the work already done."""
-    far, late = type(served.node.far), threading.Event()
+    far = type(served.node.far)
+    late = threading.Event()
     for name in ("list", "head"):
         call = getattr(far, name)
         monkeypatch.setattr(far, name, lambda *given, call=call: late.wait(0.02) or call(*given))
@@ -171,7 +174,8 @@ def test_prune_summarizes_change_segments_in_one_line(
 def test_locked_object_is_kept_and_reported(
     cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    far, until_ms = served.node.far, 4_102_444_800_000
+    far = served.node.far
+    until_ms = 4_102_444_800_000
     head = far.head
     monkeypatch.setattr(far, "head", lambda name: replace(head(name), locked_until_ms=until_ms))
     done = cli("snapshot", "prune", "--yes")
@@ -304,7 +308,8 @@ def test_status_warns_when_automatic_backups_are_off(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
     add_copy(served, "near")
-    node, off = served.node, Backup()
+    node = served.node
+    off = Backup()
     planned = Planned(node.replicator, node.backups, off, node="memory", local=lambda: node.far)
     node.planned = planned
     done = cli("backup", "status")
@@ -331,7 +336,8 @@ def add_copy(served: ServedNode, place: str) -> None:
 def test_list_works_from_server_yaml_without_a_node(
     cli: Cli, names: list[str], served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own, config = tmp_path / "data/backups", tmp_path / "server.yaml"
+    own = tmp_path / "data/backups"
+    config = tmp_path / "server.yaml"
     near = tmp_path / "near"
     for folder, name in ((own, names[0]), (near, names[0]), (near, names[1])):
         folder.mkdir(parents=True, exist_ok=True)
@@ -396,7 +402,8 @@ def test_shell_completes_destinations_without_a_node(
 
 def test_node_fetches_the_archive_for_a_restore(served: ServedNode, tmp_path: Path) -> None:
     """The client needs neither the archive nor the keys, and the spool is cleaned up."""
-    node, path = served.node, tmp_path / "snap"
+    node = served.node
+    path = tmp_path / "snap"
     node.snapshot.save(path)
     found = outline(path)
     name = build_archive_record(found).name

@@ -157,7 +157,8 @@ def test_run_request_is_not_retried_after_a_lost_response(
     """A retry could run the task twice."""
     start_task(lambda _: None)
     wait_for_task(served)
-    answer_of, asked = connection.parse_response, []
+    answer_of = connection.parse_response
+    asked = []
 
     def lose(head: ResponseHead, data: bytes, target: str) -> Answer:
         if not asked:

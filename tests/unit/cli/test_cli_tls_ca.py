@@ -35,7 +35,8 @@ def test_ca_is_derived_from_the_secrets_key_or_the_given_key(
 def test_cluster_name_comes_from_the_kit_and_is_never_guessed(
     cli: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    key, config = generate_key_file(tmp_path / "bare"), tmp_path / "server.yaml"
+    key = generate_key_file(tmp_path / "bare")
+    config = tmp_path / "server.yaml"
     kit = format_kit(key, Config(Cluster("shop"))).decode()
     config.write_text(f"backup: {{encryption_key_file: {tmp_path}/missing}}")
     monkeypatch.setenv("HEROCTL_CONFIG", str(config))

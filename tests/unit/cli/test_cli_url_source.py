@@ -20,7 +20,8 @@ COMMANDS = [("backup", "timeline"), ("snapshot", "list")]
 
 
 def store_snapshot(directory: Path, cluster_name: str) -> str:
-    cluster, file = ChangingCluster(), directory.parent / cluster_name
+    cluster = ChangingCluster()
+    file = directory.parent / cluster_name
     cluster.name = cluster_name
     cluster.apply_random_changes(3)
     cluster.save(file)

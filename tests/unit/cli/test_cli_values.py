@@ -265,7 +265,8 @@ def test_template_renders_values_as_data(
         "{% for k, v in settings('shop/hosts/').items() %}{{ k }}:{{ v.port }} {% endfor %}"
         "{{ secret('shop/key') }} {{ setting('shop/none', 'default') }}\n",
     )
-    target, log = tmp_path / "out", tmp_path / "then"
+    target = tmp_path / "out"
+    log = tmp_path / "then"
     for outcome in ("written", "unchanged"):
         done = cli("template", template, "--to", target, "--then", f"cat {target} >> {log}")
         assert done.out == f"{target}: {outcome}\n"
@@ -307,7 +308,8 @@ def test_template_error_keeps_the_file(
 
 @pytest.mark.process
 def test_watched_template_survives_an_outage(write: Any, tmp_path: Path) -> None:
-    template, target = write("t.j2", "{{ setting('a') }}"), tmp_path / "out"
+    template = write("t.j2", "{{ setting('a') }}")
+    target = tmp_path / "out"
     address = f"unix:{tmp_path}/heroctl.sock"
     with serve(tmp_path) as first:
         first.node.settings.put("a", "one")
@@ -335,7 +337,8 @@ def test_watched_template_survives_an_outage(write: Any, tmp_path: Path) -> None
 def test_values_that_a_new_cluster_lacks_are_kept_until_they_return(
     served: ServedNode, write: Any, tmp_path: Path, command: str, is_restored: bool
 ) -> None:
-    node, target = served.node, tmp_path / "out"
+    node = served.node
+    target = tmp_path / "out"
     template = write("t.j2", "[{{ settings('shop/').values() | join }}]")
     arguments = {
         "template": (template, "--to", target, "--watch"),

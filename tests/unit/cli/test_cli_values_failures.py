@@ -42,7 +42,8 @@ def test_prefix_that_no_rule_covers_is_refused_by_every_reader(
     served: ServedNode, rules: list[dict[str, Any]], is_covered: bool
 ) -> None:
     served.node.settings.put("shop/hosts/a", 1)
-    client, prefix = served.client(served.token(*rules)), "shop/hosts/"
+    client = served.client(served.token(*rules))
+    prefix = "shop/hosts/"
 
     def follow() -> list[str]:
         with client.settings.follow(prefix) as cache:
@@ -66,7 +67,8 @@ def test_prefix_that_no_rule_covers_is_refused_by_every_reader(
 def test_prefix_is_empty_only_for_a_token_that_was_granted_it(
     served: ServedNode, glob: str, is_empty: bool
 ) -> None:
-    client, selection = served.client(served.token(allow(glob))), {"setting_prefixes": ["shop/"]}
+    client = served.client(served.token(allow(glob)))
+    selection = {"setting_prefixes": ["shop/"]}
     if is_empty:
         assert fetch_value_documents(client, selection) == []
     else:
@@ -76,7 +78,8 @@ def test_prefix_is_empty_only_for_a_token_that_was_granted_it(
 
 def test_watcher_hears_of_a_changed_policy(served: ServedNode) -> None:
     """Changes that a broken policy hid are not delivered after its repair."""
-    client, heard = served.client(served.token(allow("shp/*"))), queue.Queue()
+    client = served.client(served.token(allow("shp/*")))
+    heard = queue.Queue()
 
     def watch() -> None:
         with suppress(HeroctlError):

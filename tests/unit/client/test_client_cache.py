@@ -39,7 +39,8 @@ class Chaos:
     """A source of random disruptions to a cluster and to a token's permissions."""
 
     def __init__(self, served: ServedNode, seed: int) -> None:
-        self._served, self._node = served, served.node
+        self._served = served
+        self._node = served.node
         self._random = random.Random(seed)
         self.token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
 
@@ -55,7 +56,8 @@ class Chaos:
 
     def write(self) -> None:
         """Write or delete a few rows in one transaction."""
-        jobs, random = self._node.jobs, self._random
+        jobs = self._node.jobs
+        random = self._random
         existing = {job.name for job in jobs.list()}
         self._node.transaction(
             jobs.delete_command(name)
@@ -135,11 +137,9 @@ def test_cache_converges_after_each_random_disruption(served: ServedNode, seed: 
     chaos = Chaos(served, seed)
     with Client(served.address, token=chaos.token) as cp, cp.jobs.follow() as copy, closing(chaos):
         for _ in range(25):
-            action_name, truth, until_s = (
-                chaos.disrupt(),
-                chaos.expected_rows(),
-                monotonic() + LONG_S,
-            )
+            action_name = chaos.disrupt()
+            truth = chaos.expected_rows()
+            until_s = monotonic() + LONG_S
             while cached_rows(copy) != truth and monotonic() < until_s:
                 copy._follower.pause(0.01)
             assert cached_rows(copy) == truth, action_name

@@ -277,7 +277,8 @@ def test_call_to_a_closed_port_ends_at_its_deadline() -> None:
 def test_hanging_dns_lookup_does_not_outlast_the_deadline(
     monkeypatch: pytest.MonkeyPatch, *, is_blocking: bool
 ) -> None:
-    released, numeric = threading.Event(), socket.getaddrinfo
+    released = threading.Event()
+    numeric = socket.getaddrinfo
 
     def look_up(host: str, *rest: object, flags: int = 0, **more: Any) -> Any:
         if not flags & socket.AI_NUMERICHOST:
@@ -313,7 +314,8 @@ def test_client_tries_every_address_of_a_host(
 
 
 def test_time_spent_queued_counts_toward_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s, allowed = [0.0], []
+    now_s = [0.0]
+    allowed = []
 
     class SlowSlots(RequestSlots):
         def acquire(self, timeout_s: float) -> None:

@@ -48,12 +48,15 @@ class Driver:
     """Runs calls concurrently on either kind of client, which connects through a relay."""
 
     def __init__(self, client_class: type, served: ServedNode) -> None:
-        self.node, self.relay = served.node, Relay(served.address)
+        self.node = served.node
+        self.relay = Relay(served.address)
         everything = {"resource": "*", "name": "*", "actions": ["*"]}
         deny = {**everything, "name": "forbidden", "effect": "deny"}
         self.token = served.token(everything, deny)
-        self.client_class, self.client = client_class, None
-        self._threads, self._loop = ThreadPoolExecutor(200), asyncio.new_event_loop()
+        self.client_class = client_class
+        self.client = None
+        self._threads = ThreadPoolExecutor(200)
+        self._loop = asyncio.new_event_loop()
         self._threads.submit(self._loop.run_forever)
         self._started: list[Future[Any]] = []
         self.connect(self.relay.address)
@@ -85,7 +88,8 @@ class Driver:
 
     def run_together(self, *calls: Call) -> list[Any]:
         """Make the calls wait at the same moment, and return their results or errors."""
-        held, futures = self.hold(), [self.start(call) for call in calls]
+        held = self.hold()
+        futures = [self.start(call) for call in calls]
         wait(lambda: len(self.list_waiting()) + sum(f.done() for f in futures) == len(calls))
         self.relay.release.set()
         return [get_result(future) for future in (*futures, *held)][: len(calls)]
@@ -173,7 +177,8 @@ def test_waiting_writes_share_a_request_and_keep_their_own_results(driver: Drive
 
 
 def test_full_batch_does_not_wait_for_earlier_requests(driver: Driver) -> None:
-    held, count = driver.hold(), coalescing.FULL_BATCH_WRITES
+    held = driver.hold()
+    count = coalescing.FULL_BATCH_WRITES
     futures = [driver.start(put(f"job-{n}")) for n in range(count)]
     assert len({future.result(DEADLINE_S).revision for future in futures}) == count
     assert list(map(len, driver.relay.batches)) == [count]
@@ -243,7 +248,8 @@ def test_lost_batch_fails_over_to_a_node_without_batches_and_is_applied_once(
     driver: Driver,
 ) -> None:
     old = Relay(driver.relay.upstream)
-    driver.relay.batch_faults, old.batch_faults = [LOSE], [RENAME] * 10
+    driver.relay.batch_faults = [LOSE]
+    old.batch_faults = [RENAME] * 10
     old.release.set()
     driver.connect(driver.relay.address, old.address)
     try:
@@ -354,7 +360,8 @@ def test_canceled_submission_is_not_retried_alone(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def submit(cp: AsyncClient) -> None:
-        future, propose = cp.submit(cp.jobs.put_command("a", {})), driver.node.replicator.propose
+        future = cp.submit(cp.jobs.put_command("a", {}))
+        propose = driver.node.replicator.propose
 
         def cancel_and_refuse(*_: bytes) -> None:
             future.get_loop().call_soon_threadsafe(future.cancel)
@@ -390,7 +397,8 @@ def test_submitted_writes_are_sent_when_no_further_thread_can_start(
 def test_child_of_a_fork_does_not_join_the_batches_of_its_parent(driver: Driver) -> None:
     cp = driver.client
     driver.hold()
-    waiting, submitted = driver.start(put("parent")), cp.submit(cp.jobs.put_command("held-9", {}))
+    waiting = driver.start(put("parent"))
+    submitted = cp.submit(cp.jobs.put_command("held-9", {}))
     wait(lambda: driver.list_waiting() and "/v1/jobs/held-9" in driver.relay.singles)
     if (child := os.fork()) == 0:
         code = 1
@@ -547,7 +555,8 @@ def test_released_connection_slot_goes_to_the_thread_that_waits() -> None:
 def test_first_requests_of_two_threads_share_a_pool() -> None:
     """The second thread runs between the first one's check of the owner and its next step."""
     node = NodeAddress("unix:/nonexistent")
-    transport, pools = Client("unix:/nonexistent")._calls, []
+    transport = Client("unix:/nonexistent")._calls
+    pools = []
     get_owner = blocking_calls.get_connection_owner
 
     def run_second_thread() -> object:

@@ -34,7 +34,8 @@ def test_next_candidate_is_elected_when_the_first_withdraws(served: ServedNode) 
 
 
 def test_closing_the_client_ends_its_locks_and_elections(served: ServedNode) -> None:
-    started, ended = threading.Event(), threading.Event()
+    started = threading.Event()
+    ended = threading.Event()
 
     def work(lock: Lock) -> None:
         started.set()
@@ -71,7 +72,8 @@ def test_canceled_lock_waiter_does_not_acquire_the_lock(served: ServedNode) -> N
 def test_closing_an_async_election_cancels_its_work(served: ServedNode) -> None:
 
     async def main() -> None:
-        started, ended = asyncio.Event(), asyncio.Event()
+        started = asyncio.Event()
+        ended = asyncio.Event()
 
         async def work(_: object) -> None:
             started.set()

@@ -44,11 +44,16 @@ class Rig:
     """A client with up to two links to one node. Only its first timeout is short."""
 
     def __init__(self, kind: type, served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.node, self.name, self.token = served.node, "new", served.token()
-        self.a, self.b = HeldLink(served.address), HeldLink(served.address)
-        self.kind, self.patch = kind, monkeypatch.setattr
+        self.node = served.node
+        self.name = "new"
+        self.token = served.token()
+        self.a = HeldLink(served.address)
+        self.b = HeldLink(served.address)
+        self.kind = kind
+        self.patch = monkeypatch.setattr
         self.package: Any = blocking if kind is Client else aio
-        self._thread, self.loop = ThreadPoolExecutor(1), asyncio.new_event_loop()
+        self._thread = ThreadPoolExecutor(1)
+        self.loop = asyncio.new_event_loop()
         self.patch(retry, "FIRST_BYTE_TIMEOUT_S", SHORT_S)
         self.patch(retry, "SILENCE_S", NEVER_S)
         self.patch(RetryState, "connect_timeout_s", lambda *_: DEADLINE_S)
@@ -90,7 +95,9 @@ class Rig:
 
     def hold_second_dial(self) -> tuple[threading.Event, threading.Event]:
         """Make the dial of `b` hang. Return the events for its start and for its release."""
-        started, released, dial = threading.Event(), threading.Event(), self.package.calls.dial
+        started = threading.Event()
+        released = threading.Event()
+        dial = self.package.calls.dial
 
         def hold(node: NodeAddress) -> None:
             if node.text == self.b.address:
@@ -153,7 +160,8 @@ def test_first_response_ends_the_call_and_the_other_attempt_changes_nothing(
 ) -> None:
     fast, slow = (rig.a, rig.b) if winner == "a" else (rig.b, rig.a)
     rig.a.request_bytes = rig.b.request_bytes = 0
-    before, call = rig.node.revision, rig.start_batch() if is_batch else rig.start_put()
+    before = rig.node.revision
+    call = rig.start_batch() if is_batch else rig.start_put()
     loser = wait_for_bytes(slow.requests)
     wait_for_bytes(fast.requests).allow()
     result = call.result(DEADLINE_S)
@@ -199,7 +207,8 @@ def test_late_refusal_is_not_reported_while_another_attempt_can_apply_the_write(
     rig.a = HeldLink(refusing.address)
     rig.connect(rig.a.address, rig.b.address)
     rig.a.response_bytes = rig.b.request_bytes = 0
-    call, second = rig.start_put(), wait_for_bytes(rig.b.requests)
+    call = rig.start_put()
+    second = wait_for_bytes(rig.b.requests)
     wait_for_bytes(rig.a.responses).allow()
     wait(lambda: rig.client._calls._pools[NodeAddress(rig.a.address)].idle)
     second.allow()
@@ -250,7 +259,9 @@ def test_write_is_not_repeated_with_a_token_that_another_call_has_loaded(
 @pytest.mark.slow
 def test_attempts_that_arrive_in_any_order_apply_each_write_once(rig: Rig) -> None:
     rig.patch(RetryState, "_extend_attempt_timeout", lambda *_: None)
-    links, choices, before = (rig.a, rig.b), random.Random(1), rig.node.revision
+    links = (rig.a, rig.b)
+    choices = random.Random(1)
+    before = rig.node.revision
     for link in links:
         link.request_bytes = link.response_bytes = 0
 
@@ -316,7 +327,8 @@ def test_stalled_response_body_fails_over(rig: Rig) -> None:
 
 def test_stalled_response_body_may_still_finish_first(rig: Rig) -> None:
     rig.patch(RetryState, "first_byte_timeout_s", lambda *_, **__: NEVER_S)
-    rig.a.response_bytes, rig.b.response_bytes = 2000, 0
+    rig.a.response_bytes = 2000
+    rig.b.response_bytes = 0
     call = rig.start(rig.cp.jobs.get, "web")
     wait_for_bytes(rig.b.requests)
     rig.a.allow()
@@ -389,7 +401,9 @@ def test_canceled_call_closes_all_of_its_attempts(rig: Rig) -> None:
 
 @pytest.mark.parametrize("fail_fast", [False, True])
 def test_slow_name_lookup_outlives_attempts_and_is_kept(rig: Rig, *, fail_fast: bool) -> None:
-    released, getaddrinfo, lookups = threading.Event(), socket.getaddrinfo, []
+    released = threading.Event()
+    getaddrinfo = socket.getaddrinfo
+    lookups = []
 
     def look_up(host: str, port: int, *rest: Any, flags: int = 0, **more: Any) -> Any:
         if host == "localhost" and not flags:
@@ -486,7 +500,8 @@ def test_frozen_node_drops_a_write_that_the_client_has_completed_elsewhere(
     rig: Rig, served: ServedNode
 ) -> None:
     """By the time that the node resumes, the cluster may have forgotten the request id."""
-    get_buffer, frozen = ApiConnection.get_buffer, []
+    get_buffer = ApiConnection.get_buffer
+    frozen = []
 
     def freeze_until_reset(connection: ApiConnection, size: int) -> memoryview:
         if not frozen:

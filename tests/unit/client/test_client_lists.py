@@ -37,7 +37,8 @@ def test_only_the_default_timeout_is_renewed(
 ) -> None:
     """Each read from the socket appears to take ten seconds."""
     reads: list[None] = []
-    feed, monotonic = ResponseParser.feed, connection.monotonic
+    feed = ResponseParser.feed
+    monotonic = connection.monotonic
     monkeypatch.setattr(ResponseParser, "feed", lambda *data: reads.append(feed(*data)))
     monkeypatch.setattr(connection, "monotonic", lambda: monotonic() + 10 * len(reads))
     with connect_to_first_reachable([f"unix:{served.socket}"]) as client:

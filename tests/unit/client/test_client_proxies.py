@@ -74,7 +74,8 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
 def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Record the pauses of the blocking clients instead of waiting."""
     recorded: list[float] = []
-    test_thread, real_sleep = threading.current_thread(), calls.sleep
+    test_thread = threading.current_thread()
+    real_sleep = calls.sleep
 
     def record(seconds: float) -> None:
         # A client that an earlier test closed may still be retrying in a background thread.
@@ -138,7 +139,8 @@ def test_libraries_do_not_retry_a_wrong_address(server: MakeServer, name: str) -
 
 @pytest.mark.parametrize("name", ["page", "404", "502"])
 def test_write_continues_at_the_next_address(server: MakeServer, name: str) -> None:
-    proxy, node = server(FOREIGN[name]), server(OK)
+    proxy = server(FOREIGN[name])
+    node = server(OK)
     with Client([proxy.address, node.address]) as client:
         client._calls.nodes.prefer(NodeAddress(proxy.address))
         assert client.jobs.put("web", {}).revision == 1

@@ -33,7 +33,8 @@ from heroctl_core.errors import (
 E = TypeVar("E", bound=Exception)
 
 A, B, C = (NodeAddress(f"https://{name}:7100") for name in "abc")
-READ, WRITE = build_call("GET", "/v1/jobs"), build_call("PUT", "/v1/jobs/web", body={})
+READ = build_call("GET", "/v1/jobs")
+WRITE = build_call("PUT", "/v1/jobs/web", body={})
 ONCE = build_call("POST", "/v1/acl/reset")
 STATUS = build_call("GET", "/v1/status")
 LISTING = build_call("GET", "/v1/backup/archives")
@@ -72,7 +73,8 @@ def test_client_sticks_to_a_working_node() -> None:
 
 def test_response_timeout_doubles_until_the_deadline() -> None:
     retry, _ = start_call(READ)
-    waited, now_s = [], 0.0
+    waited = []
+    now_s = 0.0
     with pytest.raises(Unreachable, match=r"https://a:7100 did not respond: hangs; .*b:.*c:"):
         while True:
             node = retry.next_node(now_s)

@@ -89,8 +89,10 @@ def test_run_and_wait_returns_the_last_attempt(cp: Client, served: ServedNode) -
 def test_idle_task_sends_no_claims_but_notices_a_manual_run(
     cp: Client, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    polls, claims = [], []
-    poll, claim = RemoteTasks._claim, served.node.tasks.claim
+    polls = []
+    claims = []
+    poll = RemoteTasks._claim
+    claim = served.node.tasks.claim
     monkeypatch.setattr(RemoteTasks, "_claim", lambda *args: polls.append(1) or poll(*args))
     monkeypatch.setattr(
         served.node.tasks, "claim", lambda *args, **how: claims.append(1) or claim(*args, **how)
@@ -137,7 +139,8 @@ def test_coroutine_behind_a_decorator_is_run(cp: Client) -> None:
 def test_close_lets_a_run_finish_within_its_grace_period(
     cp: Client, served: ServedNode, grace_s: float, expected: str
 ) -> None:
-    name, started = f"grace-{grace_s}", threading.Event()
+    name = f"grace-{grace_s}"
+    started = threading.Event()
 
     @cp.task(name, at=datetime(2001, 1, 1, tzinfo=UTC), grace_s=grace_s)
     def work(run: ActiveRun) -> None:
@@ -284,7 +287,8 @@ def test_second_close_grants_no_second_grace_period(
     cp: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cp.task("closed-twice", "@yearly", grace_s=100)(lambda: None)
-    task_runner, timeouts = cp._task_runners["closed-twice"], []
+    task_runner = cp._task_runners["closed-twice"]
+    timeouts = []
     cp.close()
     busy = SimpleNamespace(acquire=lambda timeout: timeouts.append(timeout))
     monkeypatch.setattr(task_runner, "_busy", busy)

@@ -31,7 +31,9 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
 @pytest.fixture
 def rotate_token(served: ServedNode, tmp_path: Path) -> Callable[[], None]:
     """Return a function that writes a new token to the file and revokes the old one."""
-    acl, file, names = served.node.acl, tmp_path / "token", ["0"]
+    acl = served.node.acl
+    file = tmp_path / "token"
+    names = ["0"]
     acl.put_policy("all", [EVERYTHING])
     file.touch(0o600)
     file.write_text(acl.put_token("0", ["all"]).text or "")
@@ -117,7 +119,8 @@ def test_async_watch_closes_abandoned_streams(
     async def main() -> None:
         cp = AsyncClient(served.address, token_file=tmp_path / "token")
         async with cp, await cp.watch("jobs/") as watch:
-            changes, before = aiter(watch), count_open_sockets()
+            changes = aiter(watch)
+            before = count_open_sockets()
             for number in range(4):
                 pending = asyncio.ensure_future(anext(changes))
                 await asyncio.sleep(0)  # The watch now waits on the stream that is about to end.

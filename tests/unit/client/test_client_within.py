@@ -94,7 +94,8 @@ def cp(request: pytest.FixtureRequest, node: ControlPlane) -> Iterator[Any]:
 @contextmanager
 def freeze(node: ControlPlane) -> Iterator[None]:
     """Block the node's engine and its API server."""
-    frozen, thawed = threading.Event(), threading.Event()
+    frozen = threading.Event()
+    thawed = threading.Event()
     route_request = RequestDispatcher._route_request
 
     def route_after_thaw(*args: Any, **options: Any) -> object:

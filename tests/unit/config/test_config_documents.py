@@ -36,7 +36,8 @@ def test_json_round_trips(value: dict[str, object]) -> None:
 
 def test_dump_escapes_bidirectional_control_characters() -> None:
     """The output is shown on terminals and contains user-supplied text."""
-    turned, plain = {"image": "web:\u202e1.2\u2066", "owner": "J\u00f6rg"}, {"owner": "J\u00f6rg"}
+    turned = {"image": "web:\u202e1.2\u2066", "owner": "J\u00f6rg"}
+    plain = {"owner": "J\u00f6rg"}
     assert "\u202e" not in dump(turned) and "\u2066" not in dump(turned)
     assert list(parse_values(dump(turned), name="f")) == [turned]
     assert dump(plain) == "owner: J\u00f6rg\n"
@@ -230,7 +231,8 @@ def test_json_keeps_its_types_after_a_comment_or_separator() -> None:
 
 
 def test_json_and_yaml_documents_can_be_concatenated() -> None:
-    one, two = '{\n  "a": "---"\n}\n', "b: |\n  x\n"
+    one = '{\n  "a": "---"\n}\n'
+    two = "b: |\n  x\n"
     read = [{"a": "---"}, {"b": "x\n"}]
     assert list(parse_values(one + one, name="f")) == [read[0]] * 2
     assert list(parse_values('{"a":1}{"a":2}\n[{"a":3}]', name="f")) == [

@@ -98,7 +98,8 @@ def test_restore_test_clusters_are_reloadable() -> None:
 
 def test_certificates_are_reloadable_but_toggling_tls_is_not() -> None:
     renewed = replace(CERTIFICATES, cert_file=Path("/a/new.crt"))
-    before, after = Config(tls=CERTIFICATES), Config(tls=renewed)
+    before = Config(tls=CERTIFICATES)
+    after = Config(tls=renewed)
     assert diff_configs(before, after) == [
         ConfigChange("tls.cert_file", "/a/n.crt", "/a/new.crt", is_reloadable=True)
     ]

@@ -100,7 +100,8 @@ def test_undo_commands_reverse_their_changes(
     served: ServedNode, browser: ConsoleBrowser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket}")
-    settings, name = served.node.settings, "-it's $(x)"
+    settings = served.node.settings
+    name = "-it's $(x)"
 
     def find_command(age: int) -> list[str]:
         page = browser.get(re.findall(r'href="(/audit/\d+)"', browser.get("/audit").html)[age])
@@ -235,7 +236,8 @@ def test_restorable_times_cover_only_the_latest_timeline() -> None:
 def test_destinations_are_listed_again_only_if_the_report_is_out_of_date(
     served: ServedNode, browser: ConsoleBrowser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    repository, calls = served.node.repository, list[object]()
+    repository = served.node.repository
+    calls = list[object]()
     describe = repository.describe_timelines
     monkeypatch.setattr(
         repository, "describe_timelines", lambda dest: calls.append(dest) or describe(dest)
@@ -245,7 +247,8 @@ def test_destinations_are_listed_again_only_if_the_report_is_out_of_date(
     for path in ("/backups?times=1", "/backups?times=1", "/backups"):
         assert "Restorable times Checked" in browser.get(path).text
     assert len(calls) == 1
-    cache, client = RestorableTimesCache(), served.client()
+    cache = RestorableTimesCache()
+    client = served.client()
     for newest, now_ms, count in (("a", 0, 2), ("a", 1000, 2), ("b", 1000, 3), ("b", 400_000, 4)):
         cache.refresh(client, newest, now_ms)
         assert len(calls) == count

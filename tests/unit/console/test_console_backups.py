@@ -45,7 +45,8 @@ def test_page_offers_restore_commands_for_the_selected_backup(
 
 def test_unverified_backup_cannot_be_selected(served: ServedNode, browser: ConsoleBrowser) -> None:
     """The commands of another backup must not appear in place of its own."""
-    names, unread = seed_backups(served.node, days=3), CopyState.UNVERIFIED
+    names = seed_backups(served.node, days=3)
+    unread = CopyState.UNVERIFIED
 
     def mark_unverified(archive: Any) -> Any:
         copies = {name: type(copy)(unread, copy.tried_ms) for name, copy in archive.copies.items()}
@@ -82,7 +83,8 @@ class FakeCluster:
     """A cluster that returns a restore plan or raises an error, and counts the calls."""
 
     def __init__(self, error: RecoveryError | None = None) -> None:
-        self.asked, self._error = 0, error
+        self.asked = 0
+        self._error = error
 
     def preview_restore(self, _: str) -> Any:
         self.asked += 1
@@ -94,7 +96,8 @@ class FakeCluster:
 @pytest.mark.parametrize("error", [None, RecoveryError("the archive is of another cluster")])
 def test_restore_preview_is_cached_for_ten_minutes(error: RecoveryError | None) -> None:
     """The page refreshes every few seconds, and each preview reads the whole archive."""
-    plans, cluster = RestorePreviewCache(), FakeCluster(error)
+    plans = RestorePreviewCache()
+    cluster = FakeCluster(error)
     for later_ms in (0, 5_000, 599_999):
         plans.request_preview(cluster, "a", NOW_MS + later_ms)  # type: ignore[arg-type]
     assert cluster.asked == 1

@@ -12,7 +12,8 @@ from heroctl_cli.console.health_summary import summarize_health
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
 OFFSITE_POINT = {"seconds": 8, "offsite": True, "at_most": False}
-CRITICAL, WARNING = {"severity": "critical"}, {"severity": "warning"}
+CRITICAL = {"severity": "critical"}
+WARNING = {"severity": "warning"}
 
 
 def make_status(**changes: Any) -> dict[str, Any]:

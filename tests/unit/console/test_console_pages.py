@@ -15,7 +15,8 @@ from tests.harness.backup_history import seed_backups
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 
-ANA, CI = Actor("ana", operator=True), Actor("payments-ci", operator=True)
+ANA = Actor("ana", operator=True)
+CI = Actor("payments-ci", operator=True)
 
 
 @pytest.fixture(autouse=True)
@@ -87,7 +88,8 @@ def test_page_shows_the_expected_text_and_no_secret_value(
 def test_revert_form_works_unless_the_job_changed(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
-    token, job = browser.get("/jobs/pay-api").token, served.node.jobs.get("pay-api")
+    token = browser.get("/jobs/pay-api").token
+    job = served.node.jobs.get("pay-api")
     form = {"token": token, "to": "1", "seen": str(job.revision)}
     assert browser.post("/jobs/pay-api", form).status == 303
     assert served.node.jobs.get("pay-api").spec["image"].endswith(":7.1.0")

@@ -71,7 +71,8 @@ def test_queue_holds_a_key_once_and_gives_it_to_one_worker() -> None:
 
 
 def test_queue_wakes_another_worker_for_a_key_whose_wakeup_was_absorbed() -> None:
-    queue, taken = WorkQueue(), list[str | None]()
+    queue = WorkQueue()
+    taken = list[str | None]()
     for _ in range(2):
         threading.Thread(target=lambda: taken.append(queue.take()), daemon=True).start()
     waiters = queue._changed._waiters  # type: ignore[attr-defined]
@@ -167,7 +168,8 @@ def test_keys_are_reconciled_periodically_without_a_cluster(tmp_path: Path) -> N
 
 
 def test_workers_reconcile_different_keys_at_the_same_time(node: ControlPlane) -> None:
-    barrier, done = threading.Barrier(2), []
+    barrier = threading.Barrier(2)
+    done = []
 
     def reconcile(key: str, _: Context) -> None:
         barrier.wait(TIMEOUT_S)

@@ -42,7 +42,8 @@ def test_fixed_key_gives_fixed_ca_certificate() -> None:
 
 
 def test_certificate_names_addresses_host_name_loopback_and_configured_names() -> None:
-    api, ca = derive_credentials().contexts.api, export_ca_certificate(KEY, "prod")
+    api = derive_credentials().contexts.api
+    ca = export_ca_certificate(KEY, "prod")
     hosts = ["10.0.0.1", "fd00::1", socket.gethostname(), "heroctl.example.org"]
     for host in [*hosts, "localhost", "127.0.0.1", "::1"]:
         certificate = connect_strictly(api, ca, host)
@@ -54,7 +55,8 @@ def test_certificate_names_addresses_host_name_loopback_and_configured_names() -
 
 @pytest.mark.parametrize(("key", "cluster"), [(OTHER_KEY, "prod"), (KEY, "staging")])
 def test_ca_of_another_key_or_cluster_does_not_verify(key: BackupKey, cluster: str) -> None:
-    api, ca = derive_credentials().contexts.api, export_ca_certificate(key, cluster)
+    api = derive_credentials().contexts.api
+    ca = export_ca_certificate(key, cluster)
     with pytest.raises(ssl.SSLCertVerificationError):
         connect_strictly(api, ca, "localhost")
     assert connect_strictly(api, ca + export_ca_certificate(KEY, "prod"), "localhost")

@@ -24,7 +24,8 @@ def test_frames_round_trip_in_both_directions_with_unique_ciphertexts() -> None:
 @pytest.mark.parametrize("what", ["left out", "sent back", "other head", "other key", "flipped"])
 def test_skipped_reflected_or_modified_frame_is_rejected(what: str) -> None:
     one, two = make_cipher_pair(b"o" * 32 if what == "other key" else KEY)
-    first, second = one.seal(b"body", b"head"), one.seal(b"body", b"head")
+    first = one.seal(b"body", b"head")
+    second = one.seal(b"body", b"head")
     with pytest.raises(ValueError, match="failed authentication"):
         if what == "left out":
             two.open(second, b"head")

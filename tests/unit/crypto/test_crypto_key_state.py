@@ -13,8 +13,10 @@ from heroctl_core.errors import WrongKey
 from heroctl_core.node.key_cache import choose_offline_backup_key, load_key_state, write_key_cache
 from heroctl_core.node.keys import NodeKeys
 
-OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
-KIT, CHAIN = combine_keys(NEW, [OLD]), [NEW.key_id, OLD.key_id]
+OLD = BackupKey(b"o" * 32)
+NEW = BackupKey(b"n" * 32)
+KIT = combine_keys(NEW, [OLD])
+CHAIN = [NEW.key_id, OLD.key_id]
 INSTALLED = KeyState(OLD.key_id)
 IN_USE = INSTALLED.with_next_stage(CHAIN)
 RETIRED = IN_USE.with_next_stage(CHAIN)
@@ -46,13 +48,15 @@ def test_second_change_keeps_the_ca_that_clients_still_trust() -> None:
 @pytest.mark.parametrize(("record", "key"), [(None, OLD), (INSTALLED, OLD), (IN_USE, NEW)])
 def test_backups_follow_the_record_without_delay(record: KeyState | None, key: BackupKey) -> None:
     keys = NodeKeys([KIT], KIT)
-    keys.state, keys.read_record = INSTALLED, lambda: record
+    keys.state = INSTALLED
+    keys.read_record = lambda: record
     assert keys.list_wrappers() == [key]
 
 
 def test_retired_key_encrypts_nothing_wherever_it_is_listed() -> None:
     record = INSTALLED.with_backup_key(NEW.key_id, [OLD.key_id])
-    misordered, outdated = NodeKeys([OLD, NEW], OLD), NodeKeys([OLD], OLD)
+    misordered = NodeKeys([OLD, NEW], OLD)
+    outdated = NodeKeys([OLD], OLD)
     misordered.read_record = outdated.read_record = lambda: record
     assert misordered.list_wrappers() == [NEW]
     with pytest.raises(WrongKey, match=f"need the cluster's current key {NEW.key_id}"):

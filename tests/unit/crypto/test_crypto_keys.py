@@ -137,7 +137,8 @@ def test_systemd_credential_takes_precedence(tmp_path: Path) -> None:
 
 
 def test_generated_key_is_unique_and_private(tmp_path: Path) -> None:
-    one, two = generate_key_file(tmp_path / "one"), generate_key_file(tmp_path / "two")
+    one = generate_key_file(tmp_path / "one")
+    two = generate_key_file(tmp_path / "two")
     assert one != two
     assert stat.S_IMODE((tmp_path / "one").stat().st_mode) == 0o600
     assert load_key_file(tmp_path / "one", {}) == one
@@ -191,7 +192,8 @@ def test_unwrap_fails_for_any_flipped_bit_or_another_key() -> None:
         changed[bit // 8] ^= 1 << bit % 8
         with pytest.raises(KeyUnwrapError):
             BackupKey(RAW).unwrap(bytes(changed))
-    right, other = BackupKey(RAW), BackupKey(bytes(32))
+    right = BackupKey(RAW)
+    other = BackupKey(bytes(32))
     for data, key in ((wrapped, other), (wrapped[:-8], right), (b"", right)):
         with pytest.raises(KeyUnwrapError):
             key.unwrap(data)

@@ -155,7 +155,8 @@ def test_unusable_ca_is_reported(ca_dir: Path) -> None:
 def make_broken_files(ca_dir: Path, defect: str) -> TlsFiles:
     """Return the TLS files of node-1 with the given defect."""
     pki.issue_certificate(ca_dir, "node-1")
-    tls_files, other = tls_files_in(ca_dir), ca_dir / "other"
+    tls_files = tls_files_in(ca_dir)
+    other = ca_dir / "other"
     if defect == "expired":
         pki.issue_certificate(ca_dir, "node-1", out=other, now=NOW - timedelta(days=366))
         return tls_files_in(other, ca=ca_dir)
@@ -257,7 +258,8 @@ def test_tls_sessions_cannot_be_resumed(ca_dir: Path) -> None:
     """A resumed session would skip the check of a certificate that has since been replaced."""
     pki.issue_certificate(ca_dir, "node-1")
     contexts = load_credentials(tls_files_in(ca_dir)).contexts
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client = contexts.client.wrap_bio(to_client, to_server)
     server = contexts.server.wrap_bio(to_server, to_client, server_side=True)
     for _ in range(4):
@@ -287,7 +289,8 @@ def test_files_changed_during_a_refresh_are_loaded_by_the_next(
     """The first read may mix old and new files."""
     pki.issue_certificate(ca_dir, "node-1", now=NOW - timedelta(days=100))
     found = load_credentials(tls_files_in(ca_dir))
-    first, load = found.contexts, credentials_module._load_ssl_contexts
+    first = found.contexts
+    load = credentials_module._load_ssl_contexts
 
     def load_then_touch(tls_files: TlsFiles) -> TlsContexts:
         loaded = load(tls_files)

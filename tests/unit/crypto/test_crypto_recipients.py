@@ -37,7 +37,8 @@ def test_wrong_key_algorithm_or_flipped_bit_fails_to_unwrap() -> None:
 
 def test_wrapping_is_deterministic_per_secret() -> None:
     """Copies of one archive at different destinations must stay identical."""
-    one, other = RECIPIENT.wrap(SECRET), RECIPIENT.wrap(secrets.token_bytes(32))
+    one = RECIPIENT.wrap(SECRET)
+    other = RECIPIENT.wrap(secrets.token_bytes(32))
     assert one == RECIPIENT.wrap(SECRET)
     assert one[:32] != other[:32]
 

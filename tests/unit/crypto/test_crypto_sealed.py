@@ -11,7 +11,8 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring, read_wrapping_key_id
 from heroctl_core.errors import Damaged, NoKey, WrongKey
 
-KEY, OTHER = BackupKey(bytes(range(32)), source="a.key"), BackupKey(bytes(32), source="b.key")
+KEY = BackupKey(bytes(range(32)), source="a.key")
+OTHER = BackupKey(bytes(32), source="b.key")
 
 
 def flip_each_byte(data: bytes) -> list[bytes]:
@@ -49,7 +50,8 @@ def test_modified_or_truncated_value_is_rejected() -> None:
 
 
 def test_value_from_another_keyring_names_the_missing_key() -> None:
-    one, two = Keyring.create(), Keyring.create()
+    one = Keyring.create()
+    two = Keyring.create()
     with pytest.raises(WrongKey, match=one.active.hex()):
         two.open("a", one.seal("a", b"secret"))
 

@@ -55,7 +55,8 @@ def test_file_gets_its_content_and_mode_regardless_of_umask(tmp_path: Path) -> N
 def test_large_file_is_synced_incrementally(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    synced, fdatasync = [0], os.fdatasync
+    synced = [0]
+    fdatasync = os.fdatasync
 
     def sync(fd: int) -> None:
         fdatasync(fd)
@@ -246,7 +247,8 @@ def test_fsync_of_a_missing_directory_raises(tmp_path: Path) -> None:
 
 
 def test_chown_like_works_as_root_and_skips_links(tmp_path: Path) -> None:
-    like, outside = tmp_path / "like", tmp_path / "outside"
+    like = tmp_path / "like"
+    outside = tmp_path / "outside"
     created = tmp_path / "made"
     for directory in (like, outside, created, created / "deep"):
         directory.mkdir()

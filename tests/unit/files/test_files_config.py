@@ -53,7 +53,8 @@ def test_replaced_file_gains_no_reader_from_its_directory(tmp_path: Path) -> Non
 
 
 def test_failed_check_keeps_the_old_file(tmp_path: Path) -> None:
-    path, seen = tmp_path / "app.conf", list[bytes]()
+    path = tmp_path / "app.conf"
+    seen = list[bytes]()
     ConfigFile(path, check=lambda new: seen.append(new.read_bytes())).write(b"1")
     with pytest.raises(HeroctlError):
         ConfigFile(path, check=fail, reload=fail).write(b"2")
@@ -61,7 +62,8 @@ def test_failed_check_keeps_the_old_file(tmp_path: Path) -> None:
 
 
 def test_failed_reload_is_repeated_by_the_next_run(tmp_path: Path) -> None:
-    path, reloads = tmp_path / "app.conf", list[int]()
+    path = tmp_path / "app.conf"
+    reloads = list[int]()
     first = ConfigFile(path, reload=fail)
     first.write(b"1")
     with pytest.raises(HeroctlError):
@@ -74,7 +76,9 @@ def test_failed_reload_is_repeated_by_the_next_run(tmp_path: Path) -> None:
 
 
 def test_links_are_never_replaced(tmp_path: Path) -> None:
-    link, stream, target = tmp_path / "link", tmp_path / "stream", tmp_path / "target"
+    link = tmp_path / "link"
+    stream = tmp_path / "stream"
+    target = tmp_path / "target"
     link.symlink_to("target")
     ConfigFile(link).write(b"1")
     with target.open("ab") as file:

@@ -106,7 +106,8 @@ def test_run_directory_is_refused_until_it_is_unused(state: Path) -> None:
 
 @pytest.mark.process
 def test_offline_save_restore_and_open_accept_the_volume(tmp_path: Path) -> None:
-    data, archive = tmp_path / "data", tmp_path / "saved.tar.gz"
+    data = tmp_path / "data"
+    archive = tmp_path / "saved.tar.gz"
     key = data / "cluster.key"
     with ControlPlane.open(data_dir=data) as plane:
         plane.secrets.put("db", b"x")

@@ -9,7 +9,8 @@ from heroctl_core.state.outcome import Applied, Stamp
 from tests.harness.simulated_machine import AppliedCommands, WatchedMachine
 from tests.harness.weakened import NonDeduplicatingMachine
 
-ONE, TWO = bytes([1]) * 16, bytes([2]) * 16
+ONE = bytes([1]) * 16
+TWO = bytes([2]) * 16
 
 
 def put(request_id: bytes, number: int, key: str = "web") -> bytes:

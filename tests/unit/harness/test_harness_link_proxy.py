@@ -117,7 +117,8 @@ def test_reset_drops_the_data_held_back(ends: Ends) -> None:
 
 
 def test_dialing_node_is_identified_by_its_local_port(ends: Ends) -> None:
-    port, target = ends.a.getsockname()[1], ends.a.getpeername()[1]
+    port = ends.a.getsockname()[1]
+    target = ends.a.getpeername()[1]
     assert find_dialing_node(port, target, {os.getpid(): "a"}) == "a"
     assert find_dialing_node(port, target, {1: "init"}) is None
     assert find_dialing_node(port, 1, {os.getpid(): "a"}) is None

@@ -42,7 +42,8 @@ def test_clock_reads_and_lag_keep_the_machine_busy() -> None:
 
 def test_wall_clock_step_does_not_affect_the_monotonic_clock() -> None:
     clock = clock_of(SimpleNamespace(now_s=5.0))
-    before_step_s, wall_ms = clock.monotonic_s(), clock.time_ms()
+    before_step_s = clock.monotonic_s()
+    wall_ms = clock.time_ms()
     clock.skew_ms = -60_000
     assert clock.time_ms() < wall_ms - 59_000
     assert clock.monotonic_s() > before_step_s

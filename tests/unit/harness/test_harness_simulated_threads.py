@@ -12,7 +12,8 @@ from tests.harness.simulated_threads import simulate_threads
 
 @pytest.mark.slow
 def test_wait_of_a_real_thread_does_not_advance_simulated_time() -> None:
-    has_started, never = threading.Event(), threading.Event()
+    has_started = threading.Event()
+    never = threading.Event()
     is_running = _thread.allocate_lock()
     is_running.acquire()
 

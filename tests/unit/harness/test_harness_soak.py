@@ -32,7 +32,8 @@ def test_every_event_precedes_the_baseline_and_no_restart_follows_it() -> None:
 
 
 def test_weekend_off_includes_the_date_of_a_restore_test() -> None:
-    friday, monday = find_day(SiteEvent.WEEKEND_OFF, -1), find_day(SiteEvent.WEEKEND_OFF)
+    friday = find_day(SiteEvent.WEEKEND_OFF, -1)
+    monday = find_day(SiteEvent.WEEKEND_OFF)
     assert (friday.midnight.weekday(), monday.midnight.weekday()) == (4, 0)
     assert friday.backup_s < monday.restore_test_s < monday.backup_s
 
@@ -60,7 +61,8 @@ def test_warning_must_end_with_its_event() -> None:
 
 def test_retention_may_wait_quietly_for_one_period_after_the_long_stop() -> None:
     waiting, late = (find_day(SiteEvent.MONTHS_OFF, later) for later in (33, 34))
-    alerts, objects = {"retention_blocked": "text"}, {"a.tar.gz": START.timestamp()}
+    alerts = {"retention_blocked": "text"}
+    objects = {"a.tar.gz": START.timestamp()}
     assert checks.check_active_alerts(waiting, alerts)
     assert not checks.check_retention(waiting, objects)
     assert checks.check_active_alerts(late, alerts)
@@ -84,7 +86,8 @@ def test_log_reveals_brief_alerts_and_crashes(line: str, is_problem: bool) -> No
 
 
 def test_backup_must_be_new_verified_and_in_the_bucket() -> None:
-    due_ms, stored = int(ORDINARY.backup_s * 1000), ["demo/a.tar.gz"]
+    due_ms = int(ORDINARY.backup_s * 1000)
+    stored = ["demo/a.tar.gz"]
     good = {"name": "a.tar.gz", "created_at": rfc3339(due_ms), "copies": {"s3-1": "ok"}}
     pending = good | {"copies": {"s3-1": "pending"}}
     assert not checks.check_backup(ORDINARY, [good], stored)

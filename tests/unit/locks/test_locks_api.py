@@ -84,7 +84,8 @@ def test_threads_that_take_their_first_locks_together_share_one_session(
     cp: Plane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`close` would miss a second session, whose locks would then stay held."""
-    barrier, initialize = threading.Barrier(2, timeout=WAIT_S), session.LockSession.__init__
+    barrier = threading.Barrier(2, timeout=WAIT_S)
+    initialize = session.LockSession.__init__
 
     def initialize_together(*arguments: Any) -> None:
         barrier.wait()
@@ -108,7 +109,8 @@ def test_waiter_that_gives_up_leaves_the_queue(cp: Plane) -> None:
 @real_node_only
 def test_waiters_that_ignore_their_turns_do_not_block_the_queue(node: ControlPlane) -> None:
     """They behave like the tasks of a blocked event loop, whose process still reports them."""
-    locks, request = node._lock_session, LockRequest("stuck")
+    locks = node._lock_session
+    request = LockRequest("stuck")
     stuck = [Acquisition(locks, request, object(), lambda: None) for _ in range(4)]
     with node.lock("stuck"):
         assert not any(acquisition.attempt() for acquisition in stuck)
@@ -275,7 +277,8 @@ def test_misuse_fails_when_the_call_is_made(
 def test_within_limits_an_attempt_on_a_silent_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    request, timeouts = ClientTransport.request, []
+    request = ClientTransport.request
+    timeouts = []
 
     def record(calls: ClientTransport, call: Any, timeout_s: float) -> Any:
         if call.method == "PUT":

@@ -257,7 +257,8 @@ def test_canceled_renewal_logs_no_error(
 def test_wait_timeout_names_the_holder_after_a_last_attempt(
     service: FakeLeaseService, locks: LockSession
 ) -> None:
-    service.answers, service.takes_s = [HELD, HELD], 1.0
+    service.answers = [HELD, HELD]
+    service.takes_s = 1.0
     with pytest.raises(CommandRejected, match="lock a is held by web-2"):
         locks.acquire("a", wait_s=1.01)
     assert len(service.taken) == 2

@@ -68,7 +68,9 @@ def test_signal_handler_blocks_no_thread(action: str) -> None:
 def test_close_ends_a_thread_whose_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next call starts a second renewal thread, and each wakeup reaches only one of them."""
     threads: list[threading.Thread] = []
-    start, wait, is_waiting = threading.Thread.start, Wakeup.wait, threading.Semaphore(0)
+    start = threading.Thread.start
+    wait = Wakeup.wait
+    is_waiting = threading.Semaphore(0)
 
     def start_and_interrupt_once(thread: threading.Thread) -> None:
         start(thread)

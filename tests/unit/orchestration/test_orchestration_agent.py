@@ -37,7 +37,9 @@ class Machine:
     """The machine m1, its agent, and a cluster in which the test writes the allocations."""
 
     def __init__(self, cp: ControlPlane, directory: Path) -> None:
-        self.cp, self.data_dir, self.journal = cp, directory / "agent", Journal(directory)
+        self.cp = cp
+        self.data_dir = directory / "agent"
+        self.journal = Journal(directory)
         self._ports = find_free_ports(6)
         self.agent = self.start_agent()
 
@@ -160,7 +162,9 @@ def test_replica_that_becomes_ready_while_it_stops_gets_no_traffic(
 ) -> None:
     checks: list[int] = []  # the port of each
     problems: dict[int, str | None] = {}
-    is_stopping, may_stop, stop = threading.Event(), threading.Event(), ProcessDriver.stop
+    is_stopping = threading.Event()
+    may_stop = threading.Event()
+    stop = ProcessDriver.stop
 
     def check(_address: str, port: int, *_: object) -> str | None:
         checks.append(port)
@@ -178,7 +182,8 @@ def test_replica_that_becomes_ready_while_it_stops_gets_no_traffic(
         old = wait(lambda: checks)[0]
         machine.order("2")
         wait(lambda: is_stopping.is_set() and len(set(checks)) == 2)
-        (new,), problems[old] = set(checks) - {old}, None
+        (new,) = set(checks) - {old}
+        problems[old] = None
         count = checks.count(old)
         wait(lambda: checks.count(old) > count + 2)
         problems[new] = "still starting"
@@ -211,7 +216,8 @@ def test_missing_malformed_restored_and_keeping_allocations_are_not_orders(
     machine: Machine,
 ) -> None:
     machine.run("1")
-    name, order_file = ALLOCATIONS_PREFIX + "web", machine.data_dir / "orders" / "web.json"
+    name = ALLOCATIONS_PREFIX + "web"
+    order_file = machine.data_dir / "orders" / "web.json"
     order = order_file.read_text()
     stale = Allocation(machine.cp.restored_revision(), {"m1": None}).to_json()
     keeping = Allocation(1, {"m1": KEEP}).to_json()

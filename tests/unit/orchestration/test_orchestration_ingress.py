@@ -23,7 +23,9 @@ class Setup:
     """A node, and a writer that is restarted for each update, so that it relies on its disk."""
 
     def __init__(self, cp: ControlPlane, client: Client, directory: Path) -> None:
-        self.cp, self.client, self.directory = cp, client, directory
+        self.cp = cp
+        self.client = client
+        self.directory = directory
         self.file = directory / "routes.conf"
         self.listeners = Listeners("127.0.0.1", *find_free_ports(2))
 
@@ -102,7 +104,8 @@ def test_new_writer_ignores_restored_reports_and_follows_deletions(setup: Setup)
 def test_report_attracts_no_traffic_of_a_job_that_is_placed_elsewhere(
     setup: Setup, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cp, expected = setup.cp, {"shop.test": ["127.0.0.1:3001"], "blog.test": []}
+    cp = setup.cp
+    expected = {"shop.test": ["127.0.0.1:3001"], "blog.test": []}
     put_route(cp, "blog", "blog", "blog.test")
     put_claim(cp, "n2", "127.0.0.2", web=3002, blog=3003)
     assert setup.update() == expected
@@ -152,7 +155,8 @@ def test_only_registered_addresses_and_numeric_ports_are_used(
 @real_node_only
 def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
     put_route(setup.cp, "shop", "web", "shop.test", tls=True)  # Caddy then has no marker.
-    runs, ready = setup.directory / "runs", setup.directory / "ready"
+    runs = setup.directory / "runs"
+    ready = setup.directory / "ready"
     reload = ("sh", "-c", f"echo >> {runs}; cat {ready}")
     writer = IngressWriter(setup.client, "caddy", setup.file, setup.listeners, reload)
     with pytest.raises(HeroctlError, match=r"exited with code 1: .*No such file"):

@@ -119,7 +119,8 @@ def test_proxy_is_blamed_if_the_last_good_routes_fail_too(
 
 
 def test_first_load_survives_a_bad_route_and_leaves_no_guess_in_the_file(proxy: FakeProxy) -> None:
-    loader, table = RouteLoader(proxy), build_table(ROUTES | {"shop": "https://shop"})
+    loader = RouteLoader(proxy)
+    table = build_table(ROUTES | {"shop": "https://shop"})
     proxy.is_down = True
     assert loader.converge(table, 1, 0).error == "down" and len(proxy.file) == 2
     proxy.is_down = False
@@ -220,7 +221,8 @@ def test_failed_load_does_not_confirm_an_upstream_that_has_become_reachable(
 ) -> None:
     proxy.closed_ports, table = {9}, build_table(ROUTES, m1={"web": 9})
     loader.converge(table, 2, 0)
-    proxy.closed_ports, proxy.is_down = set(), True
+    proxy.closed_ports = set()
+    proxy.is_down = True
     assert not loader.converge(table, 3, loader.retry_s).confirms("web", 2)
 
 

@@ -86,12 +86,14 @@ def test_silent_marker_is_an_error_only_for_a_registered_proxy(
 def test_record_follows_reports_without_feeding_itself(
     answer: Answer, served: ServedNode, tmp_path: Path
 ) -> None:
-    node, file = served.node, tmp_path / "routes"
+    node = served.node
+    file = tmp_path / "routes"
     writer = IngressWriter(served.client(), "nginx", file, build_listeners(), name="edge")
     node.nodes.put("m1", address="127.0.0.1")
     answer("new")
     writer.update()
-    inode, report = file.stat().st_ino, node.nodes.put_status("m1", {"unrelated": 1})
+    inode = file.stat().st_ino
+    report = node.nodes.put_status("m1", {"unrelated": 1})
     for _ in range(2):
         writer.update()
         assert node.settings.get("heroctl/proxies/edge").value["revision"] == report.revision

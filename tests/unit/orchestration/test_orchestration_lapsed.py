@@ -26,7 +26,8 @@ class RoutedHost:
     """A machine whose replicas are held for a proxy. It is also their clock."""
 
     def __init__(self) -> None:
-        self.now_s, self.released = 0.0, 0
+        self.now_s = 0.0
+        self.released = 0
         self.failing: set[int] = set()
         self.drained: set[str] = set()
         self.instances: dict[int, Instance] = {}
@@ -45,7 +46,8 @@ class RoutedHost:
         self.instances[port] = Instance(config, is_running, self.now_s)
 
     def run(self, seconds: int = 6) -> ReplicaReport:
-        replica, instances = self.replica, list(self.instances.values())
+        replica = self.replica
+        instances = list(self.instances.values())
         versions = {each.config.digest: each.config.version for each in instances}
         machines = {"m1": instances[-1].config.digest}
         order = Order("m1", 1, Allocation(1, machines, versions, hold={"m1": self.released}), "")

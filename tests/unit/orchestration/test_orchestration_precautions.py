@@ -159,7 +159,8 @@ def test_agents_raise_alerts_and_that_of_a_second_agent_expires(fleet: Simulated
     deploy(fleet, "web")
     fleet.cp.nodes.put_status("a", MachineReport(warnings=("the disk is full",)).to_json())
     fleet.cp.settings.put(name := f"{RUNNING_PREFIX}b/{RIVAL_NAME}", {})
-    now_ms, catalogue = fleet.cp.settings.get(name).modified_ms, cast("Any", fleet.cp)
+    now_ms = fleet.cp.settings.get(name).modified_ms
+    catalogue = cast("Any", fleet.cp)
     assert "two agents" in read_agent_warnings(catalogue, now_ms + 100_000)["b"][0]
     assert read_agent_warnings(catalogue, now_ms + 200_000) == {"a": ["the disk is full"]}
 

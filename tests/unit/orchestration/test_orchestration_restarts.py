@@ -25,7 +25,8 @@ class Host:
     """A machine with one running replica. It is also that replica's clock."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, **health: Any) -> None:
-        self.now_s, self.problem = 0.0, None
+        self.now_s = 0.0
+        self.problem = None
         monkeypatch.setattr(replica_module, "run_check", lambda *_: self.problem)
         document = {"command": ["web"], "ports": {"http": 80}, "update": {"min_healthy_s": 0}}
         self.spec = parse_job_spec("web", document | {"health": {"port": "http", **health}})
@@ -76,7 +77,8 @@ def test_restarts_stay_frequent_while_a_rollback_is_undecided(
 def test_three_restarts_within_ten_minutes_are_a_crash_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    host, loops = Host(monkeypatch), []
+    host = Host(monkeypatch)
+    loops = []
     host.run(2)
     for uptime_s in (300, 302, 100, 300):
         host.exit()
@@ -138,7 +140,8 @@ def test_unhealthy_replica_is_not_restarted_by_default(monkeypatch: pytest.Monke
 def test_restart_of_a_replaced_version_is_paced_and_fails_no_rollout(
     monkeypatch: pytest.MonkeyPatch, error: str | None
 ) -> None:
-    host, step = Host(monkeypatch), Step(Action.START, "old")
+    host = Host(monkeypatch)
+    step = Step(Action.START, "old")
     host.replica.finish(step, error)
     assert (host.replica.failures, host.replica.error) == (0, None)
     assert host.replica.retry_s.keys() == {step} and host.replica.retry_s[step] > host.now_s

@@ -40,7 +40,8 @@ def run_agents_until_stable(fleet: SimulatedFleet, job: str, starts: int, stops:
 
 def test_scheduler_writes_nothing_until_a_job_needs_it(node_kind: str, tmp_path: Path) -> None:
     with open_fleet(node_kind, tmp_path) as fleet:
-        cp, polls = fleet.cp, list[int]()
+        cp = fleet.cp
+        polls = list[int]()
         list_managed = cp.jobs.list_managed
         cp.jobs.list_managed = lambda: polls.append(1) or list_managed()  # type: ignore[method-assign]
         revision = cp.jobs.put("stored", {"note": {"run_by": "heroctl"}}).revision
@@ -61,7 +62,8 @@ def test_scheduler_skips_changes_of_jobs_that_it_does_not_run(
     node_kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with open_fleet(node_kind, tmp_path) as fleet:
-        cp, decoded = fleet.cp, list[str]()
+        cp = fleet.cp
+        decoded = list[str]()
         decode = cp.watches.collections.change
         monkeypatch.setattr(
             cp.watches.collections, "change", lambda *a: decoded.append(a[1][2]) or decode(*a)
@@ -102,10 +104,12 @@ def test_job_deleted_after_a_restore_stops_once_a_scheduler_is_elected(
         fleet.save()
         fleet.put("newer", machines=["a"])
         fleet.settle()
-        listed_at, list_managed = list[int](), cp.jobs.list_managed
+        listed_at = list[int]()
+        list_managed = cp.jobs.list_managed
 
         def record_listing() -> list[Job]:
-            revision, jobs = cp.revision, list_managed()
+            revision = cp.revision
+            jobs = list_managed()
             if threading.current_thread().name == "heroctl-controller-deletions":
                 listed_at.append(revision)
             return jobs

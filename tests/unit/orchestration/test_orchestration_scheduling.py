@@ -301,7 +301,8 @@ def put_random_job(fleet: SimulatedFleet, dice: random.Random, job: str, images:
 def test_jobs_are_safe_and_converge_under_partitions_and_restores(
     fleet: SimulatedFleet, seed: int
 ) -> None:
-    dice, jobs = random.Random(seed), ["web", "api", "db"]
+    dice = random.Random(seed)
+    jobs = ["web", "api", "db"]
     frozen: dict[str, object] = {}
 
     def list_orders(job: str) -> object:
@@ -348,7 +349,8 @@ def test_jobs_are_safe_and_converge_under_partitions_and_restores(
         put_random_job(fleet, dice, job, ["v1", "v2"])
     fleet.settle()
     for row in fleet.cp.jobs.list():
-        spec, images = parse_job_spec(row.name, row.spec), fleet.find_images(row.name)
+        spec = parse_job_spec(row.name, row.spec)
+        images = fleet.find_images(row.name)
         assert list(images.values()) == [spec.image] * spec.replicas
         assert set(spec.machines) <= set(images)
         assert fleet.read_status(row.name).state == "stable"

@@ -78,7 +78,8 @@ def test_backoff_doubles_up_to_a_minute() -> None:
 
 
 def test_readiness_needs_a_healthy_period_and_ends_after_three_failures() -> None:
-    health, readiness = Health(), ""
+    health = Health()
+    readiness = ""
     for now_s, result in enumerate("++-+++--+---+++"):
         health = record_check(health, None if result == "+" else "refused", now_s, 2)
         readiness += "R" if health.is_ready else "."

@@ -30,7 +30,8 @@ class RecordingDriver(ProcessDriver):
 
     def __init__(self, directory: Path, *expired: int) -> None:
         super().__init__(directory)
-        self.expired, self.signals = expired, list[int]()
+        self.expired = expired
+        self.signals = list[int]()
 
     def _signal_and_wait(self, config: InstanceConfig, number: int, timeout_s: float) -> bool:
         self.signals.append(number)

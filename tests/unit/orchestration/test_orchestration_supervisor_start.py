@@ -11,7 +11,8 @@ from tests.harness.polling import DEADLINE_S
 
 
 def test_instance_that_is_found_during_the_start_is_supervised() -> None:
-    controller, calls = Mock(), []
+    controller = Mock()
+    calls = []
     driver = Mock(list_instances=lambda: [Mock(config=Mock(job="web"))])
 
     def control(_name: str, reconcile: Callable[..., object], **_: object) -> Mock:

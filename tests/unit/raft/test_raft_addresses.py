@@ -13,7 +13,9 @@ DEADLINE_S = 10.0
 
 
 def test_at_most_sixteen_lookups_run_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
-    answers, asked, answered = threading.Event(), list[str](), threading.Semaphore(0)
+    answers = threading.Event()
+    asked = list[str]()
+    answered = threading.Semaphore(0)
 
     def resolve(address: str) -> list[Target]:
         asked.append(address)

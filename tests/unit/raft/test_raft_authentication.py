@@ -43,18 +43,21 @@ def exchange_greetings(dialer: PeerHandshake, acceptor: PeerHandshake) -> Frame:
 
 
 def test_handshake_authenticates_both_ends() -> None:
-    dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False)
+    dialer = end(ME, dialed=True)
+    acceptor = end(OTHER, dialed=False)
     result = acceptor.handle_frame(exchange_greetings(dialer, acceptor))
     assert result.hello == ME
     assert dialer.handle_frame(sent(result.replies[0])).hello == OTHER
 
 
 def test_hello_without_the_key_is_rejected() -> None:
-    dialer, acceptor = end(ME, dialed=True, key=b"a guess"), end(OTHER, dialed=False)
+    dialer = end(ME, dialed=True, key=b"a guess")
+    acceptor = end(OTHER, dialed=False)
     hello = exchange_greetings(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the cluster key"):
         acceptor.handle_frame(hello)
-    dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False, key=b"a guess")
+    dialer = end(ME, dialed=True)
+    acceptor = end(OTHER, dialed=False, key=b"a guess")
     hello = exchange_greetings(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the cluster key"):
         dialer.handle_frame(["hello", hello[1], acceptor.compute_hello_hmac(hello[1])])
@@ -77,7 +80,8 @@ def test_proof_from_another_connection_is_rejected() -> None:
 
 
 def test_modified_hello_is_rejected() -> None:
-    dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False)
+    dialer = end(ME, dialed=True)
+    acceptor = end(OTHER, dialed=False)
     _, body, proof = exchange_greetings(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the cluster key"):
         acceptor.handle_frame(["hello", body.replace(b"node-1", b"node-9"), proof])
@@ -144,7 +148,8 @@ def test_revoked_certificate_is_refused_and_a_newer_one_accepted(
 ) -> None:
     member = replace(OTHER, removed=((CERTIFICATE_PREFIX + "node-1", 1000),))
     shown = Certificate("shop", "node-1", issued_s)
-    dialer, acceptor = end(IN, dialed=True), end(member, dialed=False, certificate=shown)
+    dialer = end(IN, dialed=True)
+    acceptor = end(member, dialed=False, certificate=shown)
     result = acceptor.handle_frame(exchange_greetings(dialer, acceptor))
     assert (result.hello is None) is is_refused
     if is_refused:
@@ -207,7 +212,8 @@ def test_refusal_text_from_a_peer_is_sanitized() -> None:
 def test_frame_key_is_per_connection_and_differs_from_the_proofs() -> None:
     keys = []
     for nonce in (7, 8):
-        dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False, nonce=nonce)
+        dialer = end(ME, dialed=True)
+        acceptor = end(OTHER, dialed=False, nonce=nonce)
         exchange_greetings(dialer, acceptor)
         keys += [dialer.derive_frame_key(OTHER), acceptor.derive_frame_key(ME)]
         assert keys[-1] not in (

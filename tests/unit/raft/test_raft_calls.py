@@ -14,7 +14,8 @@ from heroctl_core.raft.calls import EngineCallQueue
 def test_call_returns_or_raises_when_the_engine_runs_it() -> None:
     woken: list[None] = []
     calls = EngineCallQueue(lambda: woken.append(None))
-    given, raised = calls.submit(lambda: 7), calls.submit(lambda: 1 // 0)
+    given = calls.submit(lambda: 7)
+    raised = calls.submit(lambda: 1 // 0)
     assert len(woken) == 2 and not given.done()
     calls.run_pending()
     assert given.result(0) == 7
@@ -22,7 +23,8 @@ def test_call_returns_or_raises_when_the_engine_runs_it() -> None:
 
 
 def test_cancelled_call_is_not_run() -> None:
-    calls, ran = EngineCallQueue(lambda: None), list[int]()
+    calls = EngineCallQueue(lambda: None)
+    ran = list[int]()
     given_up = calls.submit(lambda: ran.append(1))
     assert given_up.cancel()
     calls.run_pending()

@@ -20,7 +20,8 @@ def miss_writes(monkeypatch: pytest.MonkeyPatch, *, writes: int, rows: int) -> R
     leader.compaction._kept_entries = 1000
     bench.stop("c")
     for number in range(writes):
-        put, request_id = PutJob(f"job-{number % rows}", bytes(1000), {}, None), number.to_bytes(16)
+        put = PutJob(f"job-{number % rows}", bytes(1000), {}, None)
+        request_id = number.to_bytes(16)
         leader.propose(encode(Envelope(request_id, 1_700_000_000_000, "ci", "t", put)), request_id)
     bench.run(0.05)
     return bench

@@ -48,7 +48,8 @@ def test_follower_without_space_for_a_snapshot_warns() -> None:
         bench.write("a", number)
         bench.run(0.05, cut="c")
     bench.write_dump("a")
-    node, bench.disks["c"].full = bench.nodes["c"], True
+    node = bench.nodes["c"]
+    bench.disks["c"].full = True
     bench.run(3.0)
     assert [text.partition(":")[0] for text in node.warnings] == [
         "the leader's Raft snapshot cannot be loaded"
@@ -66,7 +67,8 @@ def test_slow_applies_trigger_snapshots_unless_those_are_slow_too(
     bench = RaftBench()
     node = bench.start("a", members("a"))
     bench.elect("a")
-    apply, begin = node.machine.apply, SimulatedDumps.start_write
+    apply = node.machine.apply
+    begin = SimulatedDumps.start_write
 
     def slow(command: bytes, stamp: Stamp) -> Outcome:
         bench.clock.advance(0.3)

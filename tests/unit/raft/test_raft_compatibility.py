@@ -35,7 +35,8 @@ from tests.harness.raft_bench import RaftBench, job, members
 REQUEST_ID = bytes(range(16))
 NEW = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", DeleteMetrics("cpu", {})))
 OLD = job(1)[0]
-OLDER, NEWER = envelope.OLDEST_SCHEMA, envelope.SCHEMA + 1
+OLDER = envelope.OLDEST_SCHEMA
+NEWER = envelope.SCHEMA + 1
 NEEDS = f"this write needs command schema {NEWER}"
 ABC = members("abc", learners="d")
 
@@ -168,7 +169,8 @@ def test_restore_waits_for_voters_with_an_older_extension(
     """A voter without the extension keeps the rows unchanged."""
     command = CommitRestore("r", 1, 1, {}, versions={"ext-flags": 2})
     restore = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", command))
-    schemas, others = dict.fromkeys("abcd", envelope.SCHEMA), {"a": HAS, "c": {}, "d": {"flags": 1}}
+    schemas = dict.fromkeys("abcd", envelope.SCHEMA)
+    others = {"a": HAS, "c": {}, "d": {"flags": 1}}
     refusal = find_compatibility_error(restore, ABC, schemas, {**others, "b": registered})
     words = "this write needs extension flags version 2, but node node-b has version 1"
     assert (refusal and refusal.message) == (words if is_refused else None)
@@ -285,7 +287,9 @@ def test_leader_refuses_a_command_that_a_follower_let_through(newer: None) -> No
     leader.schemas.update(a=NEWER, b=NEWER, c=OLDER)
     bench.nodes["b"].schemas.update(a=NEWER, b=NEWER, c=NEWER)
     last = leader.log.entries[-1][1]
-    first, refused, second = bench.write("b", 1), submit(bench, "b"), bench.write("b", 2)
+    first = bench.write("b", 1)
+    refused = submit(bench, "b")
+    second = bench.write("b", 2)
     bench.run(0.05)
     error = refused.exception(0)
     assert isinstance(error, NotApplied) and "node-c supports only schema" in str(error)

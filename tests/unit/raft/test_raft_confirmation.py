@@ -16,7 +16,9 @@ from heroctl_core.raft.generations.rules import DepartureRecord
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
 
-ME, B, C = "a" * 32, "b" * 32, "c" * 32
+ME = "a" * 32
+B = "b" * 32
+C = "c" * 32
 
 
 def voters(*members: str) -> Configuration:

@@ -42,7 +42,8 @@ def test_new_directory_gets_a_persistent_identity(tmp_path: Path) -> None:
 
 
 def test_two_directories_have_different_member_ids(tmp_path: Path) -> None:
-    first, second = opened(tmp_path / "a"), opened(tmp_path / "b")
+    first = opened(tmp_path / "a")
+    second = opened(tmp_path / "b")
     assert first.member_id != second.member_id
     first.close()
     second.close()
@@ -154,7 +155,8 @@ def test_bootstrap_creates_generation_1(tmp_path: Path) -> None:
 
 
 def test_joining_adopts_the_header(tmp_path: Path) -> None:
-    host, joiner = founded(tmp_path / "host"), opened(tmp_path / "joiner")
+    host = founded(tmp_path / "host")
+    joiner = opened(tmp_path / "joiner")
     assert host.header is not None
     joiner.adopt_generation(host.header.to_value())
     again = reopened(joiner)

@@ -33,7 +33,8 @@ def set_left(folder: DataDirectory) -> None:
 
 def test_quarantine_gives_the_node_a_new_member_id(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
-    name, old_id = folder.generation_directory.name, folder.member_id
+    name = folder.generation_directory.name
+    old_id = folder.member_id
     set_left(folder)
     path = folder.quarantine_generation()
     assert path == folder.path / "quarantine" / f"{name}-1"

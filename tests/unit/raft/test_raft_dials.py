@@ -28,7 +28,8 @@ def dial_due_addresses(dials: DialScheduler, now_s: float) -> list[str]:
 
 def measure_delays_ms(dials: DialScheduler, tries: int) -> list[int]:
     """Return the delays between successive attempts."""
-    found, now_s = [], 0.0
+    found = []
+    now_s = 0.0
     for _ in range(tries):
         assert dial_due_addresses(dials, now_s) == ["b:1"]
         found.append(round(dials.seconds_until_next_dial(now_s) * 1000))

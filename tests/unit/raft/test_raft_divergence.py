@@ -67,7 +67,8 @@ def test_diverged_node_stops_and_the_others_continue(wrong: str) -> None:
     corrupt_state(bench.nodes[wrong])
     bench.run(2.0)
     assert list(bench.faults) == [wrong]
-    message, hint = bench.faults[wrong].message, bench.faults[wrong].hint
+    message = bench.faults[wrong].message
+    hint = bench.faults[wrong].hint
     assert "this node's state differs from the majority's at log index 4: jobs is " in message
     others = " and ".join(f"node-{m}" for m in "abc" if m != wrong)
     assert message.endswith(f" on {others}")

@@ -161,7 +161,8 @@ def test_received_snapshot_is_synced_before_rename(
     """The log may refer to it as soon as it is loaded."""
     ref = node.written(7)
     done: list[str] = []
-    fsync, rename = os.fsync, os.rename
+    fsync = os.fsync
+    rename = os.rename
 
     def noted_fsync(fd: int) -> None:
         done.append(Path(os.readlink(f"/proc/self/fd/{fd}")).name)
@@ -249,8 +250,10 @@ def test_cleanup_keeps_a_snapshot_that_is_being_loaded(
     node: Node, other: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A local snapshot may finish between the arrival and the installation of a received one."""
-    ref, own = node.written(9), other.written(5)
-    gate, arrived = threading.Event(), threading.Event()
+    ref = node.written(9)
+    own = other.written(5)
+    gate = threading.Event()
+    arrived = threading.Event()
     real = load_dump
 
     def slow(*args: object, **more: object) -> object:
@@ -274,7 +277,8 @@ def test_cleanup_keeps_a_snapshot_that_is_being_loaded(
 
 
 def test_close_aborts_a_running_write(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    gate, began = threading.Event(), threading.Event()
+    gate = threading.Event()
+    began = threading.Event()
 
     def pause(seconds: float) -> None:
         began.set()
@@ -316,7 +320,8 @@ def test_unrelated_files_are_never_deleted(tmp_path: Path) -> None:
 
 
 def test_received_snapshot_reuses_the_equal_rows_of_the_follower(node: Node, other: Node) -> None:
-    ref, own = node.written(5, jobs=3), machine_with(2)
+    ref = node.written(5, jobs=3)
+    own = machine_with(2)
     loaded = other.load(ref, bytes_of(node, ref), own)
     assert isinstance(loaded, InstallableDump)
     assert loaded.machine.fingerprints() == machine_with(3).fingerprints()

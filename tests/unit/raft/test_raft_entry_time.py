@@ -101,7 +101,8 @@ class _AheadBy:
     """The bench's clock with an offset in wall time."""
 
     def __init__(self, clock: ManualClock, ahead_ms: int) -> None:
-        self._clock, self._ahead_ms = clock, ahead_ms
+        self._clock = clock
+        self._ahead_ms = ahead_ms
 
     def monotonic_s(self) -> float:
         return self._clock.monotonic_s()
@@ -163,7 +164,8 @@ def test_first_leader_uses_its_clock_and_later_ones_are_bounded() -> None:
             assert abs(times[0] - bench.clock.time_ms()) < 1000
             bench.clock.set_time_ms(bench.clock.time_ms() + HOUR_MS)
     assert 0 < times[-1] - times[0] - SLACK_MS < SLACK_MS
-    began_ms, began_s = times[-1], bench.clock.monotonic_s()
+    began_ms = times[-1]
+    began_s = bench.clock.monotonic_s()
     for number in range(40, 60):
         letter = "bc"[number % 2]
         bench.elect(letter)

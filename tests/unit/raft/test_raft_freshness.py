@@ -41,7 +41,8 @@ def test_returning_node_is_stale_until_it_catches_up() -> None:
     away = bench.nodes["c"]
     assert written.done()
     assert compute_staleness_s(bench.nodes["a"], bench.clock.monotonic_s()) == 0.0
-    last, commit_index = bench.list_log_positions("a")[-1], bench.nodes["a"].core.commit_index
+    last = bench.list_log_positions("a")[-1]
+    commit_index = bench.nodes["a"].core.commit_index
     frame = append_entries(bench.nodes["a"].core.term, previous=last, commit=commit_index, seq=99)
     bench.receive("c", "a", frame)  # This is the next heartbeat.
     assert away.elections.seconds_since_leader_contact() == 0.0

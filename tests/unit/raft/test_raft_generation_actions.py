@@ -132,7 +132,8 @@ def test_empty_node_with_wrong_key_stops_unless_it_can_join(tmp_path: Path) -> N
 
 def test_node_closed_by_a_full_disk_takes_no_step(generations: GenerationActions) -> None:
     assert generations.directory.header is not None and generations.host.node is None
-    folder, settings = generations.directory, generations.settings
+    folder = generations.directory
+    settings = generations.settings
     closed = GenerationActions(
         NoNode(), folder, settings, "n4:1", lambda _: GenerationStep(StepKind.VOTE)
     )
@@ -161,7 +162,8 @@ def test_member_ignores_a_peer_with_another_key(generations: GenerationActions) 
 def test_peer_with_revoked_certificate_is_disconnected_once(
     generations: GenerationActions,
 ) -> None:
-    bench, dropped = RaftBench(), []
+    bench = RaftBench()
+    dropped = []
 
     class Serving(NoNode):
         node = bench.start_cluster("abcd")

@@ -22,7 +22,10 @@ from tests.harness.example_counts import scale_examples
 
 # The follower's log has indexes 10 to 20 and is committed up to 15. Entries 10..12 have term 1,
 # 13..17 term 2, and 18..20 term 3. The follower is in term 4.
-FIRST, LAST, COMMITTED, TERM = 10, 20, 15, 4
+FIRST = 10
+LAST = 20
+COMMITTED = 15
+TERM = 4
 LONGEST_ENTRY_BYTES = limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES  # 0.5.0 wrote such entries.
 
 
@@ -227,7 +230,8 @@ class Model:
         verdict = evaluate_append_entries(sender, given_message, self.facts())
         hand_on = verdict.forward
         if hand_on is not None:
-            self.term, self.leader = hand_on.term, sender
+            self.term = hand_on.term
+            self.leader = sender
             if hand_on.prev_index is not None:
                 assert self.log[hand_on.prev_index - 1][2] == hand_on.prev_term
                 del self.log[hand_on.prev_index :]

@@ -27,7 +27,8 @@ class Line:
     """Three nodes led by a. Waiter 0 holds the lock, and the waiters 1 to 4 are in its queue."""
 
     def __init__(self) -> None:
-        self.bench, self._ids = RaftBench(), itertools.count(1)
+        self.bench = RaftBench()
+        self._ids = itertools.count(1)
         self.leader = self.bench.start_cluster()
         for node in self.bench.nodes.values():
             node.schemas.update(dict.fromkeys("abc", SCHEMA))

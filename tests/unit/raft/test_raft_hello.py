@@ -78,7 +78,8 @@ def test_classification_is_symmetric() -> None:
         for two in lineages:
             a = replace(ME, lineage=one, cluster_id="c1" if one else "")
             b = replace(OTHER, lineage=two, cluster_id="c1" if two else "")
-            there, back = classify_peer(a, b).relation, classify_peer(b, a).relation
+            there = classify_peer(a, b).relation
+            back = classify_peer(b, a).relation
             assert back is mirror.get(there, there)
 
 

@@ -150,7 +150,8 @@ def test_out_of_order_chunks_are_ignored() -> None:
 
 def test_different_snapshot_must_start_at_offset_zero() -> None:
     ends = Ends()
-    old, new = ends.work(ends.old), None
+    old = ends.work(ends.old)
+    new = None
     ends.arrive(old[:1])
     ends.sender.stop()
     new = ends.work(ends.new)

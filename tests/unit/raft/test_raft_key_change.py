@@ -24,7 +24,8 @@ from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials
 from tests.harness.handshakes import open_end, shake_hands
 
-OLD, NEW = BackupKey(b"o" * 32), BackupKey(b"n" * 32)
+OLD = BackupKey(b"o" * 32)
+NEW = BackupKey(b"n" * 32)
 # What a node presents, and the other key that it accepts.
 STAGES = {"old": (OLD,), "installed": (OLD, NEW), "in use": (NEW, OLD), "retired": (NEW,)}
 Start = Callable[..., End]
@@ -66,7 +67,8 @@ def start(tls: bool) -> Iterator[Start]:
     "stages", [("old", "installed"), ("installed", "in use"), ("in use", "retired")]
 )
 def test_adjacent_stages_exchange_frames(start: Start, stages: tuple[str, str]) -> None:
-    one, other = start("a", stages[0]), start("b", stages[1])
+    one = start("a", stages[0])
+    other = start("b", stages[1])
     connect(one, other)
     one.transport.send("b", ["ping"])
     other.transport.send("a", ["pong"])
@@ -75,7 +77,9 @@ def test_adjacent_stages_exchange_frames(start: Start, stages: tuple[str, str]) 
 
 
 def test_retiring_closes_connections_with_the_old_key(start: Start, tls: bool) -> None:
-    member, current, old = start("a", "in use"), start("b", "in use"), start("c", "installed")
+    member = start("a", "in use")
+    current = start("b", "in use")
+    old = start("c", "installed")
     member.transport.set_dial_addresses({current.address, old.address})
     run([member, current, old], lambda: len(member.peers) == 2)
     member.transport.switch_keys(build_trust("retired", tls=tls))
@@ -83,14 +87,16 @@ def test_retiring_closes_connections_with_the_old_key(start: Start, tls: bool) -
 
 
 def test_refused_node_adopts_the_key_that_the_dialed_member_proves(start: Start) -> None:
-    behind, member = start("a", "installed"), start("b", "retired")
+    behind = start("a", "installed")
+    member = start("b", "retired")
     behind.transport.set_dial_addresses({member.address})
     run([behind, member], lambda: behind.adopted)
     assert behind.adopted == [NEW.key_id] and not behind.peers
 
 
 def test_only_a_member_of_the_cluster_advances_a_node(start: Start) -> None:
-    behind, other = start("a", "installed"), start("b", "retired", member_id="a")
+    behind = start("a", "installed")
+    other = start("b", "retired", member_id="a")
     behind.transport.set_dial_addresses({other.address})
     run([behind, other], lambda: len(other.relations) >= 2)
     assert not behind.adopted
@@ -106,7 +112,8 @@ def test_empty_node_cannot_join_with_a_key_that_is_only_installed(start: Start) 
 
 
 def test_incoming_connection_never_advances_a_node(start: Start) -> None:
-    behind, probe = start("a", "installed"), start("b", "in use")
+    behind = start("a", "installed")
+    probe = start("b", "in use")
     probe.transport.set_dial_addresses({behind.address})
     run([behind, probe], lambda: probe.peers)
     assert not behind.adopted
@@ -145,7 +152,8 @@ def test_installed_key_is_proved_in_both_directions() -> None:
 
 @pytest.mark.parametrize("forgery", ["claim", "other member"])
 def test_installed_key_cannot_be_claimed_or_borrowed(forgery: str) -> None:
-    trust, honest = build_trust("installed"), replace(hello("a"), key_id=OLD.key_id)
+    trust = build_trust("installed")
+    honest = replace(hello("a"), key_id=OLD.key_id)
     dialer = open_end(honest, trust, dialed=True)
     acceptor = open_end(replace(hello("b"), key_id=OLD.key_id), trust, dialed=False)
     [greeting] = acceptor.handle_frame(dialer.build_greeting_frame()).replies

@@ -24,7 +24,9 @@ from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.status import StatusSample
 from heroctl_core.state.machine import StateMachine
 
-FIRST, OLD, NEW = BackupKey(b"f" * 32), BackupKey(b"o" * 32), BackupKey(b"n" * 32)
+FIRST = BackupKey(b"f" * 32)
+OLD = BackupKey(b"o" * 32)
+NEW = BackupKey(b"n" * 32)
 KIT = combine_keys(NEW, [OLD, FIRST])
 MEMBER = "127.0.0.1:1"
 
@@ -33,7 +35,8 @@ class Node:
     """A key follower with a host that only remembers the keys that it is given."""
 
     def __init__(self, directory: DataDirectory, config: model.Config | None = None) -> None:
-        self.machine, self.last_contact_s = StateMachine(), math.inf
+        self.machine = StateMachine()
+        self.last_contact_s = math.inf
         self.keys = NodeKeys([KIT], KIT)
         self.keys.state = load_key_state(directory.path, self.keys.chain, is_backup_key=True)
         self.follower = KeyFollower(self.keys, directory, config, SystemClock())
@@ -44,7 +47,8 @@ class Node:
         return replace(empty, last_contact_s=self.last_contact_s)
 
     def switch_keys(self, trust: PeerCredentials, key_id: str, voter_key_id: str) -> None:
-        self.trust, self.presented = trust, key_id
+        self.trust = trust
+        self.presented = key_id
 
 
 @pytest.fixture
@@ -89,7 +93,8 @@ def test_retiring_builds_tls_contexts_without_the_old_ca(directory: DataDirector
     before = credentials.contexts
     assert OLD.key_id in list_derived_key_ids(before.server)
 
-    node.keys.read_record, node.last_contact_s = lambda: replace(in_use, also_accepted=""), 0.0
+    node.keys.read_record = lambda: replace(in_use, also_accepted="")
+    node.last_contact_s = 0.0
     node.follower.refresh()
     for context in (credentials.contexts.server, credentials.contexts.client):
         assert context not in (before.server, before.client)
@@ -100,7 +105,8 @@ def test_record_that_changes_no_peer_key_closes_no_connection(directory: DataDir
     installed = KeyState(OLD.key_id)
     write_key_cache(directory.path, installed)
     node = Node(directory)
-    before, node.last_contact_s = node.trust, 0.0
+    before = node.trust
+    node.last_contact_s = 0.0
     node.keys.read_record = lambda: installed.with_backup_key(OLD.key_id, [FIRST.key_id])
     node.follower.refresh()
     assert node.keys.state.backup == OLD.key_id and node.trust is before

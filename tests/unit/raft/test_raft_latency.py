@@ -106,12 +106,14 @@ def test_follower_cannot_write_while_its_messages_are_lost(bench: RaftBench) -> 
 
 
 def test_leader_does_not_blame_followers_for_its_own_slow_syncs(bench: RaftBench) -> None:
-    leader, follower = bench.nodes["a"], bench.nodes["b"]
+    leader = bench.nodes["a"]
+    follower = bench.nodes["b"]
     for _ in range(6):
         leader.replication.broadcast_append(leader.connected, heartbeat_to=leader.connected)
         bench.clock.advance(1.4)  # The leader reads nothing between its sync and its report.
         leader.latency.sample_if_due(bench.clock.monotonic_s(), lambda _: NEAR)
-        frames, bench.sent = bench.sent, []
+        frames = bench.sent
+        bench.sent = []
         for source, target, frame in frames:
             bench.nodes[target].receive(source, frame)
         leader.receive("b", ["ping"])

@@ -66,7 +66,8 @@ class Cluster(RaftBench):
         self.start("d", EMPTY)
         leader = self.nodes["a"]
         leader.candidates["d"] = Candidate("node-d", "d:1")
-        leader.schemas["d"], leader.extensions["d"] = SCHEMA, {}
+        leader.schemas["d"] = SCHEMA
+        leader.extensions["d"] = {}
 
     def send(self, through: str, command: Command, number: int = 0) -> Future[Outcome]:
         self.requests += 1
@@ -168,14 +169,16 @@ def test_run_of_an_earlier_term_is_never_appended() -> None:
 
 
 def test_hanging_call_costs_no_election_and_no_lock(caplog: pytest.LogCaptureFixture) -> None:
-    bench, lease = Cluster(), b"1" * 16
+    bench = Cluster()
+    lease = b"1" * 16
     bench.finish(
         bench.send("b", TakeLock("renewed", lease, "web", 5000)),
         bench.send("b", TakeLock("forgotten", b"2" * 16, "web", 5000)),
     )
     bench.pause()
     bench.run(2.5)  # Without renewals, both locks lapse while the call hangs.
-    leader, term = bench.nodes["a"], bench.nodes["a"].core.term
+    leader = bench.nodes["a"]
+    term = bench.nodes["a"].core.term
     bench.call("b")
     for _ in range(9):
         renewal = bench.nodes["c"].admin_requests.renew_leases([lease], ())
@@ -285,7 +288,8 @@ def test_held_call_is_not_logged_after_a_member_without_the_extension_has_joined
     bench = Cluster(schema=CommitEffects.since_schema)
     bench.stop("c")
     bench.pause()
-    call, next_call = bench.call("a", b"fixed"), bench.call("a")
+    call = bench.call("a", b"fixed")
+    next_call = bench.call("a")
     bench.run(0.05)
     bench.start_node_without_extensions()
     bench.run(1.0)

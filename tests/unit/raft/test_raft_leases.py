@@ -10,7 +10,9 @@ from heroctl_core.raft.leases import LeaseTracker
 from heroctl_core.raft.lock_queues import TURN_S, Claim, LockWaitQueues
 from heroctl_core.raft.waiter_ids import compute_lease_prefix, make_waiter_id
 
-A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
+A = b"a" * 16
+B = b"b" * 16
+C = b"c" * 16
 HELD = {A: ("invoices", 10_000, False), B: ("reports", 20_000, False)}
 
 
@@ -76,7 +78,8 @@ class Queue:
 
     def __init__(self) -> None:
         self.holder: Claim | None = Claim(b"lease", "web-0")
-        self.turns, self.now_s = LockWaitQueues(lambda _: self.holder), 100.0
+        self.turns = LockWaitQueues(lambda _: self.holder)
+        self.now_s = 100.0
 
     def ask(self, waiter: bytes, waited_s: float = 0.0) -> bool:
         asked = Waiter(waiter, "invoices", f"web-{waiter[:1].decode()}", int(waited_s * 1000))
@@ -173,7 +176,9 @@ def test_late_report_does_not_list_a_served_or_withdrawn_waiter_again() -> None:
 
 def test_release_notifies_the_first_waiter_and_reserves_the_lock_for_it() -> None:
     """Another thread of the same process has the same name, but must not pass."""
-    queue, session, turns = Queue(), b"s" * 8, list[frozenset[bytes]]()
+    queue = Queue()
+    session = b"s" * 8
+    turns = list[frozenset[bytes]]()
     waiter = make_waiter_id(session, 1)
     queue.ask(waiter)
     queue.turns.listen(session, turns.append, queue.now_s)

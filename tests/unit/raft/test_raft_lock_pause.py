@@ -31,7 +31,8 @@ class Member:
         self.reboot()
 
     def reboot(self, wall_jump_ms: int = 0, bench: RaftBench | None = None) -> None:
-        bench, name = bench or RaftBench(), self.directory.path.name
+        bench = bench or RaftBench()
+        name = self.directory.path.name
         self.clock, self.node = bench.clock, bench.nodes.get("a") or bench.start("a", members("a"))
         self.clock.set_time_ms(self.clock.time_ms() + wall_jump_ms)
         settings = RaftSettings(name, "prod", "key", listen=f"{name}:1")
@@ -94,7 +95,8 @@ def test_reboot_continues_the_pause_whatever_the_clock_says(
 
 @pytest.mark.parametrize(("passed_s", "remaining_s"), [(50, 70), (500, 0)])
 def test_new_member_waits_only_for_the_rest(start: Start, passed_s: int, remaining_s: int) -> None:
-    first, new = start("first").confirm(), start("new").confirm()
+    first = start("first").confirm()
+    new = start("new").confirm()
     first.run(passed_s)
     first.meet(new)
     new.meet(first)

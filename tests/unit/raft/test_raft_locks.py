@@ -18,7 +18,8 @@ from heroctl_core.state.rows import LOCKS
 from tests.harness.raft_bench import RaftBench
 
 NOW_MS = 1_700_000_000_000
-ONE, OTHER = b"1" * 16, b"2" * 16
+ONE = b"1" * 16
+OTHER = b"2" * 16
 
 
 class Cluster(RaftBench):

@@ -83,7 +83,8 @@ def test_last_frame_missing_any_pages_is_truncated(folder: Path) -> None:
     ):
         torn = bytearray(whole)
         for page in missing:
-            first, last = max(page * PAGE, start), min((page + 1) * PAGE, end)
+            first = max(page * PAGE, start)
+            last = min((page + 1) * PAGE, end)
             torn[first:last] = bytes(last - first)
         path.write_bytes(torn)
         assert reopened(folder).last_index == 4, missing

@@ -326,7 +326,8 @@ def test_segments_are_deleted_one_at_a_time_and_close_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate = threading.Event()
-    unlink, removed = Disk.unlink, []
+    unlink = Disk.unlink
+    removed = []
 
     def slow(disk: Disk, path: Path) -> None:
         assert gate.wait(10)

@@ -107,7 +107,8 @@ def test_entry_may_be_larger_than_a_segment(tmp_path: Path) -> None:
 
 
 def test_segment_from_a_diverged_copy_is_damage(tmp_path: Path) -> None:
-    folder, copy = tmp_path / "log", tmp_path / "copy"
+    folder = tmp_path / "log"
+    copy = tmp_path / "copy"
     log = one_segment_each(folder, 3)
     log.close()
     shutil.copytree(folder, copy)
@@ -200,7 +201,8 @@ def test_zeros_are_preallocated_in_batches(tmp_path: Path) -> None:
 
 def test_opening_a_log_does_not_allocate_its_preallocated_space(tmp_path: Path) -> None:
     """The allocator would keep that memory. The entry's own zeros must still be read."""
-    log, data = RaftLog.create(tmp_path), b"a" + bytes(200_000)
+    log = RaftLog.create(tmp_path)
+    data = b"a" + bytes(200_000)
     log.append(data, 2, 1)
     log.sync()
     log.close()

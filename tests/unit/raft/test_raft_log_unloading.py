@@ -41,11 +41,14 @@ def create_unloaded_log(directory: Path) -> RaftLog:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_entries_are_unchanged_after_any_sequence_of_operations(tmp_path: Path, seed: int) -> None:
-    rng, applied, term = random.Random(seed), 1, 1
+    rng = random.Random(seed)
+    applied = 1
+    term = 1
     expected: dict[int, Entry] = {}
     with closing(RaftLog.create(tmp_path, segment_bytes=16384)) as log:
         for _ in range(400):
-            step, index = rng.random(), log.last_index + 1
+            step = rng.random()
+            index = log.last_index + 1
             if step < 0.55:
                 expected[index] = b"\0" + rng.randbytes(rng.choice((5, 300, 3000))), index, term
                 log.append(*expected[index])
@@ -194,7 +197,8 @@ def test_leader_replaces_a_damaged_entry_with_a_raft_snapshot(
 
 
 def test_leader_keeps_serving_while_the_disk_is_too_full_for_a_repair(tmp_path: Path) -> None:
-    bench, disk = RaftBench(), CrashDisk()
+    bench = RaftBench()
+    disk = CrashDisk()
     with closing(RaftLog.create(tmp_path, segment_bytes=65536, disk=disk)) as log:
         leader, follower = start_leader_with_lagging_follower(bench, log)
         damage_first_segment(log, b"job-20")
@@ -210,7 +214,8 @@ def test_leader_keeps_serving_while_the_disk_is_too_full_for_a_repair(tmp_path: 
 
 @pytest.mark.parametrize("operations", range(8))
 def test_power_cut_during_a_repair_loses_nothing(tmp_path: Path, operations: int) -> None:
-    disk, entries = CrashDisk(), [(b"\0" + b"x" * 3000, index, 2) for index in range(2, 12)]
+    disk = CrashDisk()
+    entries = [(b"\0" + b"x" * 3000, index, 2) for index in range(2, 12)]
     log = RaftLog.create(tmp_path, segment_bytes=16384, disk=disk)
     log.set_term(2, "b")
     for entry in entries:

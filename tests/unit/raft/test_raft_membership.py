@@ -73,7 +73,8 @@ def test_candidate_joins_as_a_learner() -> None:
 
 
 def test_responsive_caught_up_learner_is_promoted() -> None:
-    current, learner = members("abc", learners="d"), {"d": "node-d"}
+    current = members("abc", learners="d")
+    learner = {"d": "node-d"}
     assert change(current, learner, caught_up="d") == members("abcd")
     assert change(current, learner) is None
     assert change(current, learner, caught_up="d", answering="abc") is None

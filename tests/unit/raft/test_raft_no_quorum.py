@@ -21,7 +21,8 @@ def refusal(bench: RaftBench, cut: str = "") -> ReadOnly:
 def test_requests_wait_for_the_first_quorum_after_startup() -> None:
     bench = RaftBench()
     node = bench.start("a", members("abc"))
-    write, read = bench.write("a", 1), node.reads.submit()
+    write = bench.write("a", 1)
+    read = node.reads.submit()
     order = node.admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(1.5)
     assert not (write.done() or read.done() or order.done())

@@ -33,7 +33,8 @@ def test_repeated_requests_neither_lose_nor_duplicate_output() -> None:
 
 
 def test_buffer_is_bounded_and_its_ending_comes_with_the_last_chunk() -> None:
-    buffers, size = OutputBuffers(), limits.OUTPUT_CHUNK_BYTES
+    buffers = OutputBuffers()
+    size = limits.OUTPUT_CHUNK_BYTES
     send(buffers, "poll", "key", 0)
     for offset in range(0, limits.OUTPUT_BYTES, size):
         post(buffers, offset, bytes(size))

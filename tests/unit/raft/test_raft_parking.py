@@ -85,7 +85,8 @@ def test_new_leader_ends_parked_polls_so_that_their_waiters_report() -> None:
 def test_dropped_connection_to_the_leader_ends_parked_polls(direction: str) -> None:
     """The connection may have lost the poll or its response."""
     bench = Cluster()
-    poll, follower = bench.poll(1), bench.nodes["b"]
+    poll = bench.poll(1)
+    follower = bench.nodes["b"]
     bench.run(0.1)
     follower.on_peer_disconnected("c")
     assert not poll.done()

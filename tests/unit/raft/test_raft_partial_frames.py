@@ -30,7 +30,8 @@ def trickle(bench: RaftBench, seconds: float, *links: str) -> None:
             bench.run_iteration(letter)
         for source, target in links:
             bench.nodes[target].partial_frames.record_progress(source)
-        frames, bench.sent = bench.sent, []
+        frames = bench.sent
+        bench.sent = []
         for source, target, frame in frames:
             if source + target not in links:
                 bench.nodes[target].receive(source, frame)
@@ -58,9 +59,11 @@ def test_leader_waits_for_forwarded_writes_but_not_forever(bench: RaftBench) -> 
 
 
 def test_notices_confirm_no_read_renewal_or_write(bench: RaftBench) -> None:
-    leader, respond = bench.nodes["a"], Mock()
+    leader = bench.nodes["a"]
+    respond = Mock()
     current_at_s = bench.nodes["b"].freshness.current_at_s
-    read, write = leader.reads.submit(), bench.write("a", 1)
+    read = leader.reads.submit()
+    write = bench.write("a", 1)
     leader.locks.renew_leases([b"x" * 16], [], respond)
     trickle(bench, 3.0, "ab", "ac")
     assert leader.leading
@@ -78,7 +81,8 @@ def test_only_the_leader_and_its_term_count(bench: RaftBench) -> None:
 
 
 def test_snapshot_chunks_are_not_sent_again_while_they_arrive(bench: RaftBench) -> None:
-    leader, ref = bench.nodes["a"], bench.write_dump("a")
+    leader = bench.nodes["a"]
+    ref = bench.write_dump("a")
     source = Mock(size=limits.MIB, read=lambda _, length: bytes(length))
     leader.sender._dumps = Mock(open_dump_for_sending=lambda _: source)
     for _ in range(6):
@@ -90,7 +94,8 @@ def test_snapshot_chunks_are_not_sent_again_while_they_arrive(bench: RaftBench) 
 
 
 def test_transport_reports_only_bytes_that_complete_no_frame(make: Make) -> None:
-    end, frame = make(hello("a")), framed(["ping"], TAG)
+    end = make(hello("a"))
+    frame = framed(["ping"], TAG)
     with closing(Raw(end)) as peer:
         peer.say_hello(hello("b"))
         run([end], lambda: end.relations)

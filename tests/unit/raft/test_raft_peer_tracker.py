@@ -11,10 +11,8 @@ from heroctl_core.raft.generations.neighbours import PeerTracker, RaftSettings
 from heroctl_core.raft.network.handshake import Hello, PeerClassification, Relation
 from tests.harness.raft_bench import RaftBench
 
-PEER, REFUSED = (
-    PeerClassification(Relation.PEER),
-    PeerClassification(Relation.REFUSED, "it belongs to cluster 'x'"),
-)
+PEER = PeerClassification(Relation.PEER)
+REFUSED = PeerClassification(Relation.REFUSED, "it belongs to cluster 'x'")
 SETTINGS = RaftSettings("me", "prod", "key", peers={"b": "b:7101", "me": "a:7101"})
 
 
@@ -102,7 +100,8 @@ def test_refusal_clears_when_the_host_is_accepted() -> None:
 
 def test_candidate_address_must_have_been_dialed_successfully() -> None:
     bench = RaftBench()
-    node, tracker = bench.start_cluster(), PeerTracker()
+    node = bench.start_cluster()
+    tracker = PeerTracker()
     for address, expected_address in (
         (None, ""),
         ("else:1", ""),

@@ -76,7 +76,8 @@ def test_node_with_an_unknown_key_is_an_error(make: Make) -> None:
 
 
 def test_empty_node_and_other_cluster_are_ignored(make: Make) -> None:
-    empty, foreign = make(hello("a", ())), make(hello("b"))
+    empty = make(hello("a", ()))
+    foreign = make(hello("b"))
     other_key = ProbeIdentity("prod", "probe", {"old": b"an older key"})
     assert run_probe(empty, empty.address, other_key) == []
     assert (

@@ -28,7 +28,8 @@ def start_leader(*, stopped: str) -> RaftNode:
 def test_unreachable_member_is_reported_after_a_grace_period(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    node, reachability = start_leader(stopped="b"), Reachability(SETTINGS, "a:1")
+    node = start_leader(stopped="b")
+    reachability = Reachability(SETTINGS, "a:1")
     reachability.restart_grace_period(0.0)
     reachability.on_incoming_opened("c")
     with caplog.at_level(logging.WARNING):
@@ -48,7 +49,8 @@ def test_unreachable_member_is_reported_after_a_grace_period(
 
 def test_alternating_causes_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """Causes alternate when a name is resolved for each attempt or has several addresses."""
-    node, reachability = start_leader(stopped="b"), Reachability(SETTINGS, "a:1")
+    node = start_leader(stopped="b")
+    reachability = Reachability(SETTINGS, "a:1")
     reachability.on_incoming_opened("c")
     for tenth in range(100):
         reason = ("connection refused", "no name server has answered")[tenth % 2]
@@ -62,7 +64,8 @@ def test_alternating_causes_are_logged_once(caplog: pytest.LogCaptureFixture) ->
 
 
 def test_obsolete_addresses_are_not_reported() -> None:
-    node, reachability = start_leader(stopped="b"), Reachability(SETTINGS, "a:1")
+    node = start_leader(stopped="b")
+    reachability = Reachability(SETTINGS, "a:1")
     reachability.on_incoming_opened("c")
     reachability.record_dial_failure("former:1", "connection refused", 0.0)
     reachability.record_dial_failure("b:1", "connection refused", 0.0)
@@ -73,7 +76,8 @@ def test_obsolete_addresses_are_not_reported() -> None:
 
 
 def test_removed_member_is_not_reported() -> None:
-    node, reachability = start_leader(stopped="b"), Reachability(SETTINGS, "a:1")
+    node = start_leader(stopped="b")
+    reachability = Reachability(SETTINGS, "a:1")
     node.leadership.append_configuration(node.configuration.without_member("b", 9))
     reachability.on_incoming_opened("c")
     reachability.record_dial_failure("b:1", "connection refused", 0.0)
@@ -94,7 +98,8 @@ def test_empty_node_reports_the_peers_it_waits_for() -> None:
 
 
 def test_node_without_incoming_connections_reports_itself() -> None:
-    node, reachability = start_leader(stopped="b"), Reachability(SETTINGS, "a:1")
+    node = start_leader(stopped="b")
+    reachability = Reachability(SETTINGS, "a:1")
     reachability.restart_grace_period(0.0)
     reachability.on_incoming_opened("c")
     assert reachability.is_reachable_by_peers(60.0)
@@ -117,7 +122,8 @@ def test_node_without_incoming_connections_reports_itself() -> None:
 
 def test_duplicate_node_name_is_reported() -> None:
     bench = RaftBench()
-    node, reachability = bench.start_cluster(), Reachability(SETTINGS, "a:1")
+    node = bench.start_cluster()
+    reachability = Reachability(SETTINGS, "a:1")
     reachability.on_incoming_opened("c")
     reachability.restart_grace_period(bench.clock.monotonic_s())
     spare = replace(hello("d", G1), name="node-c", address="d:1")

@@ -28,7 +28,8 @@ def make_completed_reply(callers: CallerQueue, outcome: Outcome) -> BlockingRepl
 @pytest.mark.parametrize("outcome", [Applied(7), Rejected("conflict", "no", 7)])
 def test_waiting_thread_gets_the_outcome(outcome: Outcome) -> None:
     callers = CallerQueue()
-    before, during = make_completed_reply(callers, outcome), BlockingReply(callers)
+    before = make_completed_reply(callers, outcome)
+    during = BlockingReply(callers)
     assert before.done()
     callers.wake_next()
     assert before.result(0) == outcome
@@ -40,7 +41,8 @@ def test_waiting_thread_gets_the_outcome(outcome: Outcome) -> None:
 
 
 def test_failure_is_raised() -> None:
-    reply, error = make_reply(), OutcomeUnknown("gone")
+    reply = make_reply()
+    error = OutcomeUnknown("gone")
     reply.set_exception(error)
     with pytest.raises(OutcomeUnknown) as caught:
         reply.result(LONG_S)
@@ -74,7 +76,8 @@ def test_each_caller_wakes_the_next() -> None:
 def test_only_one_of_two_concurrent_results_counts() -> None:
     """This exercises the check but does not prove mutual exclusion."""
     for _ in range(200):
-        callers, start = CallerQueue(), threading.Barrier(2)
+        callers = CallerQueue()
+        start = threading.Barrier(2)
         reply = BlockingReply(callers)
 
         def end(

@@ -16,7 +16,9 @@ from heroctl_core.raft.generations.rules import (
 )
 from heroctl_core.raft.network.handshake import Hello
 
-A, B, C = hello("a"), hello("b"), hello("c")
+A = hello("a")
+B = hello("b")
+C = hello("c")
 
 BOOTSTRAPPING = {
     "all three are empty and ours is the lowest id": (situation(A, B, C), StepKind.BOOTSTRAP),
@@ -69,7 +71,9 @@ def test_initial_members_are_the_nodes_that_were_awaited() -> None:
     assert decide_next_step(situation(hello("b", expect=1), A, C)).others == ()
 
 
-HOST, HOST_2, HOST_TWIN = hello("b", G1), hello("c", G2), hello("d", G2_TWIN)
+HOST = hello("b", G1)
+HOST_2 = hello("c", G2)
+HOST_TWIN = hello("d", G2_TWIN)
 
 JOINING = {
     "a cluster is there": (situation(A, HOST), GenerationStep(StepKind.ADOPT, HOST)),
@@ -204,7 +208,8 @@ def with_age(
     )
 
 
-TWIN, NEWEST = hello("y", G2_TWIN), hello("x", G3)
+TWIN = hello("y", G2_TWIN)
+NEWEST = hello("x", G3)
 
 LEAVING = {
     "a fresh process, alone": (situation(OLD_SUSPENDED, NEWER), StepKind.LEAVE),

@@ -32,7 +32,8 @@ def stall_leader(bench: RaftBench, seconds: float) -> None:
 
 def test_embedded_leader_keeps_its_term_and_its_writes_through_a_stall() -> None:
     bench = start_cluster(is_embedded=True)
-    term, write = bench.nodes["a"].core.term, bench.write("a", 1)
+    term = bench.nodes["a"].core.term
+    write = bench.write("a", 1)
     stall_leader(bench, 4.0)
     bench.run(0.3)
     assert bench.nodes["a"].leading

@@ -108,7 +108,8 @@ def test_tls_allows_listening_on_any_address(make: Make, authority: Path) -> Non
 def test_tls_1_2_is_rejected(make: Make, authority: Path) -> None:
     one = make(hello("a"), trust=trust(authority, "node-a"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     raw = Raw(one)
     tls = context.wrap_socket(raw.socket, do_handshake_on_connect=False)
@@ -240,7 +241,8 @@ def test_garbage_before_the_handshake_is_disconnected(tls_pair: tuple[End, End],
 def test_incomplete_handshake_is_dropped_after_five_seconds(make: Make, authority: Path) -> None:
     clock = ManualClock()
     one = make(hello("a"), clock, trust=trust(authority, "node-a"))
-    silent, slow = Raw(one), Raw(one)
+    silent = Raw(one)
+    slow = Raw(one)
     client = ssl.MemoryBIO()
     begun = trust(authority, "node-b").credentials
     assert begun is not None

@@ -91,7 +91,8 @@ def test_callers_can_be_served_before_incoming_frames(pair: tuple[End, End]) -> 
 def test_returning_peer_is_redialed_before_its_backoff_ends(make: Make) -> None:
     """The leader sends only on connections that it dialed."""
     clock = ManualClock()
-    one, gone = make(hello("a"), clock), make(hello("b"))
+    one = make(hello("a"), clock)
+    gone = make(hello("b"))
     address = gone.address
     gone.transport.close()
     one.transport.set_dial_addresses({address})
@@ -117,7 +118,8 @@ def test_disconnect_before_tls_ends_only_that_connection(
         raise ConnectionResetError
 
     monkeypatch.setattr("heroctl_core.raft.network.transport.TlsStream", reset)
-    one, two = make(hello("a"), trust=replace(TRUST, credentials=Mock())), make(hello("b"))
+    one = make(hello("a"), trust=replace(TRUST, credentials=Mock()))
+    two = make(hello("b"))
     one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: len(tries) >= 2)
     assert not one.peers
@@ -145,7 +147,8 @@ def test_frame_for_an_unknown_peer_is_dropped(pair: tuple[End, End]) -> None:
 def test_non_peers_exchange_hellos_but_no_raft_frames(
     make: Make, mine: Hello, theirs: Hello, relations: tuple[Relation, Relation]
 ) -> None:
-    one, two = make(mine), make(theirs)
+    one = make(mine)
+    two = make(theirs)
     one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: len(one.relations) >= 3 and len(two.relations) >= 3)
     assert {r for _, r in one.relations} == {relations[0]}
@@ -166,7 +169,8 @@ def test_non_peers_exchange_hellos_but_no_raft_frames(
     ids=["name", "cluster id", "key", "fork", "copied folder"],
 )
 def test_incompatible_node_is_refused_with_a_reason(make: Make, theirs: Hello, reason: str) -> None:
-    one, two = make(hello("a")), make(theirs)
+    one = make(hello("a"))
+    two = make(theirs)
     one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: one.refusals and two.refusals)
     assert reason in one.refusals[0]
@@ -179,7 +183,8 @@ def test_incompatible_node_is_refused_with_a_reason(make: Make, theirs: Hello, r
 
 def test_two_live_processes_with_one_member_id_are_disconnected(make: Make) -> None:
     clock = ManualClock()
-    one, two = make(hello("a"), clock), make(hello("b"))
+    one = make(hello("a"), clock)
+    two = make(hello("b"))
     copy = make(other(hello("b"), boot_nonce="copied"))
     known = PeerTracker()
     one.judge = lambda theirs, judged: known.record_hello(None, theirs, judged, clock.monotonic_s())
@@ -218,7 +223,8 @@ def test_node_detects_dialing_itself(make: Make) -> None:
 
 
 def test_restarted_peer_is_detected_and_redialed(make: Make) -> None:
-    one, two = make(hello("a")), make(hello("b"))
+    one = make(hello("a"))
+    two = make(hello("b"))
     connect(one, two)
     address = two.address
     two.transport.close()
@@ -284,7 +290,9 @@ def test_slow_name_lookup_delays_no_other_peer(make: Make, monkeypatch: pytest.M
             return real("127.0.0.1", *more, **named)  # type: ignore[arg-type]
         return real(host, *more, **named)  # type: ignore[arg-type]
 
-    one, two, slow = make(hello("a")), make(hello("b")), make(hello("c"))
+    one = make(hello("a"))
+    two = make(hello("b"))
+    slow = make(hello("c"))
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     port = slow.address.rpartition(":")[2]
     one.transport.set_dial_addresses({two.address, f"slow.example:{port}"})
@@ -295,7 +303,8 @@ def test_slow_name_lookup_delays_no_other_peer(make: Make, monkeypatch: pytest.M
 
 
 def test_heartbeat_overtakes_snapshot_chunks(make: Make) -> None:
-    one, two = make(hello("a")), make(hello("b"))
+    one = make(hello("a"))
+    two = make(hello("b"))
     connect(one, two)
     for number in range(16):
         one.transport.send("b", ["inst", number, bytes(1 << 20)])
@@ -315,7 +324,8 @@ LOST_S = 20.0  # This is far above any scheduling delay.
 
 def test_wakeup_is_never_lost_under_contention(make: Make) -> None:
     one = make(hello("a"))
-    rounds, threads = 2_000, 8
+    rounds = 2_000
+    threads = 8
     done = [0] * threads
     work = [0] * threads
     ended = threading.Event()
@@ -423,7 +433,8 @@ def test_frame_tag_depends_on_cluster_and_latest_restore() -> None:
 
 
 def test_stopped_member_with_a_host_name_is_not_blamed_on_the_name_server(make: Make) -> None:
-    end, stopped = make(hello("a"), ManualClock()), make(hello("b"))
+    end = make(hello("a"), ManualClock())
+    stopped = make(hello("b"))
     address = stopped.address.replace("127.0.0.1", "localhost")
     stopped.transport.close()
     end.transport.set_dial_addresses({address})

@@ -174,7 +174,8 @@ def test_oversized_frame_is_rejected_without_buffering(pair: tuple[End, End]) ->
 def test_connection_without_hello_is_dropped_after_five_seconds(make: Make) -> None:
     clock = ManualClock()
     one = make(hello("a"), clock)
-    silent, half = Raw(one), Raw(one)
+    silent = Raw(one)
+    half = Raw(one)
     half.send(framed(["hello", hello("b").to_value()])[:-1])
     for _ in range(5):
         one.transport.poll(0.01)
@@ -201,7 +202,8 @@ def test_idle_authenticated_peer_stays_connected(make: Make) -> None:
 
 def test_many_unauthenticated_clients_do_not_block_a_member(make: Make) -> None:
     # This clock never advances, so only the connection limit can drop a client.
-    one, two = make(hello("a"), ManualClock()), make(hello("b"))
+    one = make(hello("a"), ManualClock())
+    two = make(hello("b"))
     clients = []
     for _ in range(300):
         clients.append(Raw(one))
@@ -230,7 +232,8 @@ def test_descriptor_exhaustion_does_not_stop_the_transport(pair: tuple[End, End]
 
 def test_peer_that_does_not_read_is_disconnected(make: Make) -> None:
     """Its send queue is limited to 64 MiB."""
-    one, two = make(hello("a")), make(hello("b"))
+    one = make(hello("a"))
+    two = make(hello("b"))
     connect(one, two)
     with socket.create_server(("127.0.0.1", 0)) as server:
         one.transport.set_dial_addresses({two.address, f"127.0.0.1:{server.getsockname()[1]}"})
@@ -248,7 +251,8 @@ def test_peer_that_does_not_read_is_disconnected(make: Make) -> None:
 
 
 def test_partially_sent_frames_are_completed_in_order(make: Make) -> None:
-    one, two = make(hello("a")), make(hello("b"))
+    one = make(hello("a"))
+    two = make(hello("b"))
     connect(one, two)
     for number in range(8):
         one.transport.send("b", ["inst", number, bytes(2 << 20)])
@@ -258,7 +262,8 @@ def test_partially_sent_frames_are_completed_in_order(make: Make) -> None:
 
 def test_relay_can_neither_read_nor_inject_frames(make: Make) -> None:
     """Any local user can listen on the port of a stopped node and relay the handshake."""
-    one, two = make(hello("a")), make(hello("b"))
+    one = make(hello("a"))
+    two = make(hello("b"))
     host, _, port = two.address.rpartition(":")
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as onward:
         one.transport.set_dial_addresses({f"127.0.0.1:{server.getsockname()[1]}"})
@@ -288,7 +293,8 @@ def test_relay_can_neither_read_nor_inject_frames(make: Make) -> None:
 
 
 def test_older_peer_without_frame_encryption_is_supported(make: Make) -> None:
-    new, old = make(hello("a")), make(other(hello("b"), seals=False))
+    new = make(hello("a"))
+    old = make(other(hello("b"), seals=False))
     connect(new, old)
     old.transport.send("a", ["pong"])
     run([new, old], lambda: new.frames == [("b", ["pong"])])

@@ -32,7 +32,8 @@ class StrictBench(RaftBench):
 
     def deliver(self, cut: str = "") -> None:
         while self.sent:
-            frames, self.sent = self.sent, []
+            frames = self.sent
+            self.sent = []
             for source, target, frame in frames:
                 decoded = codec.unpack(codec.pack_frame(frame))  # This enforces FRAME_BYTES.
                 assert self.nodes[target].receive(source, decoded) is None
@@ -51,7 +52,8 @@ def command_of_size(size_bytes: int) -> bytes:
 
 @pytest.mark.parametrize("through", ["a", "b"], ids=["leader", "follower"])
 def test_largest_accepted_command_is_replicated(through: str) -> None:
-    bench, command = StrictBench(), command_of_size(COMMAND_BYTES_MAX)
+    bench = StrictBench()
+    command = command_of_size(COMMAND_BYTES_MAX)
     check_command_size(command)
     with pytest.raises(CommandRejected, match="the limit is 262144"):
         check_command_size(command + b"x")
@@ -97,7 +99,8 @@ def long_waiters(count: int) -> list[Waiter]:
 
 
 def test_follower_lists_more_waiters_than_one_frame_holds() -> None:
-    bench, waiters = StrictBench(), long_waiters(limits.LOCK_WAITERS)
+    bench = StrictBench()
+    waiters = long_waiters(limits.LOCK_WAITERS)
     for half in (waiters[:5000], waiters[5000:]):
         bench.nodes["b"].admin_requests.renew_leases((), half)
     bench.run(0.01)

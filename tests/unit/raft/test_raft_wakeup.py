@@ -41,7 +41,8 @@ def test_set_after_close_does_nothing() -> None:
 
 
 def test_set_is_reentrant_from_a_signal_handler(monkeypatch: pytest.MonkeyPatch) -> None:
-    wakeup, write = Wakeup(), os.eventfd_write
+    wakeup = Wakeup()
+    write = os.eventfd_write
 
     def interrupted(fd: int, value: int) -> None:
         write(fd, value)

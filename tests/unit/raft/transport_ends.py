@@ -214,7 +214,8 @@ class Raw:
 
     def frames(self) -> list[Any]:
         """Return the complete frames received so far."""
-        found, at = [], 0
+        found = []
+        at = 0
         while len(self.got) >= at + 12:
             length = struct.unpack_from(">I", self.got, at)[0]
             if len(self.got) < at + 12 + length:
@@ -272,7 +273,8 @@ def make() -> Iterator[Make]:
 @pytest.fixture
 def pair(make: Make) -> tuple[End, End]:
     """Connect two peers in both directions."""
-    one, two = make(hello("a")), make(hello("b"))
+    one = make(hello("a"))
+    two = make(hello("b"))
     connect(one, two)
     return one, two
 

@@ -57,7 +57,8 @@ def overflow_stack(*_: object, **__: object) -> None:
 
 @pytest.mark.parametrize("entry", BAD_ENTRIES.values(), ids=BAD_ENTRIES)
 def test_save_ends_before_the_failed_entry(node: StoppedNode, tmp_path: Path, entry: bytes) -> None:
-    expected, revision = rows(node.view()), node.view().revision
+    expected = rows(node.view())
+    revision = node.view().revision
     index = break_log(node, entry)
     files = files_of(node.path)
     saved = offline.save(node.local(), tmp_path / "rescue.tar.gz", clock=node.clock)
@@ -149,7 +150,8 @@ def test_undo_refuses_to_bring_back_part_of_a_state(node: StoppedNode, archive: 
 def test_node_names_the_way_out_and_serves_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    data_dir, key_file = tmp_path / "data", tmp_path / "backup.key"
+    data_dir = tmp_path / "data"
+    key_file = tmp_path / "backup.key"
     key_file.write_bytes(b64encode(b"k" * 32) + b"\n")
     key_file.chmod(0o600)
     monkeypatch.setitem(RULES, DeleteJob.kind, overflow_stack)
@@ -161,7 +163,8 @@ def test_node_names_the_way_out_and_serves_after_it(
         ControlPlane.open(data_dir=data_dir, key_file=key_file)
     assert "heroctl snapshot save FILE" in str(failure.value.hint)
 
-    local, rescue = offline.LocalSettings(data_dir, [KEY]), tmp_path / "rescue.tar.gz"
+    local = offline.LocalSettings(data_dir, [KEY])
+    rescue = tmp_path / "rescue.tar.gz"
     offline.save(local, rescue)
     with offline.open_restore(rescue, local, RestoreOptions(), probe=probe_no_peers) as prepared:
         prepared.execute()

@@ -85,7 +85,8 @@ def test_truncated_segment_counts_as_missing(cluster: ChangingCluster) -> None:
 
 
 def test_wider_segment_fills_a_gap(cluster: ChangingCluster) -> None:
-    state, start = cluster.state(), cluster.machine.revision
+    state = cluster.state()
+    start = cluster.machine.revision
     names = store_segments(cluster, 4)
     cluster.store_segment(after=start + 3)
     del cluster.files[names[1]]
@@ -94,7 +95,8 @@ def test_wider_segment_fills_a_gap(cluster: ChangingCluster) -> None:
 
 
 def test_duplicate_and_overlapping_segments_are_harmless(cluster: ChangingCluster) -> None:
-    state, start = cluster.state(), cluster.machine.revision
+    state = cluster.state()
+    start = cluster.machine.revision
     for part in range(5):
         cluster.apply_random_changes(8)
         cluster.store_segment()
@@ -135,9 +137,11 @@ def test_segments_of_an_earlier_diverged_clone_are_skipped(
 def test_two_histories_are_refused_and_named(
     cluster: ChangingCluster, target: RecoveryTarget
 ) -> None:
-    state, clone = cluster.state(), cluster.copy(1)
+    state = cluster.state()
+    clone = cluster.copy(1)
     revision = state.now.revision
-    ours, theirs = store_segments(cluster, 3)[0], store_segments(clone, 3)[0]
+    ours = store_segments(cluster, 3)[0]
+    theirs = store_segments(clone, 3)[0]
     with pytest.raises(RecoveryError, match=f"after revision {revision}") as refused:
         follow_chain(state, {**cluster.files, **clone.files}, target)
     assert ours in refused.value.message
@@ -147,7 +151,8 @@ def test_two_histories_are_refused_and_named(
 def test_clone_segment_with_the_same_revisions_is_detected(
     cluster: ChangingCluster,
 ) -> None:
-    state, clone = cluster.state(), cluster.copy(1)
+    state = cluster.state()
+    clone = cluster.copy(1)
     while cluster.machine.revision < state.now.revision + 5:
         cluster.apply_random_changes()
     while clone.machine.revision < cluster.machine.revision:
@@ -163,7 +168,8 @@ def test_clone_segment_with_the_same_revisions_is_detected(
 def test_target_before_the_divergence_is_unambiguous(cluster: ChangingCluster) -> None:
     state = cluster.state()
     cluster.apply_random_changes(10)
-    clone, wanted = cluster.copy(1), cluster.machine.revision
+    clone = cluster.copy(1)
+    wanted = cluster.machine.revision
     fingerprints = cluster.state().fingerprints()
     store_segments(cluster, 3)
     store_segments(clone, 3)

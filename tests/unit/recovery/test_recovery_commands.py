@@ -152,7 +152,8 @@ def test_invalid_report_path_fails_before_the_restore(
 @pytest.fixture
 def grown(node: StoppedNode, tmp_path: Path) -> Path:
     """Write an archive that also has metric samples and extension rows."""
-    view, machine = node.view(), StateMachine()
+    view = node.view()
+    machine = StateMachine()
     sample = AppendMetrics([["cpu", {}, [[T0, 1.0]]]])
     source = StoppedNode(tmp_path / "source", voters=1).begin()
     source.write(sample)

@@ -65,7 +65,9 @@ def test_second_offline_restore_finds_the_directory_in_use(
 def test_second_online_restore_is_refused(
     node: StoppedNode, archive: Path, saved: Rows, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sent, proceed, publish = Event(), Event(), RunningClusterTarget.publish
+    sent = Event()
+    proceed = Event()
+    publish = RunningClusterTarget.publish
 
     def slow(target: RunningClusterTarget, plan: RestorePlan) -> None:
         publish(target, plan)

@@ -115,7 +115,8 @@ def test_recovery_whose_first_uploads_the_restore_saw_in_part_refuses() -> None:
 
 
 def test_second_disaster_with_missed_writes_names_a_way_to_keep_this_node() -> None:
-    parent, rival = build_end(2, "p"), build_end(3, "r")
+    parent = build_end(2, "p")
+    rival = build_end(3, "r")
     own = replace(OWN, lineage=((2, "p"), (3, "b")), seen={parent.timeline: parent.revision - 1})
     assert "delete claims/x at every destination" in object_to(build_claim(parent), parent, own=own)
     assert not object_to(parent, own=own)
@@ -123,7 +124,8 @@ def test_second_disaster_with_missed_writes_names_a_way_to_keep_this_node() -> N
 
 
 def test_claim_refuses_until_its_recovery_is_known_to_be_decided() -> None:
-    earlier, winner = build_end(2, "e"), build_end(2, "w")
+    earlier = build_end(2, "e")
+    winner = build_end(2, "w")
     assert "delete claims/x at far" in object_to(build_claim(earlier), build_end(1, "a"))
     assert "has claimed" in object_to(build_claim(earlier), earlier)  # The restore did not see it.
     for stored in (earlier, winner):
@@ -168,7 +170,8 @@ def test_two_recoveries_never_both_confirm(tmp_path: Path, first_steps: tuple[in
             yield None
             attempt.withdraw()
 
-    first, second = run_attempt(OWN), run_attempt(RIVAL)
+    first = run_attempt(OWN)
+    second = run_attempt(RIVAL)
     for step in range(8):
         next(first if step in first_steps else second, None)
     assert len(confirmed) <= 1
@@ -216,7 +219,8 @@ def test_destination_that_did_not_take_the_claim_is_unchecked(tmp_path: Path) ->
 def test_silent_destination_is_unchecked_after_one_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    end, requests = threading.Event(), []
+    end = threading.Event()
+    requests = []
 
     def hang(*request: object) -> Iterator[ListedObject]:
         requests.append(request)
@@ -243,7 +247,9 @@ def deny(*_: object) -> None:
 
 
 def test_plan_names_only_the_claims_that_would_refuse() -> None:
-    settled, parent, discarded = build_end(2, "s"), build_end(3, "p"), build_end(3, "d")
+    settled = build_end(2, "s")
+    parent = build_end(3, "p")
+    discarded = build_end(3, "d")
     foreign = replace(discarded, timeline=f"{'d' * 12}-g9-f", generation=9)
     claims = tuple(map(build_claim, (settled, parent, discarded, foreign)))
     stored = StoredEnds((build_end(2, "w"), foreign), claims=claims)
@@ -263,7 +269,8 @@ def test_only_an_operator_overrides_and_only_a_named_claim(tmp_path: Path) -> No
 
 
 def test_claim_with_backups_is_not_overridden() -> None:
-    earlier, own = build_end(2, "e"), replace(OWN, named_claims=frozenset({"claims/x"}))
+    earlier = build_end(2, "e")
+    own = replace(OWN, named_claims=frozenset({"claims/x"}))
     assert not object_to(build_claim(earlier), own=own)
     assert "has claimed" in object_to(build_claim(earlier), earlier, own=own)
 
@@ -283,7 +290,8 @@ def test_override_must_be_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_override_and_resume_never_both_succeed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_steps: tuple[int, ...], is_locked: bool
 ) -> None:
-    own, winners = restore_after_rival(tmp_path), []
+    own = restore_after_rival(tmp_path)
+    winners = []
     if is_locked:
         monkeypatch.setattr(DirectoryStorage, "delete", deny)
 
@@ -298,7 +306,8 @@ def test_override_and_resume_never_both_succeed(
         except RecoveryError:
             attempt.withdraw()
 
-    overriding, resuming = run_attempt(own), run_attempt(RIVAL)
+    overriding = run_attempt(own)
+    resuming = run_attempt(RIVAL)
     for step in range(6):
         next(overriding if step in first_steps else resuming, None)
     assert len(winners) <= 1

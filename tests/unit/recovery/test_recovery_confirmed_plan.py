@@ -14,7 +14,8 @@ from heroctl_core.recovery.planning.plan import RestorePlan, make_plan
 
 JOBS = Loss("jobs", 1, 0, 0, digest=7)
 METRICS = Loss("metrics", 3, 0, 0, digest=9)
-FORCED, ONLINE = RestoreOptions(force_bootstrap=True), RestoreOptions(online=True)
+FORCED = RestoreOptions(force_bootstrap=True)
+ONLINE = RestoreOptions(online=True)
 
 
 def plan(

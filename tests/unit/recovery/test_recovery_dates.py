@@ -37,7 +37,8 @@ def test_no_row_is_dated_after_the_restore(ahead: StoppedNode, tmp_path: Path) -
     assert before.time_ms > T0 + YEAR_MS and after.time_ms == LATER.time_ms()
     assert find_violations(after) == []
     for (kind, key), row in rows(after).items():
-        old, new = unpack(before.get(kind, key) or b""), unpack(row)
+        old = unpack(before.get(kind, key) or b"")
+        new = unpack(row)
         changed = {name for name in old if old[name] != new[name]}
         assert changed <= {"created_ms", "modified_ms", "state_ms", "status_ms"}
         assert all(new[name] == LATER.time_ms() for name in changed)

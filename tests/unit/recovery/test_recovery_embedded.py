@@ -67,7 +67,8 @@ def test_running_node_is_restored_and_has_a_safety_copy(
 def test_later_of_two_concurrent_restores_is_a_conflict(
     plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    archive, other = tmp_path / "snap.tar.gz", tmp_path / "other.tar.gz"
+    archive = tmp_path / "snap.tar.gz"
+    other = tmp_path / "other.tar.gz"
     plane.snapshot.save(other)
     saw = plane.lifecycle.restore_online(archive, RestoreOptions(dry_run=True), OPERATOR).to_json()
     plane.snapshot.restore(archive, confirm_cluster="heroctl")
@@ -117,7 +118,8 @@ def test_online_restore_guards_change_nothing(
 def test_closed_directory_is_restored_and_open_one_is_busy(
     plane: ControlPlane, tmp_path: Path, key_file: Path
 ) -> None:
-    archive, folder = tmp_path / "snap.tar.gz", tmp_path / "node"
+    archive = tmp_path / "snap.tar.gz"
+    folder = tmp_path / "node"
     with pytest.raises(Busy):
         restore(archive, data_dir=folder, key_file=key_file, confirm_cluster="heroctl")
     plane.close()

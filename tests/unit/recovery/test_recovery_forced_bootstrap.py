@@ -33,7 +33,8 @@ def test_second_concurrent_forced_bootstrap_is_busy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
-    planning, proceed = Event(), Event()
+    planning = Event()
+    proceed = Event()
 
     def slow(_addresses: Sequence[str], *_more: object, **_options: object) -> list[ProbedPeer]:
         planning.set()
@@ -137,7 +138,10 @@ def test_busy_engine_leaves_the_node_unfrozen(
 def test_timed_out_freeze_is_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
     monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
-    begun, proceed, freeze, call = Event(), Event(), Runtime.freeze, Runtime.call
+    begun = Event()
+    proceed = Event()
+    freeze = Runtime.freeze
+    call = Runtime.call
 
     def slow(runtime: Runtime, reason: str) -> None:
         begun.set()
@@ -171,7 +175,8 @@ def test_loading_the_state_may_outlast_other_engine_calls(
 ) -> None:
     archive, config = _prepare_isolated_node(tmp_path)
     monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
-    call, load_s = Runtime.call, 300
+    call = Runtime.call
+    load_s = 300
 
     def load_slowly(runtime: Runtime, function: Callable[[], object]) -> Future[object]:
         future = call(runtime, function)

@@ -26,7 +26,8 @@ def enable_backups(plane: ControlPlane, key: Path, keep: Keep) -> None:
 @pytest.mark.process
 def test_stored_policy_survives_repeated_restores(tmp_path: Path) -> None:
     generate_key_file(key := tmp_path / "key")
-    policy, new = RetentionPolicy(30, 3, Keep(yearly=3)), tmp_path / "new"
+    policy = RetentionPolicy(30, 3, Keep(yearly=3))
+    new = tmp_path / "new"
     with ControlPlane.open(data_dir=tmp_path / "lost", key_file=key) as plane:
         plane.snapshot.save(without_policy := tmp_path / "without-policy")
         enable_backups(plane, key, policy.keep)

@@ -31,7 +31,8 @@ class Site:
     """Two destinations with the same objects: snapshot, 3 segments, snapshot, 2 segments."""
 
     def __init__(self, directory: Path) -> None:
-        self.near, self.far = Bucket(directory, "near"), Bucket(directory, "far")
+        self.near = Bucket(directory, "near")
+        self.far = Bucket(directory, "far")
         self.cluster = ChangingCluster()
         self.snapshots: list[str] = []
         self.segments: list[str] = []
@@ -125,7 +126,8 @@ def test_retention_leaves_no_gap(site: Site) -> None:
 
 
 def test_every_damaged_copy_is_found(site: Site) -> None:
-    snapshot, segment = site.snapshots[0], site.segments[-1]
+    snapshot = site.snapshots[0]
+    segment = site.segments[-1]
     for storage, name in ((site.near.snapshots, snapshot), (site.far.segments, segment)):
         data = bytearray(storage.read_start(name, 10**7))
         data[-20] ^= 1

@@ -82,7 +82,8 @@ def test_node_without_secrets_generates_a_key(tmp_path: Path) -> None:
 
 @pytest.mark.process
 def test_node_with_a_generated_key_can_adopt_a_backup_key(tmp_path: Path) -> None:
-    path, saved = tmp_path / "node", tmp_path / "snap.tar.gz"
+    path = tmp_path / "node"
+    saved = tmp_path / "snap.tar.gz"
     with ControlPlane.open(data_dir=path) as plane:
         plane.secrets.put("db-password", b"hunter2")
         with pytest.raises(NoKey, match="without a cluster key") as caught:
@@ -109,7 +110,8 @@ def test_archive_of_an_old_key_is_restored_for_the_current_key(
     tmp_path: Path, archive: Path
 ) -> None:
     path = tmp_path / "node"
-    old, new = key_file(tmp_path / "old.key", KEY), key_file(tmp_path / "new.key", OTHER_KEY)
+    old = key_file(tmp_path / "old.key", KEY)
+    new = key_file(tmp_path / "new.key", OTHER_KEY)
     config = Config(node=Node(data_dir=path), backup=Backup(encryption_key_file=(new,)))
     for _ in range(2):
         restore_archive(archive, LocalMachine(path, (old,), config).describe_stopped_node())

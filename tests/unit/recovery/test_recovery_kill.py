@@ -132,7 +132,8 @@ def restored(prepared: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def undo(path: Path, step: Callable[[str], None] = lambda _: None) -> RestoreReport:
-    local, clock = StoppedNode(path / "data").local(), ManualClock(T0 + 20_000)
+    local = StoppedNode(path / "data").local()
+    clock = ManualClock(T0 + 20_000)
     with offline.open_undo(local, RestoreOptions(), probe=probe_no_peers, clock=clock) as opened:
         return opened.execute(step)
 

@@ -108,6 +108,7 @@ def test_archive_shares_the_rows_that_the_target_already_has(
     archive = node.save(tmp_path / "snap")
     node.write(job("web", 2))
     with open_restore(archive, node.local(), RestoreOptions(), probe=lambda _: []) as prepared:
-        restored, stored = prepared.content.view, prepared.stored.view
+        restored = prepared.content.view
+        stored = prepared.stored.view
         assert restored.get("jobs", "db") is stored.get("jobs", "db")
         assert restored.get("jobs", "web") != stored.get("jobs", "web")

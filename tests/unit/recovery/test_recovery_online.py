@@ -78,7 +78,8 @@ def build_confirmed_options(archive: Path, **more: bool) -> RestoreOptions:
 def test_online_restore_replaces_rows_and_keeps_cluster_identity(
     plane: ControlPlane, source: StoppedNode, archive: Path
 ) -> None:
-    before, watch = plane.status(), plane.watch("jobs/")
+    before = plane.status()
+    watch = plane.watch("jobs/")
     report = plane.lifecycle.restore_online(
         archive, build_confirmed_options(archive, paused=True), ROOT
     )
@@ -168,7 +169,8 @@ def actions_before_switch(monkeypatch: pytest.MonkeyPatch) -> Acts:
 def test_late_writes_are_counted_and_in_the_safety_copy(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    ids, actions = set(), before_each(monkeypatch, step)
+    ids = set()
+    actions = before_each(monkeypatch, step)
     for number in range(2):
         actions.append(partial(plane.jobs.put, "last", {"number": number}))
         report = plane.lifecycle.restore_online(
@@ -324,7 +326,8 @@ def test_node_can_restart_its_own_interrupted_restore(plane: ControlPlane, archi
 
 def test_leader_drops_an_abandoned_restore(caplog: pytest.LogCaptureFixture) -> None:
     clock = ManualClock(time_ms=1_790_000_000_000)
-    replicator, keyring = InMemoryReplicator(clock), Keyring.create()
+    replicator = InMemoryReplicator(clock)
+    keyring = Keyring.create()
     catalogue = Catalogue(replicator, lambda: keyring)
     catalogue.submit(StageRows("r", "", []), ROOT).result()
     clock.advance(ABANDONED_MS / 1000 - 1)
@@ -340,7 +343,8 @@ def test_leader_drops_an_abandoned_restore(caplog: pytest.LogCaptureFixture) -> 
 def test_staged_rows_are_those_of_the_archive_in_memory(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    archived_rows, stage = [], RunningClusterTarget.stage
+    archived_rows = []
+    stage = RunningClusterTarget.stage
 
     def record_row(target: RunningClusterTarget, plan: Any, state: Any) -> None:
         archived_rows.append(state.view.get("jobs", "web"))
@@ -363,7 +367,8 @@ def test_restore_outlasts_a_safety_copy_that_takes_minutes(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = ManualClock(time_ms=SystemClock().time_ms())
-    replicator, keyring = InMemoryReplicator(clock), Keyring.create()
+    replicator = InMemoryReplicator(clock)
+    keyring = Keyring.create()
     catalogue = Catalogue(replicator, lambda: keyring)
     catalogue.jobs.put("mine", {"image": "mine:1"})
     write_view = execution.write_view

@@ -92,7 +92,8 @@ def test_larger_epoch_and_time_of_the_archive_are_used() -> None:
 def test_revision_is_above_any_that_could_have_been_reached(present: TargetFacts) -> None:
     """Normally it is the clock, whichever archive is restored. A state that is ahead of the clock
     counts with one write for each millisecond since its time."""
-    clock, high = NOW - ORIGIN_MS, 10**11
+    clock = NOW - ORIGIN_MS
+    high = 10**11
     assert plan(present=present).revision == 1 + clock
     ahead = replace(ARCHIVE, header=replace(HEAD, revision=high))
     assert plan(ahead, present).revision == 1 + high + 3_600_000
@@ -331,7 +332,8 @@ EMPTY_STAGING = replace(NEW_DISK, cluster_name="staging")
 
 
 def test_restore_under_another_name_gets_an_id_of_its_own() -> None:
-    staging, qa = plan(present=EMPTY_STAGING), plan(present=replace(NEW_DISK, cluster_name="qa"))
+    staging = plan(present=EMPTY_STAGING)
+    qa = plan(present=replace(NEW_DISK, cluster_name="qa"))
     assert len({staging.cluster_id, qa.cluster_id, HEAD.cluster_id}) == 3
     assert staging.refusals == () and len(staging.cluster_id) == 32
 

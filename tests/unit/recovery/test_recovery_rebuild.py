@@ -95,7 +95,8 @@ def test_intact_segment_is_taken_from_any_destination(place: Site) -> None:
 
 
 def test_foreign_or_misnamed_segment_is_not_applied(place: Site) -> None:
-    cluster, last = place.cluster, place.cluster.machine.revision
+    cluster = place.cluster
+    last = place.cluster.machine.revision
     cluster.apply_random_changes(5)
     cluster.lineage = ((1, "ef" * 8),)
     foreign = cluster.store_segment(after=last)

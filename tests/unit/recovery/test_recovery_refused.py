@@ -43,7 +43,8 @@ def test_plan_for_an_empty_directory_is_refused_once_it_is_filled(
 
 
 def test_invalid_directory_is_refused_during_planning(archive: Path, tmp_path: Path) -> None:
-    file, loop = tmp_path / "file", tmp_path / "loop"
+    file = tmp_path / "file"
+    loop = tmp_path / "loop"
     file.write_text("x")
     loop.symlink_to(loop)
     for path in (file, loop):

@@ -25,7 +25,9 @@ from heroctl_core.state.rows import BACKUPS
 def test_rehearsal_survives_resume_restart_and_online_restore(
     archive: Path, tmp_path: Path
 ) -> None:
-    key, data, far = tmp_path / "key", tmp_path / "rehearsal", tmp_path / "far"
+    key = tmp_path / "key"
+    data = tmp_path / "rehearsal"
+    far = tmp_path / "far"
     key.write_bytes(b64encode(b"k" * 32))
     key.chmod(0o600)
     far.mkdir()

@@ -48,7 +48,8 @@ class Site:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.near, self.far = Bucket(directory, "near"), Bucket(directory, "far")
+        self.near = Bucket(directory, "near")
+        self.far = Bucket(directory, "far")
         self.cluster = ChangingCluster()
         put(self.cluster, "base")
         self.snapshot = self.far.store_snapshot(self.cluster)
@@ -64,7 +65,8 @@ class Site:
 
     def run(self, **changes: Any) -> None:
         """Let the repository see a running cluster."""
-        cluster, machine = self.cluster, self.cluster.machine
+        cluster = self.cluster
+        machine = self.cluster.machine
         position = ClusterPosition(cluster.cluster_id, cluster.lineage, machine.epoch)
         self.position = replace(position, **{"revision": machine.revision, **changes})
 
@@ -409,7 +411,8 @@ def test_only_a_time_or_a_revision_flushes(site: Site) -> None:
 
 def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: Site) -> None:
     site.write("a")
-    stored, at_ms = site.cluster.machine.revision, put(site.cluster, "pending")
+    stored = site.cluster.machine.revision
+    at_ms = put(site.cluster, "pending")
     assert site.recover(at_ms=at_ms) == {"a"}
     assert f"stored changes end at revision {stored}" in site.warnings
     site.run()
@@ -454,7 +457,8 @@ def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: Site) -> 
     site.write("a")
     site.cluster.clock_offset_ms = 2 * HOUR_MS
     site.write("b")
-    wall_ms, revision = site.cluster.time_ms + 2 * HOUR_MS, site.cluster.machine.revision
+    wall_ms = site.cluster.time_ms + 2 * HOUR_MS
+    revision = site.cluster.machine.revision
     site.write("c")
     with pytest.raises(RecoveryError, match="is ambiguous") as refused:
         site.recover(at_ms=wall_ms)
@@ -515,7 +519,8 @@ def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
     recovered = site.rehearse()
     add_segment_names(site, recovered, range(10_010, 16_000))
     later = restore(recovered, 7, 16_000)
-    later.lineage, later.replaces = recovered.lineage, recovered.replaces
+    later.lineage = recovered.lineage
+    later.replaces = recovered.replaces
     put(later, "c")
     site.far.store_snapshot(later)
     site.write("d", later)

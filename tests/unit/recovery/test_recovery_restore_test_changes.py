@@ -52,7 +52,9 @@ class InProcessTarget:
 def test_later_changes_are_tested_and_a_gap_fails(
     tmp_path: Path, *, has_hole: bool, is_skipped: bool
 ) -> None:
-    cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
+    cluster = ChangingCluster()
+    near = MemoryStorage("near")
+    changes = MemoryStorage("near")
     cluster.apply_random_changes(60)
     cluster.save(file := tmp_path / "snapshot")
     near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
@@ -81,10 +83,15 @@ def test_later_changes_are_tested_and_a_gap_fails(
 @pytest.mark.parametrize("has_own", [True, False])
 def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: bool) -> None:
     """A copy of the cluster stored the newest snapshot, and retention put it on record."""
-    clock, keyring = ManualClock(1_900_000_000_000), Keyring.create()
-    replicator, far, cluster = InMemoryReplicator(clock), Bucket(tmp_path), ChangingCluster()
-    backups, status = Catalogue(replicator, lambda: keyring).backups, replicator.status()
-    cluster.cluster_id, cluster.lineage = status.cluster_id, ((1, replicator.restore_id),)
+    clock = ManualClock(1_900_000_000_000)
+    keyring = Keyring.create()
+    replicator = InMemoryReplicator(clock)
+    far = Bucket(tmp_path)
+    cluster = ChangingCluster()
+    backups = Catalogue(replicator, lambda: keyring).backups
+    status = replicator.status()
+    cluster.cluster_id = status.cluster_id
+    cluster.lineage = ((1, replicator.restore_id),)
     cluster.apply_random_changes(5)
     own = far.store_snapshot(cluster) if has_own else None
     copy = restore(cluster, 7, 10_000)
@@ -103,10 +110,15 @@ def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: 
 
 
 def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path) -> None:
-    clock, keyring = ManualClock(1_900_000_000_000), Keyring.create()
-    replicator, far, cluster = InMemoryReplicator(clock), Bucket(tmp_path), ChangingCluster()
-    backups, status = Catalogue(replicator, lambda: keyring).backups, replicator.status()
-    cluster.cluster_id, cluster.lineage = status.cluster_id, ((1, replicator.restore_id),)
+    clock = ManualClock(1_900_000_000_000)
+    keyring = Keyring.create()
+    replicator = InMemoryReplicator(clock)
+    far = Bucket(tmp_path)
+    cluster = ChangingCluster()
+    backups = Catalogue(replicator, lambda: keyring).backups
+    status = replicator.status()
+    cluster.cluster_id = status.cluster_id
+    cluster.lineage = ((1, replicator.restore_id),)
     for cluster.clock_offset_ms in (WEEK_MS, 0):
         cluster.apply_random_changes(5)
         newest = far.store_snapshot(cluster)
@@ -117,7 +129,9 @@ def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path)
 
 def test_unlisted_segments_give_no_verdict(tmp_path: Path) -> None:
     """A pass would claim that changes are restorable which the test has never seen."""
-    cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
+    cluster = ChangingCluster()
+    near = MemoryStorage("near")
+    changes = MemoryStorage("near")
     cluster.apply_random_changes(60)
     cluster.save(file := tmp_path / "snapshot")
     near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
@@ -130,7 +144,8 @@ def run_restore_test(
     folder: Path, near: MemoryStorage, changes: MemoryStorage, key: Path
 ) -> tuple[RestoreTest, InProcessTarget]:
     """Test the newest snapshot and return the record and the target."""
-    clock, keyring = ManualClock(1_790_000_000_000), Keyring.create()
+    clock = ManualClock(1_790_000_000_000)
+    keyring = Keyring.create()
     replicator = InMemoryReplicator(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
     kept = replace(

@@ -26,7 +26,8 @@ def config(tmp_path: Path) -> Path:
     secret = tmp_path / "secret"
     secret.write_bytes(KEY_LINE)
     secret.chmod(0o600)
-    config, (raft, api) = tmp_path / "server.yaml", find_free_ports(2)
+    config = tmp_path / "server.yaml"
+    (raft, api) = find_free_ports(2)
     config.write_text(
         f"node: {{data_dir: {tmp_path}/data}}\nbackup: {{encryption_key_file: {secret}}}\n"
         f"drill: {{may_be_wiped: true, token_file: {secret}}}\nlimits: {{node_silence_s: 1}}\n"
@@ -39,7 +40,8 @@ def test_staging_cluster_pauses_before_the_restore(
     config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its own metric samples would be extra rows and fail a good backup."""
-    restore, was_paused = Lifecycle.restore_online, []
+    restore = Lifecycle.restore_online
+    was_paused = []
 
     def restore_and_record(self: Lifecycle, *args: Any, **more: Any) -> Any:
         was_paused.append(plane.status().is_paused)
@@ -57,7 +59,8 @@ def test_next_start_wipes_leftovers(
     config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise production secrets would stay there until the next test."""
-    wipe, calls = Lifecycle.wipe, []
+    wipe = Lifecycle.wipe
+    calls = []
 
     def simulate_kill(self: Lifecycle, actor: Actor) -> None:
         calls.append(actor)

@@ -54,7 +54,8 @@ def archive(created_ms: int = FOURTH - DAY_MS, **copies: CopyState) -> Archive:
 
 
 def test_restore_test_is_due_once_per_scheduled_time() -> None:
-    now_ms, backups = FOURTH + 5 * DAY_MS, [archive()]
+    now_ms = FOURTH + 5 * DAY_MS
+    backups = [archive()]
     done = RestoreTest(FOURTH + DAY_MS, FOURTH + DAY_MS, Verdict.FAILED)
     assert find_due_test_ms(MONTHLY, [], backups, now_ms) == FOURTH
     assert find_due_test_ms(MONTHLY, [done], backups, now_ms) is None
@@ -64,7 +65,8 @@ def test_restore_test_is_due_once_per_scheduled_time() -> None:
 
 
 def test_inconclusive_test_is_retried_with_backoff() -> None:
-    backups, hour_ms = [archive()], DAY_MS // 24
+    backups = [archive()]
+    hour_ms = DAY_MS // 24
     tests: list[RestoreTest] = []
     for wait_ms in (hour_ms // 4, hour_ms // 2, *(hours * hour_ms for hours in (1, 2, 4, 8, 16))):
         started_ms = tests[0].ended_ms + DAY_MS if tests else FOURTH
@@ -94,7 +96,8 @@ def test_future_end_time_does_not_delay_the_retry() -> None:
 
 
 def test_future_dated_test_does_not_suppress_others() -> None:
-    now_ms, backups = FOURTH + 5 * DAY_MS, [archive()]
+    now_ms = FOURTH + 5 * DAY_MS
+    backups = [archive()]
     ahead = RestoreTest(now_ms + 365 * DAY_MS, now_ms + 365 * DAY_MS, Verdict.PASSED)
     since = RestoreTest(FOURTH - DAY_MS, FOURTH - DAY_MS, Verdict.PASSED)
     assert find_due_test_ms(MONTHLY, [ahead], backups, now_ms) == FOURTH
@@ -105,7 +108,8 @@ def test_future_dated_test_does_not_suppress_others() -> None:
 
 
 def test_future_dated_archive_sorts_last() -> None:
-    clock, keyring = ManualClock(FOURTH), Keyring.create()
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
     backups = Catalogue(InMemoryReplicator(clock), lambda: keyring).backups
     for name, days in (("ahead", 365), ("old", -2), ("new", -1)):
         kept = replace(archive(FOURTH + days * DAY_MS), name=name)
@@ -174,7 +178,9 @@ class Target:
 def test_verdict_fails_only_for_faults_of_the_backup(
     tmp_path: Path, stored: bytes | None, target: Target, verdict: Verdict, expected: str | None
 ) -> None:
-    clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
+    kept = archive(near=CopyState.OK)
     replicator = InMemoryReplicator(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
     backups.change_archive(kept.name, lambda _: kept)
@@ -207,8 +213,11 @@ def test_interrupted_scheduled_test_leaves_no_record(
             drills.close()
             raise NodeFault("hung up")
 
-    clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
-    replicator, near = InMemoryReplicator(clock), MemoryStorage("near", clock)
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
+    kept = archive(near=CopyState.OK)
+    replicator = InMemoryReplicator(clock)
+    near = MemoryStorage("near", clock)
     backups = Catalogue(replicator, lambda: keyring).backups
     backups.change_archive(kept.name, lambda _: kept)
     (tmp_path / "source").write_bytes(CONTENT)
@@ -227,7 +236,8 @@ def test_verdict_is_recorded_after_a_leader_returns(tmp_path: Path) -> None:
             self.go_normal()
             return refused
 
-    clock, keyring = ManualClock(FOURTH), Keyring.create()
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
     replicator = Electing(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
     replicator.go_read_only()
@@ -246,8 +256,11 @@ def test_verdict_is_recorded_after_a_leader_returns(tmp_path: Path) -> None:
 def test_bad_copy_is_marked_in_the_records(
     tmp_path: Path, stored: bytes | None, state: CopyState, expected: str | None
 ) -> None:
-    clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
-    replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
+    kept = archive(near=CopyState.OK)
+    replicator = InMemoryReplicator(clock)
+    near = MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups
     while replicator.machine.revision < kept.revision:
         backups.change_archive(kept.name, lambda _: kept)
@@ -263,12 +276,14 @@ def test_bad_copy_is_marked_in_the_records(
 
 
 def test_old_archive_under_a_newer_name_fails(tmp_path: Path) -> None:
-    clock, keyring = ManualClock(FOURTH), Keyring.create()
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
     source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     old = build_archive_record(outline(source))
     newer = build_archive_name("prod", old.cluster_id, 1, 10**6, FOURTH, old.sha256)
     kept = replace(old, name=newer, copies={"near": Copy(CopyState.UNVERIFIED, 1)})
-    replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
+    replicator = InMemoryReplicator(clock)
+    near = MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups
     backups.change_archive(newer, lambda _: kept)
     near.put(newer, source, {})
@@ -282,8 +297,11 @@ def test_old_archive_under_a_newer_name_fails(tmp_path: Path) -> None:
 
 
 def test_object_of_the_wrong_size_is_not_downloaded(tmp_path: Path) -> None:
-    clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
-    replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
+    clock = ManualClock(FOURTH)
+    keyring = Keyring.create()
+    kept = archive(near=CopyState.OK)
+    replicator = InMemoryReplicator(clock)
+    near = MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups
     backups.change_archive(kept.name, lambda _: kept)
     (tmp_path / "larger").write_bytes(CONTENT + b"!")

@@ -28,7 +28,8 @@ def test_close_ends_a_restore_test_that_is_still_starting(tmp_path: Path) -> Non
 
     class Starting:
         def __init__(self) -> None:
-            self.asked, self.ended = Event(), Event()
+            self.asked = Event()
+            self.ended = Event()
 
         def run(self, *_: object) -> None:
             self.asked.wait()
@@ -39,7 +40,8 @@ def test_close_ends_a_restore_test_that_is_still_starting(tmp_path: Path) -> Non
                 self.ended.set()
             self.asked.set()
 
-    node, starting = MemoryNode(tmp_path), Starting()
+    node = MemoryNode(tmp_path)
+    starting = Starting()
     tests = RestoreTests(
         node.replicator, node.backups, Backup(), lambda: cast(RestoreTestRunner, starting)
     )
@@ -68,7 +70,8 @@ def test_close_does_not_wait_for_the_staging_cluster(tmp_path: Path) -> None:
 def test_concurrent_callers_share_one_restore_test_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    both, opened = Barrier(2), backup_threads.open_restore_tests
+    both = Barrier(2)
+    opened = backup_threads.open_restore_tests
 
     def open_slowly(*args: object) -> RestoreTests:
         with suppress(BrokenBarrierError):
@@ -90,7 +93,8 @@ def test_concurrent_callers_share_one_restore_test_service(
 def test_scheduled_tests_wait_for_a_readable_destination(
     tmp_path: Path, *, is_readable: bool
 ) -> None:
-    node, has_run = MemoryNode(tmp_path), Event()
+    node = MemoryNode(tmp_path)
+    has_run = Event()
     copy = Copy(CopyState.OK, 1, verified_ms=1 if is_readable else None)
     archive = Archive("a", "c", 1, 1, 1, 1, "ab", copies={"far": copy})
     node.backups.change_archive("a", lambda _: archive)

@@ -25,11 +25,9 @@ class History:
     """A cluster that has stored one snapshot with the old key, and then one with the new key."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._bucket, self._cluster, self._patch = (
-            Bucket(directory, "far"),
-            ChangingCluster(),
-            monkeypatch,
-        )
+        self._bucket = Bucket(directory, "far")
+        self._cluster = ChangingCluster()
+        self._patch = monkeypatch
         self.store("old", KEY)
         self.old_revision = self._cluster.machine.revision
         self.snapshot = self.store("new", KIT)

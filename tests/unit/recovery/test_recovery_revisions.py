@@ -55,7 +55,8 @@ def plan_new_directory(archive: Path, *storages: Storage) -> RestorePlan:
 def test_restore_continues_above_the_last_segment_of_another_timeline(
     archive: Path, far: Storage
 ) -> None:
-    later, time_ms = store_later_generation(archive, far, HIGH), LATER.time_ms() - 500
+    later = store_later_generation(archive, far, HIGH)
+    time_ms = LATER.time_ms() - 500
     head = SegmentHeader(later.cluster_id, later.lineage, 1, HIGH, HIGH + 10**9)
     data = encode_segment(
         ChangeSegment(head, time_ms, time_ms, {}, b"", {}, ()), None, [KEY], lambda _: None

@@ -162,7 +162,8 @@ def test_damaged_newest_snapshot_needs_allow_older(site: Site) -> None:
 def test_exact_target_and_other_destination_are_never_blocked(site: Site) -> None:
     site.add_near()
     site.write("a")
-    at_ms, revision = site.cluster.machine.time_ms, site.cluster.machine.revision
+    at_ms = site.cluster.machine.time_ms
+    revision = site.cluster.machine.revision
     site.write("b")
     site.near.snapshots.failures["list"] = PermissionMissing("near: write-only")
     for request in ({"at_ms": at_ms}, {"before": revision + 1}):
@@ -199,7 +200,8 @@ def test_changes_need_not_be_listable_without_continuous_backup(site: Site) -> N
 def test_error_of_one_snapshot_does_not_affect_the_others(site: Site, error: StorageError) -> None:
     site.locations = [site.far.location]
     site.put("a")
-    needed, at_ms = site.far.store_snapshot(site.cluster), site.cluster.time_ms + 5000
+    needed = site.far.store_snapshot(site.cluster)
+    at_ms = site.cluster.time_ms + 5000
     site.put("b")
     site.far.store_snapshot(site.cluster)
     fail_object(site.far.snapshots, site.snapshot, error)

@@ -28,7 +28,9 @@ class Jobs:
     """Submits jobs that take `cost_s`, and records the callers of started and refused jobs."""
 
     def __init__(self, slots: int, burst: int, *, cost_s: float = 0.0, holds: bool = False) -> None:
-        self.clock, self._cost_s, self._holds = ManualClock(), cost_s, holds
+        self.clock = ManualClock()
+        self._cost_s = cost_s
+        self._holds = holds
         self.queue = FairQueue(slots, burst, 0.0 if holds else 0.7, self.clock.monotonic_s)
         self.started: list[str] = []
         self.refused: list[str] = []
@@ -86,7 +88,8 @@ def test_full_queue_is_shared_and_a_spare_slot_is_kept() -> None:
 @pytest.fixture
 def release(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     """Block all lists of jobs until the returned event is set."""
-    event, list_jobs = threading.Event(), served.node.jobs.list
+    event = threading.Event()
+    list_jobs = served.node.jobs.list
     monkeypatch.setattr(
         served.node.jobs, "list", lambda *a, **options: event.wait() and list_jobs(*a, **options)
     )
@@ -103,7 +106,8 @@ def send(served: ServedNode, token: str, method: str, path: str, body: object = 
 def test_blocked_lists_delay_no_renewal_heartbeat_or_other_token(
     served: ServedNode, release: threading.Event
 ) -> None:
-    token, other = served.token(), served.node.acl.put_token("other", ["test"]).text or ""
+    token = served.token()
+    other = served.node.acl.put_token("other", ["test"]).text or ""
     served.node.nodes.put("web-1", address="192.0.2.1")
     served.node.leases.take(
         "invoices", bytes(16), "web-1", 60, "", served.node.leases.new_request_id()
@@ -129,8 +133,11 @@ def test_rate_limit_spares_the_renewals_of_the_same_token(served: ServedNode) ->
 
 
 def test_refused_write_is_not_proposed_and_is_counted(served: ServedNode) -> None:
-    token, queue = served.token(), served.server._dispatcher._loop_queue
-    queue.slots, queue.burst, queue._max_wait_s = 1, 1, 0.0
+    token = served.token()
+    queue = served.server._dispatcher._loop_queue
+    queue.slots = 1
+    queue.burst = 1
+    queue._max_wait_s = 0.0
     served.node.replicator.stall()
     body = json.dumps(WEB)
     with ExitStack() as stack:
@@ -151,7 +158,8 @@ def test_refused_write_is_not_proposed_and_is_counted(served: ServedNode) -> Non
 
 
 def test_overload_ends_after_a_minute_without_refusals(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock, counter = ManualClock(), refusals.RefusalCounter()
+    clock = ManualClock()
+    counter = refusals.RefusalCounter()
     patch_time(monkeypatch, refusals, monotonic=clock.monotonic_s)
     for pause_s, expected in ((59, 1), (59, 2), (61, 0), (0, 1)):
         counter.record("/v1/jobs")
@@ -162,7 +170,8 @@ def test_overload_ends_after_a_minute_without_refusals(monkeypatch: pytest.Monke
 
 def test_retry_after_grows_with_the_number_of_refused_clients() -> None:
     async def run() -> None:
-        queue, refused = FairQueue(1, 1, 0.0, ManualClock().monotonic_s), list[Overloaded | None]()
+        queue = FairQueue(1, 1, 0.0, ManualClock().monotonic_s)
+        refused = list[Overloaded | None]()
         queue.hold("fleet")
         for _ in range(2600):
             queue.submit("fleet", refused.append)
@@ -173,7 +182,8 @@ def test_retry_after_grows_with_the_number_of_refused_clients() -> None:
 
 
 def test_writes_are_paced_while_watchers_are_behind(served: ServedNode) -> None:
-    token, dispatcher = served.token(), served.server._dispatcher
+    token = served.token()
+    dispatcher = served.server._dispatcher
     dispatcher._watch_handler._backlog_count = 1000
     assert send(served, token, "PUT", "/v1/jobs/a", WEB) == 200
     assert dispatcher._loop_queue.slots == 64

@@ -29,7 +29,8 @@ OVERDUE = Alert("backup_overdue", "", Severity.CRITICAL, "no snapshot\nfor 49 ho
 @pytest.fixture
 def populated(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     """Return a node with backups, restore tests, a task, a job, certificates and an alert."""
-    backups, node = served.node.backups, served.node
+    backups = served.node.backups
+    node = served.node
     for number, state in enumerate((CopyState.OK, CopyState.OK, CopyState.MISSING), 1):
         copies = {"near": Copy(CopyState.OK, number * 1000 + 5), "far": Copy(state, number * 1000)}
         archive = Archive(f"a{number}", "c", 1, 1, number * 1000, 100 * number, "0", copies=copies)

@@ -124,7 +124,8 @@ def test_page_reports_the_total_only_for_unfiltered_ranges(served: ServedNode) -
     for name in ("a", "b1", "b2", "b3"):
         served.node.jobs.put(name, {}, labels={"x": "y"})
     reads = {"resource": "job", "name": "*", "actions": ["read"]}
-    client, restricted = served.client(), served.client(served.token({**reads, "name": "b*"}))
+    client = served.client()
+    restricted = served.client(served.token({**reads, "name": "b*"}))
     totals = [
         caller.get("/v1/jobs", {**query, "limit": 2}).body.get("total")
         for caller, query in (
@@ -166,7 +167,8 @@ def test_if_none_match_only_creates(served: ServedNode) -> None:
 
 
 def test_repeated_idempotency_key_returns_the_first_outcome(served: ServedNode) -> None:
-    client, name = served.client(), new_request_id().hex()
+    client = served.client()
+    name = new_request_id().hex()
     first = client.request("PUT", "/v1/jobs/web", body=WEB, request_id=name)
     second = client.request("PUT", "/v1/jobs/web", body=WEB, request_id=name)
     assert first.body == second.body
@@ -175,7 +177,8 @@ def test_repeated_idempotency_key_returns_the_first_outcome(served: ServedNode) 
 
 def test_idempotency_keys_are_scoped_to_the_caller(served: ServedNode) -> None:
     """Otherwise a caller who guessed a key could make another's write succeed without effect."""
-    name, everything = new_request_id().hex(), served.token()
+    name = new_request_id().hex()
+    everything = served.token()
     served.node.acl.put_policy("own", [{"resource": "job", "name": "own", "actions": ["write"]}])
     narrow = served.node.acl.put_token("narrow", ["own"]).text
     for _ in range(2):
@@ -226,7 +229,9 @@ def test_page_size_is_also_limited_in_bytes(
     monkeypatch.setattr("heroctl_core.server.pages.PAGE_BYTES", 2500)
     for name in "abcde":
         served.node.jobs.put(name, {"filling": "x" * 1000})
-    client, pages, after = served.client(), list[str](), None
+    client = served.client()
+    pages = list[str]()
+    after = None
     while not pages or after is not None:
         page = client.get("/v1/jobs", {"after": after}).body
         pages.append("".join(item["name"] for item in page["items"]))
@@ -236,7 +241,8 @@ def test_page_size_is_also_limited_in_bytes(
 
 def test_token_expiry_accepts_a_duration_or_a_timestamp(served: ServedNode) -> None:
     """Timestamps may be in milliseconds or, as `date +%s` prints them, in seconds."""
-    client, now_ms = served.client(), served.node.acl.time_ms()
+    client = served.client()
+    now_ms = served.node.acl.time_ms()
     end_ms = (now_ms // 1000 + 86_400) * 1000
     for expires in ("24h", end_ms, end_ms // 1000):
         client.request("PUT", "/v1/acl/tokens/t", body={"policies": [], "expires": expires})
@@ -245,12 +251,14 @@ def test_token_expiry_accepts_a_duration_or_a_timestamp(served: ServedNode) -> N
 
 
 def test_timestamps_match_the_library_to_the_millisecond(served: ServedNode) -> None:
-    node, client = served.node, served.client()
+    node = served.node
+    client = served.client()
     node.jobs.put("web", {})
     node.jobs.put_status("web", {"up": True})
     node.acl.put_policy("p", [])
     node.acl.put_token("t", ["p"], expires_ms=4_000_000_000_123)
-    job, meta = node.jobs.get("web"), client.get("/v1/jobs/web").body["meta"]
+    job = node.jobs.get("web")
+    meta = client.get("/v1/jobs/web").body["meta"]
     times_ms = [
         parse_time_ms(name, meta[name]) for name in ("created_at", "modified_at", "status_at")
     ]

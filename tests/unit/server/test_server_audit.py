@@ -59,7 +59,8 @@ def test_snapshots_and_membership_requests_are_audited(served: ServedNode) -> No
 def test_certificate_revocation_is_audited_with_the_member_name(served: ServedNode) -> None:
     """Revoking requires the same permission as removing that member."""
     rule = Rule("operator", "ghost", ("delete",))
-    may, may_not = Actor("ann", (Policy("one", (rule,)),)), Actor("bob")
+    may = Actor("ann", (Policy("one", (rule,)),))
+    may_not = Actor("bob")
     for actor, refusal in (may, "ghost is no member"), (may_not, "bob may not delete operator"):
         with pytest.raises(CommandRejected, match=refusal):
             served.node.members.remove("ghost", revoke=True, actor=actor)

@@ -88,7 +88,8 @@ def test_a_valid_schedule_replaces_one_with_an_unknown_zone(served: ServedNode) 
 
 
 def test_non_json_jobs_and_settings_are_listed_with_a_problem(served: ServedNode) -> None:
-    node, client = served.node, served.client()
+    node = served.node
+    client = served.client()
     node.jobs.put("good", {"replicas": 2})
     node.jobs.put_status("good", {"running": 1})
     node.settings.put("good", 1)
@@ -157,7 +158,9 @@ def test_a_failing_collector_is_reported_and_the_others_are_scraped(
 def test_a_slow_scrape_does_not_block_other_requests(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, answered, outcomes = threading.Event(), threading.Event(), []
+    started = threading.Event()
+    answered = threading.Event()
+    outcomes = []
 
     def wait_for_the_other_request() -> tuple[()]:
         started.set()

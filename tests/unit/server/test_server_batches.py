@@ -127,7 +127,8 @@ def test_each_write_fails_if_the_engine_has_stopped(
 ) -> None:
     stopped: Future[object] = Future()
     stopped.set_exception(error := NodeFault("this node is stopping"))
-    writer, reports = served.node._command_writer, []
+    writer = served.node._command_writer
+    reports = []
     write = writer.prepare(served.node.jobs.put_command("a", {}), OPERATOR, None)
     with monkeypatch.context() as patch:
         patch.setattr(served.node.replicator, "call", lambda _: stopped)
@@ -138,7 +139,8 @@ def test_each_write_fails_if_the_engine_has_stopped(
 def test_writes_for_a_stalled_engine_are_limited(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writer, stalled = served.node._command_writer, Future[Any]()
+    writer = served.node._command_writer
+    stalled = Future[Any]()
     write = writer.prepare(served.node.jobs.put_command("a", {}), OPERATOR, None)
     with monkeypatch.context() as patch:
         patch.setattr(served.node.replicator, "call", lambda _: stalled)
@@ -151,7 +153,9 @@ def test_writes_for_a_stalled_engine_are_limited(
 def test_writes_submitted_together_are_reported_once_after_all_complete(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writer, futures, reports = served.node._command_writer, [Future() for _ in range(3)], []
+    writer = served.node._command_writer
+    futures = [Future() for _ in range(3)]
+    reports = []
     proposed = iter(futures)
     monkeypatch.setattr(served.node.replicator, "propose", lambda *_: next(proposed))
     writes = [writer.prepare(served.node.jobs.put_command(n, {}), OPERATOR, None) for n in "abc"]

@@ -21,7 +21,8 @@ class EndlessList:
     """A pending list request over a table that yields rows for as long as `is_long` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, served: ServedNode) -> None:
-        self.begun, self.ended = threading.Event(), threading.Event()
+        self.begun = threading.Event()
+        self.ended = threading.Event()
         self.is_long = True
         served.node.jobs.put("web", {})
         self._row = served.node.replicator.machine.get("jobs", "web")

@@ -99,7 +99,8 @@ def test_denied_operations_copy_no_rows(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Any token may call this route, so copying whole tables would be a cheap way to add load."""
-    token, copied = served.token({"resource": "node", "name": "n", "actions": ["write"]}), []
+    token = served.token({"resource": "node", "name": "n", "actions": ["write"]})
+    copied = []
 
     def record_copied_rows(view: View, rows: Iterable[Row], time_ms: int) -> Catalogue:
         copied.extend(rows)

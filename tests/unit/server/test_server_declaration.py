@@ -68,10 +68,8 @@ def test_request_that_differs_from_the_signature_is_refused(
 
 def test_description_follows_the_signature() -> None:
     document = build_openapi_document([put_note])
-    described, schemas = (
-        document["paths"]["/v1/notes/{name}"]["put"],
-        document["components"]["schemas"],
-    )
+    described = document["paths"]["/v1/notes/{name}"]["put"]
+    schemas = document["components"]["schemas"]
     assert (described["operationId"], described["summary"]) == ("put_note", "Store a note.")
     names = [parameter["name"] for parameter in described["parameters"]]
     assert names == ["name", "consistency", "copies", "Idempotency-Key"]

@@ -65,7 +65,8 @@ def test_result_is_returned_until_it_is_evicted(
     bodies = [
         client.request("POST", FLAGS, body=call_body(b"?"), request_id=n).body for n in "aaba"
     ]
-    first, second = {"revision": 1, "result": "/w=="}, {"revision": 2, "result": "/w=="}
+    first = {"revision": 1, "result": "/w=="}
+    second = {"revision": 2, "result": "/w=="}
     assert bodies == [first, first, second, {"revision": 1, "is_result_evicted": True}]
     assert client.extensions["flags"].call(b"?", request_id="b").result == b"\xff"
     with pytest.raises(HeroctlError, match="no longer stored"):
@@ -73,7 +74,8 @@ def test_result_is_returned_until_it_is_evicted(
 
 
 def test_repeated_call_is_applied_once(served: ServedNode) -> None:
-    client, once = served.client(), new_request_id().hex()
+    client = served.client()
+    once = new_request_id().hex()
     answers = [
         client.request("POST", FLAGS, body=call_body(b"dark=on"), request_id=once) for _ in range(2)
     ]

@@ -53,7 +53,8 @@ def build_put(token: str, name: str, body: bytes = b'{"spec": {}}', **fields: st
 
 def test_pipelined_requests_are_answered_in_order(served: ServedNode) -> None:
     """The requests exceed one read buffer."""
-    count, token = 300, served.token()
+    count = 300
+    token = served.token()
     read = f"GET /v1/{{}} HTTP/1.1\r\nAuthorization: Bearer {token}\r\n\r\n"
     one = build_put(token, "web") + (read.format("jobs/web") + read.format("nothing")).encode()
     with connect_raw(served) as connection:

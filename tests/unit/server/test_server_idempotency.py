@@ -76,7 +76,8 @@ def test_task_run_with_a_key_is_requested_once(served: ServedNode) -> None:
 
 
 def test_backup_run_with_a_key_is_requested_once(served: ServedNode) -> None:
-    token, backups = served.token(), served.node.backups
+    token = served.token()
+    backups = served.node.backups
     _, first = write(served, token, KEY, "POST", "/v1/backup/runs", {})
     assert write(served, token, KEY, "POST", "/v1/backup/runs", {}) == (200, first)
     [run] = backups.runs()

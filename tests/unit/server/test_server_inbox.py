@@ -26,7 +26,8 @@ def test_simultaneous_posts_wake_the_loop() -> None:
     """Each post may see the other's callback and must not rely on it to wake the loop."""
 
     async def post_both() -> bool:
-        inbox, delivered = EventLoopInbox(asyncio.get_running_loop()), asyncio.Event()
+        inbox = EventLoopInbox(asyncio.get_running_loop())
+        delivered = asyncio.Event()
         calls = inbox._callbacks = RacingQueue()
         calls.inbox = inbox
         inbox.post_callback(delivered.set)
@@ -37,7 +38,8 @@ def test_simultaneous_posts_wake_the_loop() -> None:
 
 def test_endless_posts_do_not_starve_the_loop() -> None:
     async def post_until_the_loop_runs_other_work() -> int:
-        inbox, runs = EventLoopInbox(asyncio.get_running_loop()), list[None]()
+        inbox = EventLoopInbox(asyncio.get_running_loop())
+        runs = list[None]()
 
         def post_again() -> None:
             runs.append(None)
@@ -67,11 +69,9 @@ def test_long_run_of_callbacks_lets_the_loop_work_in_between(
     monkeypatch.setattr("heroctl_core.server.http.pool._SLICE_S", -1.0)
 
     async def run() -> list[str]:
-        inbox, order, done = (
-            EventLoopInbox(asyncio.get_running_loop()),
-            list[str](),
-            asyncio.Event(),
-        )
+        inbox = EventLoopInbox(asyncio.get_running_loop())
+        order = list[str]()
+        done = asyncio.Event()
         for callback in (lambda: order.append("first"), lambda: order.append("second"), done.set):
             inbox.post_callback(callback)
         asyncio.get_running_loop().call_soon(order.append, "other")

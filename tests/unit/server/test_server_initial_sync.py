@@ -41,10 +41,12 @@ class WatchCache:
         """Apply events as docs/reference/http.md says, until `until` is true at a bookmark."""
         for event in stream:
             if event.name == "rows":
-                self._next, self.count_of_reads = {}, self.count_of_reads + 1
+                self._next = {}
+                self.count_of_reads = self.count_of_reads + 1
             elif event.name == "bookmark":
                 self.bookmarks.append(event.body)
-                self.rows, self._next = self.rows if self._next is None else self._next, None
+                self.rows = self.rows if self._next is None else self._next
+                self._next = None
             else:
                 rows = self.rows if self._next is None else self._next
                 if event.name == "put":
@@ -98,7 +100,8 @@ def test_write_during_the_initial_sync_is_not_missed(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A list followed by a watch would miss it, and a watch followed by a list would go back."""
-    jobs, rows = served.node.jobs, Watches.rows
+    jobs = served.node.jobs
+    rows = Watches.rows
 
     def read_then_write(*args: Any, **kwargs: Any) -> Any:
         result = rows(*args, **kwargs)
@@ -252,7 +255,9 @@ def test_concurrent_initial_syncs_are_limited(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(initial_sync, "_KEEPALIVE_INTERVAL_S", 0.01)
-    rows, under_way, most = Watches.rows, [0], [0]
+    rows = Watches.rows
+    under_way = [0]
+    most = [0]
 
     def count_syncs(*args: Any, **kwargs: Any) -> Any:
         cursor, result = rows(*args, **kwargs)

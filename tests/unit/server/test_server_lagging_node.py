@@ -22,7 +22,8 @@ def write(served: ServedNode, method: str, path: str, body: object, token: str) 
 
 def copy_state(served: ServedNode) -> StateMachine:
     """Return a state machine with a copy of the node's current rows."""
-    now, copy = served.node.replicator.machine, StateMachine()
+    now = served.node.replicator.machine
+    copy = StateMachine()
     view = now.view()
     copy.load(view.rows(), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
     return copy
@@ -41,7 +42,8 @@ def test_valid_token_is_accepted_by_a_node_that_just_started(served: ServedNode)
 def test_node_without_its_state_checks_a_token_only_after_catching_up(served: ServedNode) -> None:
     """The rows that it has so far may accept a token that was revoked since."""
     headers = {"Authorization": f"Bearer {served.token()}"}
-    replicator, unfinished = served.node.replicator, copy_state(served)
+    replicator = served.node.replicator
+    unfinished = copy_state(served)
     unfinished.is_incomplete = True
     replicator.fall_behind(unfinished)
     assert raw(served, "GET", "/v1/jobs?consistency=stale", **headers)[0] == 503

@@ -73,7 +73,9 @@ def open_list(served: ServedNode) -> Iterator[OpenList]:
 @pytest.fixture
 def resume_streams(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Hold each stream after its first page, until the returned function is called."""
-    write, resumed, loops = lists._write_part, asyncio.Event(), []
+    write = lists._write_part
+    resumed = asyncio.Event()
+    loops = []
 
     async def write_and_wait(exchange: Any, part: bytes) -> None:
         loops.append(asyncio.get_running_loop())
@@ -150,7 +152,8 @@ def test_unrelated_permissions_do_not_end_a_list(served: ServedNode, after_page:
 
 
 def test_revoked_token_gets_no_further_rows(served: ServedNode, after_page: AfterPage) -> None:
-    client, tokens = served.client(served.token(READ_SETTINGS)), served.node.acl.tokens
+    client = served.client(served.token(READ_SETTINGS))
+    tokens = served.node.acl.tokens
     after_page(lambda: [tokens.delete(token.name) for token in tokens.list()])
     with pytest.raises(Denied):
         client.settings.list()
@@ -198,7 +201,8 @@ def test_within_ends_a_queued_list(
 def test_stalled_readers_are_dropped_and_free_their_slots(
     served: ServedNode, open_list: OpenList, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    token, write = served.token(), ApiConnection.write
+    token = served.token()
+    write = ApiConnection.write
 
     def fill_buffer(connection: ApiConnection, data: bytes) -> None:
         write(connection, data)

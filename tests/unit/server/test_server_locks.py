@@ -10,7 +10,8 @@ from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError
 from tests.harness.memory_node import ServedNode
 
-LEASE, OTHER = "0a" * 16, "0b" * 16
+LEASE = "0a" * 16
+OTHER = "0b" * 16
 WAITER: dict[str, Any] = {"waiter": OTHER, "lock": "a", "holder": "web-2", "waited_ms": 5}
 END: dict[str, Any] = {"due_ms": 5, "attempt": 1, "fence": 3, "state": "done"}
 TAKE: dict[str, Any] = {"lease": LEASE, "holder": "web-1", "ttl_s": 15, "note": "of May"}

@@ -67,7 +67,8 @@ def test_range_query_aggregates_by_step(served: ServedNode) -> None:
 
 
 def test_batch_of_series_is_written_atomically(served: ServedNode) -> None:
-    client, now_ms = served.client(), served.node.replicator.status().mode_since_ms
+    client = served.client()
+    now_ms = served.node.replicator.status().mode_since_ms
     good = {"series": "a", "samples": [[now_ms, 1]]}
     batch = [good, {**good, "labels": {"node": "n1"}}, {**good, "series": "b"}]
     assert client.request("POST", "/v1/metrics", body=batch).body == {"revision": 1, "samples": 3}

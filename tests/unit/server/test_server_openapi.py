@@ -145,7 +145,8 @@ def test_label_filter_works_as_documented(served: ServedNode, document: dict[str
 
     Ignoring `label=node=n1` from a generated client would delete the series of every node.
     """
-    client, now_ms = served.client(), served.node.replicator.status().mode_since_ms
+    client = served.client()
+    now_ms = served.node.replicator.status().mode_since_ms
     for node in ("n1", "n2"):
         served.node.metrics.append("cpu", [(now_ms, 1.0)], labels={"node": node})
     with pytest.raises(UsageError, match=r"unknown query parameter 'label'; allowed: label\.KEY"):
@@ -170,7 +171,8 @@ def test_every_response_field_is_described(
     served: ServedNode, document: dict[str, Any], path: str, body: dict[str, Any]
 ) -> None:
     """A generated client drops undescribed fields, such as the text of a new token."""
-    client, route = served.client(), path.rpartition("/")[0]
+    client = served.client()
+    route = path.rpartition("/")[0]
     served.node.acl.policies.put("ci", [])
     served.node.jobs.put("web", {})
 
@@ -178,7 +180,8 @@ def test_every_response_field_is_described(
         described = document["paths"][template][method]["responses"]["200"]["content"]
         schema = described["application/json"]["schema"]
         if "items" in answer:
-            answer, schema = answer["items"][-1], schema["properties"]["items"]["items"]
+            answer = answer["items"][-1]
+            schema = schema["properties"]["items"]["items"]
         meta = schema["properties"].get("meta", {"properties": {}})
         return (answer.keys() - schema["properties"]) | (
             answer.get("meta", {}).keys() - meta["properties"]

@@ -41,7 +41,8 @@ def test_reads_that_arrive_during_a_barrier_share_the_next_one(
     monkeypatch.setattr(barriers, "_HOLD_S", 60)
 
     async def run() -> None:
-        manual, error = ManualBarriers(), NoLeader("no quorum")
+        manual = ManualBarriers()
+        error = NoLeader("no quorum")
         manual.read("first", "second", "third")
         manual.started[0].set_result(1)
         assert await manual.results.get() == ("first", None)
@@ -59,7 +60,9 @@ def test_consecutive_reads_share_one_timer(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(barriers, "_HOLD_S", 600)
 
     async def run() -> None:
-        manual, loop, timers = ManualBarriers(), asyncio.get_running_loop(), list[object]()
+        manual = ManualBarriers()
+        loop = asyncio.get_running_loop()
+        timers = list[object]()
         call_at = loop.call_at
         monkeypatch.setattr(loop, "call_at", lambda *a, **k: timers.append(a) or call_at(*a, **k))
         for name in "abc":

@@ -30,7 +30,9 @@ def read(served: ServedNode, *rows: str, token: str | None = None) -> Any:
 
 def test_batch_read_matches_individual_gets(served: ServedNode) -> None:
     """Missing resources are omitted."""
-    client, rows, individually = served.client(), [], []
+    client = served.client()
+    rows = []
+    individually = []
     for path, document in PUTS.items():
         client.request("PUT", f"/v1/{path}", body=document)
         individually.append(client.get(f"/v1/{path}").body)
@@ -64,7 +66,8 @@ def test_new_permissions_apply_to_batches_on_a_lagging_node(
     served.node.acl.put_policy("p", [])
     token = str(served.node.acl.put_token("t", ["p"]).text)
     rule = {"resource": "job", "name": "*", "actions": ["read", "delete"]}
-    rights, barrier = [[rule]], served.node.replicator.read_barrier
+    rights = [[rule]]
+    barrier = served.node.replicator.read_barrier
 
     def catch_up() -> Any:
         if rights:

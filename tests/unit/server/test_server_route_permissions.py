@@ -27,7 +27,8 @@ def allow(resource: str, name: str, action: str = "write") -> dict[str, Any]:
 def connect(served: ServedNode, way: str, rules: list[dict[str, Any]]) -> Put:
     """Return a function that puts a route with a new token, or raises Denied."""
     token = served.token(*rules)
-    client, actor = served.client(token), served.node.acl.authenticate(token)
+    client = served.client(token)
+    actor = served.node.acl.authenticate(token)
 
     def check(name: str, route: dict[str, Any]) -> None:
         body = {"operations": [{"action": "put", "kind": "ingress", "name": name, **route}]}
@@ -79,7 +80,8 @@ def test_token_that_may_write_all_routes_needs_no_job(served: ServedNode) -> Non
 
 def test_writing_settings_is_not_enough_for_a_proxy_record(served: ServedNode) -> None:
     token = served.token(allow("setting", "*", "*"))
-    settings, name = served.client(token).settings, "heroctl/proxies/edge"
+    settings = served.client(token).settings
+    name = "heroctl/proxies/edge"
     for revision in (1, 2):
         served.node.settings.put(name, {"revision": revision})
     for write in (lambda n: settings.put(n, {}), settings.delete, settings.revert):
@@ -89,7 +91,8 @@ def test_writing_settings_is_not_enough_for_a_proxy_record(served: ServedNode) -
 
 def test_status_on_a_proxy_covers_only_its_record(served: ServedNode) -> None:
     token = served.token(allow("ingress", "edge", "status"))
-    actor, settings = served.node.acl.authenticate(token), served.client(token).settings
+    actor = served.node.acl.authenticate(token)
+    settings = served.client(token).settings
     settings.put("heroctl/proxies/edge", {})
     served.node.settings.delete("heroctl/proxies/edge", actor=actor)
     with pytest.raises(Denied):
@@ -110,7 +113,8 @@ def test_status_on_a_proxy_covers_only_its_record(served: ServedNode) -> None:
 def test_claim_counts_a_route_that_is_written_after_its_check(
     served: ServedNode, rival: str, host: str, is_accepted: bool, is_transaction: bool
 ) -> None:
-    node, deny = served.node, allow("ingress", "shop-denied") | {"effect": "deny"}
+    node = served.node
+    deny = allow("ingress", "shop-denied") | {"effect": "deny"}
     actor = node.acl.authenticate(served.token(*TEAM, deny))
     command = node.ingress.put_command("shop-new", host="new.example.test", job="shop", port=80)
     if is_transaction:
@@ -128,7 +132,8 @@ def test_claim_counts_a_route_that_is_written_after_its_check(
 def test_route_is_a_plain_put_while_a_member_runs_an_older_release(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, actor = served.node, served.node.acl.authenticate(served.token(*TEAM))
+    node = served.node
+    actor = served.node.acl.authenticate(served.token(*TEAM))
     status = replace(node.replicator.status(), _schemas=(("old", 9),))
     monkeypatch.setattr(node.replicator, "status", lambda: status)
     command = node.ingress.put_command("shop-new", host="new.test", job="shop", port=80)

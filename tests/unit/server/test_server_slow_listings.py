@@ -20,7 +20,9 @@ from tests.harness.polling import DEADLINE_S
 
 def test_server_closes_during_a_listing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api_server, "_SHUTDOWN_TIMEOUT_S", 0.05)
-    started, released, finished = threading.Event(), threading.Event(), threading.Event()
+    started = threading.Event()
+    released = threading.Event()
+    finished = threading.Event()
 
     def list_slowly() -> None:
         started.set()

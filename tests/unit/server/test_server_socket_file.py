@@ -41,7 +41,8 @@ def test_deleted_socket_is_created_again(
 
 
 def test_socket_of_another_listener_is_left_alone(tmp_path: Path) -> None:
-    path, other = tmp_path / "heroctl.sock", tmp_path / "other.sock"
+    path = tmp_path / "heroctl.sock"
+    other = tmp_path / "other.sock"
     with local_socket.listen(other):
         with ApiServer(MemoryNode(tmp_path), socket_path=path):
             other.rename(path)

@@ -67,7 +67,8 @@ def test_concurrent_snapshot_downloads_are_limited(
 ) -> None:
     """Each download spools an archive next to the log, so slow readers could fill the disk."""
     create = served.node.acl.put_token
-    may_end, save = threading.Event(), restores.save_snapshot
+    may_end = threading.Event()
+    save = restores.save_snapshot
     monkeypatch.setattr(restores, "save_snapshot", lambda *asked: may_end.wait() and save(*asked))
     bearer = f"Bearer {served.token()}"
     head = f"GET /v1/snapshot HTTP/1.1\r\nHost: x\r\nAuthorization: {bearer}\r\n\r\n"
@@ -146,7 +147,8 @@ def test_restore_is_exempt_from_the_client_timeout(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The restore is held until another call has hit the same timeout."""
-    is_over, address = threading.Event(), f"unix:{served.socket}"
+    is_over = threading.Event()
+    address = f"unix:{served.socket}"
 
     def delay(call: Callable[..., T]) -> Callable[..., T]:
         def wait(*args: object) -> T:

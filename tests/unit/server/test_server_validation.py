@@ -54,7 +54,9 @@ def accepted_types(route: Route, path: JsonPath, valid: Any) -> set[type]:
 
 @pytest.mark.parametrize("route", WITH_BODY, ids=lambda route: route.template)
 def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Route) -> None:
-    client, example, revision = seeded.client(), example_body(route), seeded.node.revision
+    client = seeded.client()
+    example = example_body(route)
+    revision = seeded.node.revision
     for path, valid in walk(example):
         accepted = accepted_types(route, path, valid)
         for wrong in (item for item in WRONG if accepted and type(item) not in accepted):
@@ -62,7 +64,8 @@ def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Rou
             try:
                 answer = client.request(route.method, example_path(route), body=body).body
             except CommandRejected as error:
-                reason, detail = error.reason, error.message
+                reason = error.reason
+                detail = error.message
             except ConfigError as error:
                 # These are blocks of server.yaml, whose errors quote every value but a secret.
                 assert route.path == "/v1/cluster/config" and error.http_status < 500
@@ -71,7 +74,8 @@ def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Rou
             else:  # These routes report each operation separately.
                 assert route.path in ("/v1/check", "/v1/read", "/v1/batch"), (path, wrong)
                 [problem] = answer["refused" if "refused" in answer else "items"]
-                reason, detail = problem["reason"], problem["detail"]
+                reason = problem["reason"]
+                detail = problem["detail"]
             assert reason == "invalid" and SECRET not in detail, (path, wrong, detail)
     assert seeded.node.revision == revision
 
@@ -85,7 +89,8 @@ def test_example_and_null_for_an_optional_field_pass_the_type_check(route: Route
 
 
 def test_wrong_type_of_any_query_parameter_is_refused(seeded: ServedNode) -> None:
-    client, revision = seeded.client(), seeded.node.revision
+    client = seeded.client()
+    revision = seeded.node.revision
     for route in ROUTES:
         for name, parameter in route.query.items():
             schema = schemas.to_json_schema(parameter.type)

@@ -29,7 +29,8 @@ def read(served: ServedNode, token: str | None = None, **body: list[str]) -> Any
 def test_writes_during_a_read_are_not_seen(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    encode, revision = documents.encode_document, served.node.revision
+    encode = documents.encode_document
+    revision = served.node.revision
 
     def write_then_encode(document: dict[str, Any]) -> bytes:
         served.node.secrets.put("shop/b", "new")

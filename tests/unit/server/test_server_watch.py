@@ -263,7 +263,9 @@ def test_lagging_watchers_yield_to_the_event_loop(
     monkeypatch.setattr(watching, "_BATCH_EVENTS_MAX", 5)
     for number in range(200):
         served.node.jobs.put(f"job-{number}", {})
-    iteration, taken, take = [0], Counter[int](), Watch.take
+    iteration = [0]
+    taken = Counter[int]()
+    take = Watch.take
 
     def count_batches(watch: Watch, *most: int) -> list[Change]:
         taken[iteration[0]] += 1

@@ -53,7 +53,8 @@ def test_outline_needs_no_key(workshop: Workshop) -> None:
 
 
 def test_output_is_deterministic_only_with_a_fixed_file_key(workshop: Workshop) -> None:
-    once, again = io.BytesIO(), io.BytesIO()
+    once = io.BytesIO()
+    again = io.BytesIO()
     workshop.save(once, file_key=bytes(32))
     workshop.save(again, file_key=bytes(32))
     assert once.getvalue() == again.getvalue()

@@ -141,10 +141,8 @@ def test_every_truncation_is_detected() -> None:
 
 
 def test_header_and_body_of_different_segments_do_not_match() -> None:
-    one, other = (
-        encode_test_segment(),
-        encode_test_segment(replace(SEGMENT, head=replace(HEAD, revision=45))),
-    )
+    one = encode_test_segment()
+    other = encode_test_segment(replace(SEGMENT, head=replace(HEAD, revision=45)))
     with pytest.raises(Damaged):
         decode_segment(one.partition(b"\n")[0] + b"\n" + other.partition(b"\n")[2], [KEY])
 

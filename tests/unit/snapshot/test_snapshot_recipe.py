@@ -85,7 +85,8 @@ def test_recipe_prints_every_record_in_order(recipe: Path, workshop: Workshop) -
 
 @pytest.mark.parametrize("path", sorted(RELEASES.glob("*.tar.gz")), ids=lambda path: path.stem)
 def test_recipe_reads_archives_of_every_release(recipe: Path, path: Path, tmp_path: Path) -> None:
-    result, key = json.loads(path.with_name(f"{path.name[:-7]}.json").read_text()), tmp_path / "key"
+    result = json.loads(path.with_name(f"{path.name[:-7]}.json").read_text())
+    key = tmp_path / "key"
     key.write_text(result["backup_key"])
     done = run_script(recipe, path, key)
     secrets = rows_in(done, "secrets")
@@ -102,7 +103,8 @@ def test_recipe_reads_archives_of_every_release(recipe: Path, path: Path, tmp_pa
 def test_recipe_prints_secrets_and_samples_of_a_node(
     recipe: Path, tmp_path: Path, *, encrypted: bool
 ) -> None:
-    key, archive = tmp_path / "key", tmp_path / "snap.tar.gz"
+    key = tmp_path / "key"
+    archive = tmp_path / "snap.tar.gz"
     generate_key_file(key)
     with ControlPlane.open(data_dir=tmp_path / "data", key_file=key) as plane:
         plane.secrets.put("db-password", "correct horse")

@@ -175,7 +175,8 @@ def test_rejected_name_of_any_type_or_length_is_truncated() -> None:
 
 
 def test_audit_log_round_trips_and_continues_the_same_chain() -> None:
-    one, two = make_driver(3 * RECORDS_PER_BLOCK + 7, rights=RECORDS_PER_BLOCK + 1), Audit
+    one = make_driver(3 * RECORDS_PER_BLOCK + 7, rights=RECORDS_PER_BLOCK + 1)
+    two = Audit
     loaded = two.from_bytes(one.audit.to_bytes())
     assert loaded.to_bytes() == one.audit.to_bytes()
     for audit in (one.audit, loaded):
@@ -190,7 +191,8 @@ def test_audit_log_round_trips_and_continues_the_same_chain() -> None:
 def test_copy_is_unaffected_by_later_commands() -> None:
     """Other threads read, serialize and hash the copy while commands are applied."""
     driver = make_driver(RECORDS_PER_BLOCK - 1)
-    copy, head = driver.audit.copy(), driver.audit.head()
+    copy = driver.audit.copy()
+    head = driver.audit.head()
     for n in range(RECORDS_PER_BLOCK):
         driver.send(PutJob(f"more-{n}", SPEC, {}))
     assert copy.head() == head != driver.audit.head()
@@ -198,7 +200,8 @@ def test_copy_is_unaffected_by_later_commands() -> None:
 
 def test_every_earlier_head_verifies_against_the_log() -> None:
     """An archive stores the head of the chain at the time when it was made."""
-    driver, heads = Driver(), []
+    driver = Driver()
+    heads = []
     for n in range(4 * RECORDS_PER_BLOCK):
         heads.append(driver.audit.head())
         driver.send(PutPolicy(f"p{n}", []) if n % 3 == 0 else PutJob(f"job-{n}", SPEC, {}))

@@ -77,7 +77,8 @@ def test_large_events_are_dropped_before_a_chunk_fills(monkeypatch: pytest.Monke
 
 
 def test_concurrent_reader_misses_no_event() -> None:
-    history, last = WatchHistory(), 20_000
+    history = WatchHistory()
+    last = 20_000
 
     def write() -> None:
         for revision in range(1, last + 1):
@@ -85,13 +86,15 @@ def test_concurrent_reader_misses_no_event() -> None:
 
     writer = threading.Thread(target=write)
     writer.start()
-    seen, total = 0, 0
+    seen = 0
+    total = 0
     while seen < last:
         batch = history.read_after(seen, 100)
         revisions = [e[0] for e in batch]
         if batch:
             assert revisions[::2] == revisions[1::2] == list(range(seen + 1, revisions[-1] + 1))
-            seen, total = revisions[-1], total + len(batch)
+            seen = revisions[-1]
+            total = total + len(batch)
     writer.join()
     assert total == 2 * last
 

@@ -122,7 +122,8 @@ def test_rows_of_a_newer_extension_version_are_not_loaded() -> None:
     newer = Sender({"a": b"1"}, {}, {"a": None}, version=2)
     newer.call(version=2)
     newer.call(version=1)  # This comes from a node that has not been upgraded yet.
-    view, older = newer.machine.view(), Sender({"b": b"1"})
+    view = newer.machine.view()
+    older = Sender({"b": b"1"})
     older.call()
     message = "rows of extension flags were written by version 2, this node has version 1"
     with pytest.raises(StateDefect, match=message) as caught:

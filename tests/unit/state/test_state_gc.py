@@ -18,7 +18,9 @@ def count_gc_references(root: object) -> int:
     """
     for _ in range(3):  # A collection untracks tuples whose items are untracked.
         gc.collect()
-    seen, waiting, count = {id(root)}, [root], 0
+    seen = {id(root)}
+    waiting = [root]
+    count = 0
     while waiting:
         referents = gc.get_referents(waiting.pop())
         count += len(referents)

@@ -110,7 +110,8 @@ def test_host_and_path_belong_to_one_route() -> None:
 def test_route_conflicts_are_checked_at_the_end_of_a_transaction() -> None:
     """Routes may therefore swap locations or take over the location of a deleted route."""
     routes = Routes()
-    blue, green = SPEC, {**SPEC, "host": "next.example.org"}
+    blue = SPEC
+    green = {**SPEC, "host": "next.example.org"}
     assert isinstance(routes.put("blue", **blue), Applied)
     assert isinstance(routes.put("green", **green), Applied)
 

@@ -25,7 +25,8 @@ from heroctl_core.state.rows import LOCKS
 from heroctl_core.state.staging import collect_user_data_fingerprints
 
 NOW_MS = 1_700_000_000_000
-ONE, OTHER = b"1" * 16, b"2" * 16
+ONE = b"1" * 16
+OTHER = b"2" * 16
 UNDER = Transaction([to_operation(Expectation(LOCKS, "invoices", 1))])
 
 

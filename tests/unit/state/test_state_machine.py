@@ -146,7 +146,8 @@ def test_request_evicted_by_newer_ones_is_expired() -> None:
 
 def test_expired_requests_are_dropped_incrementally() -> None:
     """Dropping all of them at once would block the engine for 50 ms."""
-    table, later_ms = RequestTable(), NOW_MS + limits.REQUEST_AGE_MS + 1
+    table = RequestTable()
+    later_ms = NOW_MS + limits.REQUEST_AGE_MS + 1
     for i in range(1000):
         table.record(i.to_bytes(16), NOW_MS, NOW_MS, Applied(i))
     table.record(b"n" * 16, later_ms, later_ms, Applied(1000))

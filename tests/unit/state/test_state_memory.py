@@ -35,14 +35,16 @@ def make_event(revision: int) -> Event:
 
 @pytest.mark.usefixtures("traced")
 def test_watch_history_keeps_similar_events_compressed() -> None:
-    history, count = WatchHistory(), 20_000
+    history = WatchHistory()
+    count = 20_000
     for revision in range(1, count + 1):
         history.extend([make_event(revision)])
     assert tracemalloc.get_traced_memory()[0] < 120 * count
 
 
 def test_compressed_events_are_unchanged_and_shared_between_readers() -> None:
-    history, expected = WatchHistory(), [make_event(revision) for revision in range(1, 6001)]
+    history = WatchHistory()
+    expected = [make_event(revision) for revision in range(1, 6001)]
     for event in expected:
         history.extend([event])
     first = history.read_after(0, 10**6)
@@ -58,7 +60,9 @@ def test_compressed_events_are_unchanged_and_shared_between_readers() -> None:
 @pytest.mark.parametrize("table", ["jobs", "secrets", "ext-heroctl-settings"])
 @pytest.mark.usefixtures("traced")
 def test_watch_history_does_not_keep_the_earlier_versions_in_each_row(table: str) -> None:
-    history, count, rng = WatchHistory(), 10_000, random.Random(1)
+    history = WatchHistory()
+    count = 10_000
+    rng = random.Random(1)
     for revision in range(1, count + 1):
         row = pack({"history": [rng.randbytes(1000)], "value": rng.randbytes(100)})
         history.extend([(revision, table, "key", row, False)])
@@ -67,7 +71,8 @@ def test_watch_history_does_not_keep_the_earlier_versions_in_each_row(table: str
 
 
 def test_old_events_keep_every_field_but_the_earlier_versions() -> None:
-    machine, rows = StateMachine(), []
+    machine = StateMachine()
+    rows = []
     for number in range(1, 3001):
         put = PutJob("web", pack({"history": number}), {"history": "label"}, None)
         envelope = Envelope(number.to_bytes(16), NOW_MS, "operator", "test", put)
@@ -80,7 +85,8 @@ def test_old_events_keep_every_field_but_the_earlier_versions() -> None:
 
 
 def test_old_events_of_an_extension_keep_a_field_named_history() -> None:
-    history, row = WatchHistory(), pack({"history": "of the application"})
+    history = WatchHistory()
+    row = pack({"history": "of the application"})
     expected = [(revision, "ext-notes", "key", row, False) for revision in range(1, 5001)]
     for event in expected:
         history.extend([event])
@@ -89,7 +95,8 @@ def test_old_events_of_an_extension_keep_a_field_named_history() -> None:
 
 @pytest.mark.usefixtures("traced")
 def test_request_table_uses_few_bytes_per_request() -> None:
-    table, count = RequestTable(), 20_000
+    table = RequestTable()
+    count = 20_000
     for number in range(count):
         table.record(number.to_bytes(16), NOW_MS + number, NOW_MS + number, Applied(number))
     assert tracemalloc.get_traced_memory()[0] < 48 * count
@@ -100,13 +107,15 @@ def test_request_table_and_its_copy_keep_the_newest_outcomes_in_order(
     monkeypatch: pytest.MonkeyPatch, capacity: int
 ) -> None:
     monkeypatch.setattr(limits, "REQUEST_IDS", capacity)
-    table, rng = RequestTable(), random.Random(capacity)
+    table = RequestTable()
+    rng = random.Random(capacity)
     outcomes: dict[bytes, Outcome] = {}
     entries: list[list[object]] = []
     for number in range(6000):
         if number == 4000:
             copy = table.copy()
-        request_id, is_applied = rng.randbytes(16), rng.random() < 0.8
+        request_id = rng.randbytes(16)
+        is_applied = rng.random() < 0.8
         outcomes[request_id] = Applied(number) if is_applied else Rejected("invalid", "no", number)
         entries.append([request_id, NOW_MS, number, *(() if is_applied else ("invalid", "no"))])
         table.record(request_id, NOW_MS, NOW_MS, outcomes[request_id])
@@ -119,7 +128,8 @@ def test_request_table_and_its_copy_keep_the_newest_outcomes_in_order(
 
 def test_request_id_does_not_match_across_two_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requests, "_BUCKETS", 1)
-    table, overlapping = RequestTable(), b"a" * 8 + (1).to_bytes(8)
+    table = RequestTable()
+    overlapping = b"a" * 8 + (1).to_bytes(8)
     table.record(b"a" * 16, NOW_MS, NOW_MS, Applied(1))
     assert table.get_outcome(overlapping) is None
     table.record(overlapping, NOW_MS, NOW_MS, Applied(2))

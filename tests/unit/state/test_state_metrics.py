@@ -69,7 +69,9 @@ def test_week_of_samples_averages_under_two_bytes_each() -> None:
         "orders_total": counter(source, 60),
         "requests_total": counter(source, 600),
     }
-    first_ms, minutes, sizes = NOW_MS - limits.METRIC_WINDOW_MS, 7 * 24 * 60, {}
+    first_ms = NOW_MS - limits.METRIC_WINDOW_MS
+    minutes = 7 * 24 * 60
+    sizes = {}
     for series, kind in kinds.items():
         store = Store()
         values = [(first_ms + i * 60_000, next(kind)) for i in range(minutes)]
@@ -98,7 +100,8 @@ def test_block_of_the_previous_release_keeps_its_encoding() -> None:
 
 def test_encoding_does_not_depend_on_batching() -> None:
     values = [(NOW_MS + i * 1000, 20.5 + i % 3) for i in range(50)]
-    one, all_at_once = Store(), Store()
+    one = Store()
+    all_at_once = Store()
     for pair in values:
         one.append(pair)
     all_at_once.append(*values)
@@ -187,7 +190,8 @@ def test_deletion_reads_one_row_per_series_only_once(monkeypatch: pytest.MonkeyP
         def __iter__(self) -> Iterator[Any]:
             raise AssertionError("all rows were gone through")
 
-    store, read = Store(), []
+    store = Store()
+    read = []
     for node in "abc":
         store.append((NOW_MS - BLOCK_MS, 1), (NOW_MS, 2), node=node)
     table = store.machine._rows.tables["metrics"]
@@ -265,7 +269,8 @@ def test_one_invalid_sample_rejects_the_whole_command(samples: Any) -> None:
 
 
 def test_append_that_overflows_a_row_has_no_effect() -> None:
-    store, source = Store(), random.Random(7)
+    store = Store()
+    source = random.Random(7)
     store.append((NOW_MS, 1))
     noise = [(NOW_MS + 1 + i, source.random()) for i in range(limits.ROW_BYTES // 9 + 1)]
     outcome = store.append(*noise)

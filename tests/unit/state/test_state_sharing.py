@@ -35,7 +35,8 @@ def test_only_equal_rows_and_their_keys_are_shared(kind: str, held_kind: str) ->
 
 
 def test_shared_table_has_the_same_content() -> None:
-    held, table = make_table("jobs"), make_table("jobs", changed=7)
+    held = make_table("jobs")
+    table = make_table("jobs", changed=7)
     shared = share_table(table, {"jobs": held})
     assert list(shared.items()) == list(table.items())
     assert (shared.count, shared.fingerprint) == (table.count, table.fingerprint)

@@ -25,7 +25,8 @@ def encode_command(command: Command, number: int = 9) -> bytes:
 
 def encode_large_call(keys: str) -> list[bytes]:
     """Return one part for each key, and then the effects."""
-    leader, call = StateMachine(), CallExtension("t", 1, b"")
+    leader = StateMachine()
+    call = CallExtension("t", 1, b"")
     leader.register([Extension("t", lambda *_: dict.fromkeys(keys, bytes(limits.ROW_BYTES)))])
     proposed = replace_command(encode_command(call, 1), call)
     batch = capture_batch(leader, [proposed], NOW_MS, can_stage=True)
@@ -38,7 +39,8 @@ def apply(machine: StateMachine, *commands: bytes) -> Outcome:
 
 
 def test_watches_backups_and_the_audit_log_see_one_revision() -> None:
-    machine, (*parts, commit) = StateMachine(), encode_large_call("abc")
+    machine = StateMachine()
+    (*parts, commit) = encode_large_call("abc")
     journal = machine.ensure_journal()
     assert apply(machine, *parts) == Applied(0)
     assert (len(machine.history), journal.read_after(0).events, machine.size_bytes) == (0, [], 0)
@@ -52,7 +54,8 @@ def test_watches_backups_and_the_audit_log_see_one_revision() -> None:
 
 
 def test_raft_snapshot_between_parts_keeps_them() -> None:
-    machine, (first, *rest) = StateMachine(), encode_large_call("abc")
+    machine = StateMachine()
+    (first, *rest) = encode_large_call("abc")
     apply(machine, first)
     loaded = load_dump(StateMachine(), machine.dump())
     assert apply(loaded, *rest) == apply(machine, *rest) == Applied(1)
@@ -66,7 +69,8 @@ def test_first_part_discards_an_unfinished_call() -> None:
 
 
 def test_other_command_discards_the_parts() -> None:
-    machine, (first, *rest) = StateMachine(), encode_large_call("abc")
+    machine = StateMachine()
+    (first, *rest) = encode_large_call("abc")
     apply(machine, first, encode_command(PutSetting("s", b"\x01")))
     assert STAGED_CHANGES not in machine.fingerprints()
     assert isinstance(apply(machine, *rest), Stale) and "ext-t" not in machine.fingerprints()
@@ -84,6 +88,7 @@ def test_other_command_discards_the_parts() -> None:
     ids=["gap", "no row", "no key", "large row", "too many rows"],
 )
 def test_invalid_part_prevents_the_whole_call(offset: int, rows: Any) -> None:
-    machine, (*parts, commit) = StateMachine(), encode_large_call("ab")
+    machine = StateMachine()
+    (*parts, commit) = encode_large_call("ab")
     assert isinstance(apply(machine, *parts, encode_command(StageChanges(offset, rows))), Rejected)
     assert isinstance(apply(machine, commit), Stale) and not machine.fingerprints()

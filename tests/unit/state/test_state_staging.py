@@ -74,7 +74,8 @@ def commit(view: View, restore: str = "r", revision: int = 0) -> CommitRestore:
 
 def reload_from_dump(machine: StateMachine) -> StateMachine:
     """Return the state machine of a node that installed a Raft snapshot of `machine`."""
-    state, other = machine.dump(), StateMachine()
+    state = machine.dump()
+    other = StateMachine()
     view = state.view
     rows = [(kind, key, row) for kind in view.kinds for key, row in view.items(kind)]
     other.load_dump(
@@ -90,12 +91,14 @@ def reload_from_dump(machine: StateMachine) -> StateMachine:
 
 def test_old_state_serves_until_the_commit() -> None:
     """The keyring and backup records are kept if the archive has none."""
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     stage(machine, view)
     assert machine.get("jobs", "x") is not None
     assert machine.get("jobs", "a") is None
     assert isinstance(apply(machine, job("meanwhile")), Applied)
-    epoch, history = machine.epoch, machine.history
+    epoch = machine.epoch
+    history = machine.history
     assert apply(machine, commit(view, revision=1000)) == Applied(1001)
     assert (machine.epoch, machine.revision) == (epoch + 1, 1001)
     assert machine.history is not history
@@ -111,7 +114,8 @@ def test_old_state_serves_until_the_commit() -> None:
 
 def test_node_joining_during_restore_converges() -> None:
     """The staged rows are part of the Raft snapshot."""
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     stage(machine, view)
     late = reload_from_dump(machine)
     command = encode(Envelope(next(_ids).to_bytes(16), T0, "root", "test", commit(view)))
@@ -121,7 +125,8 @@ def test_node_joining_during_restore_converges() -> None:
 
 
 def test_aborted_restore_leaves_no_trace() -> None:
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     before = machine.fingerprints()
     stage(machine, view)
     assert machine.active_restore == ("r", T0)
@@ -134,7 +139,8 @@ def test_aborted_restore_leaves_no_trace() -> None:
 
 
 def test_duplicate_rows_and_incomplete_commits_are_rejected() -> None:
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     apply(machine, StageRows("r", "", []))
     row = view.get("jobs", "a")
     assert row is not None
@@ -174,7 +180,8 @@ def test_second_restore_starts_only_if_the_first_is_abandoned(later_ms: int, tak
 
 def test_conditional_commit_conflicts_with_concurrent_writes() -> None:
     """Metric samples do not conflict. Commands from before the condition existed have none."""
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     stage(machine, view)
     conditional = replace(commit(view), seen=collect_user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, job("meanwhile")), Applied)
@@ -196,7 +203,8 @@ def test_conditional_commit_conflicts_with_concurrent_writes() -> None:
 @pytest.mark.parametrize("versions", [5, ["ext-flags"], {"ext-flags": "1"}, {b"ext-flags": 1}])
 def test_malformed_extension_versions_are_rejected(versions: Any) -> None:
     """An exception would stop every node, and again on each restart."""
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     machine.register([Extension("flags", lambda *_: {})])
     stage(machine, view)
     refused = apply(machine, replace(commit(view), versions=versions))
@@ -206,7 +214,8 @@ def test_malformed_extension_versions_are_rejected(versions: Any) -> None:
 
 def test_restore_of_a_newer_extension_version_changes_nothing() -> None:
     """The node keeps serving the old state until it has stopped."""
-    archive, machine = StateMachine(), running_machine()
+    archive = StateMachine()
+    machine = running_machine()
     archive.load([("ext-flags", "dark", b"on")], revision=1, epoch=1, time_ms=T0)
     machine.register([Extension("flags", lambda *_: {})])
     stage(machine, archive.view())
@@ -218,7 +227,8 @@ def test_restore_of_a_newer_extension_version_changes_nothing() -> None:
 
 def test_replaced_state_is_captured_on_request() -> None:
     """The captured view includes the last write and can be taken only once."""
-    machine, view = running_machine(), archive_view()
+    machine = running_machine()
+    view = archive_view()
     stage(machine, view)
     machine.capture_view_on_restore("r")
     assert isinstance(apply(machine, job("last")), Applied)

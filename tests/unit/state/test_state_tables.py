@@ -59,7 +59,8 @@ def test_by_name_is_sorted_across_shards() -> None:
 
 
 def test_each_view_lists_its_own_rows_after_random_changes() -> None:
-    random, table = Random(7), Table("jobs")
+    random = Random(7)
+    table = Table("jobs")
     rows: dict[str, bytes] = {}
     views = []
     for number in range(2000):
@@ -113,7 +114,8 @@ def test_read_during_a_write_corrupts_no_view() -> None:
     for step in range(1, 1000):
         was_interrupted = []
         for write, expected in writes.items():
-            before, held = table.view(), sorted(key for part in table.parts for key in part)
+            before = table.view()
+            held = sorted(key for part in table.parts for key in part)
             was_interrupted.append(interrupt_at(write, read_rows, step))
             assert [key for key, _ in before.items()] == held
             assert [key for key, _ in table.view().items()] == expected
@@ -171,7 +173,8 @@ def test_older_view_survives_the_release_of_a_newer_one() -> None:
 
 
 def test_fingerprint_depends_only_on_the_current_rows() -> None:
-    one, two = Table("jobs"), Table("jobs")
+    one = Table("jobs")
+    two = Table("jobs")
     one.put("a", b"1")
     one.put("b", b"2")
     two.put("b", b"x")
@@ -187,7 +190,8 @@ def test_fingerprint_depends_only_on_the_current_rows() -> None:
 
 def test_bulk_load_is_equivalent_to_puts() -> None:
     rows = [(f"job-{n}", b"row" * (n % 7)) for n in range(1200)]
-    one, two = Table("jobs"), Table("jobs")
+    one = Table("jobs")
+    two = Table("jobs")
     for key, row in rows:
         one.put(key, row)
     two.bulk_load(rows[:700])
@@ -232,7 +236,8 @@ def test_row_digest_separates_its_fields_and_is_stable() -> None:
 
 def test_view_is_released_incrementally() -> None:
     table = make_table(100)
-    view, other = table.view(), table.view()
+    view = table.view()
+    other = table.view()
     turns: list[int] = []
     view.release(lambda: turns.append(len(view.parts)))
     assert len(turns) == limits.SHARDS

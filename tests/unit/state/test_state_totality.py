@@ -36,7 +36,8 @@ from tests.harness.hostile_values import (
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
 def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
-    machine, body = example_machine(), EXAMPLE_BODIES[kind]
+    machine = example_machine()
+    body = EXAMPLE_BODIES[kind]
     cases = [(path, value) for path in iter_paths(body) for value in ENCODABLE.values()]
     for number, (path, value) in enumerate(sample_cases(cases), 1000):
         try:
@@ -54,7 +55,8 @@ def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
 def test_nested_field_is_refused_alike_on_a_nearly_full_stack(depth: int) -> None:
     """The message is the one that release 0.5.0 gives when its stack is deep enough."""
     body = replace_at(EXAMPLE_BODIES[PutIngress.kind], (1, "port"), make_nested(depth))
-    machine, limit = example_machine(), sys.getrecursionlimit()
+    machine = example_machine()
+    limit = sys.getrecursionlimit()
     sys.setrecursionlimit(len(inspect.stack(0)) + 60)
     try:
         outcome = apply_unchecked(machine, PutIngress.kind, body)

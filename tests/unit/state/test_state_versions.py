@@ -24,7 +24,8 @@ from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 
-OLD, NEW = b"old key.", b"new key."
+OLD = b"old key."
+NEW = b"new key."
 
 
 class Sender:

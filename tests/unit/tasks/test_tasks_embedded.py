@@ -72,7 +72,9 @@ def test_task_takes_exactly_one_synchronous_function(plane: ControlPlane) -> Non
 
 
 def test_closing_the_node_ends_all_elections_together(tmp_path: Path) -> None:
-    started, lost, ended = threading.Barrier(3), threading.Barrier(2), []
+    started = threading.Barrier(3)
+    lost = threading.Barrier(2)
+    ended = []
 
     def work(lock: Lock) -> None:
         started.wait(10)

@@ -27,7 +27,8 @@ from heroctl_core.tasks.scheduling import (
 START = datetime(2027, 1, 1, tzinfo=UTC)
 START_MS = int(START.timestamp()) * 1000
 HOLDER = TaskHolder("n1", 5)
-DONE, FAILED = TaskRunState.DONE, TaskRunState.FAILED
+DONE = TaskRunState.DONE
+FAILED = TaskRunState.FAILED
 
 
 def declare(**options: Any) -> TaskPlan:

@@ -47,7 +47,8 @@ class FakeTaskService:
     """A task service that hands out runs and records results, after raising any `faults`."""
 
     def __init__(self, lock: FakeLock, *runs: TaskRun) -> None:
-        self._lock, self._runs = lock, [*runs]
+        self._lock = lock
+        self._runs = [*runs]
         self.faults: list[HeroctlError] = []
         self.ends: list[tuple[TaskRunState, str | None]] = []
 
@@ -129,7 +130,8 @@ def test_recording_a_result_is_retried_after_transient_errors(lock: FakeLock) ->
     service = FakeTaskService(lock, RUN)
     service.faults = [NotApplied("no quorum")] * 3
     assert run_task(lock, service, lambda _: None) == [(TaskRunState.DONE, None)]
-    lock, runs = FakeLock(), []
+    lock = FakeLock()
+    runs = []
     service = FakeTaskService(lock, RUN, RUN)
     service.faults = [CommandRejected("denied", "n1 may not write task invoices")]
     assert run_task(lock, service, runs.append) == []

@@ -27,7 +27,8 @@ DAY_MS = 24 * HOUR_MS
 NIGHTLY = TaskPlan(Schedule("0 3 * * *"))
 AN_HOUR_LATE = replace(NIGHTLY, late_s=3600)
 AGAIN = replace(NIGHTLY, is_repeated=True)
-HOLDER, OTHER = TaskHolder("n1:7", 5), TaskHolder("n2:9", 6)
+HOLDER = TaskHolder("n1:7", 5)
+OTHER = TaskHolder("n2:9", 6)
 
 
 def ms(text: str) -> int:
