@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from .catalogue.backup_records import Verdict as RestoreTestVerdict
     from .catalogue.backup_results import BackupResult, BackupStatus, SnapshotStatus
     from .catalogue.backups import Backups
-    from .catalogue.extensions import ExtensionTable
+    from .catalogue.extensions_old import ExtensionTable
     from .catalogue.locks import Leases, Locks
     from .catalogue.members import Members
     from .catalogue.metrics import Metrics
@@ -189,7 +189,7 @@ _MODULE_BY_NAME: Final = {
         "catalogue.audit": "AuditLog AuditRecord",
         "catalogue.backup_results": "BackupResult BackupStatus SnapshotStatus",
         "catalogue.backups": "Backups",
-        "catalogue.extensions": "ExtensionTable",
+        "catalogue.extensions_old": "ExtensionTable",
         "catalogue.resources.ingress": "Ingress",
         "catalogue.resources.jobs": "Jobs",
         "catalogue.locks": "Leases Locks",

@@ -139,7 +139,7 @@ class ControlPlane(NodeCoordination):
         """
         with suspend_gc():
             from .base.group_access import reset_data_directory_modes
-            from .node.keys import CLUSTER_KEY, discard_unused_key
+            from .node.keys_old import CLUSTER_KEY, discard_unused_key
             from .raft.datadir.directory import DataDirectory
 
         reset_data_directory_modes(config.node.data_dir)
@@ -163,7 +163,7 @@ class ControlPlane(NodeCoordination):
         with suspend_gc():
             from .node.first_start import check_first_start
             from .node.key_follower import KeyFollower
-            from .node.keys import read_node_keys
+            from .node.keys_old import read_node_keys
 
         self._keys = read_node_keys(config, self._data_dir)
         old_backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
@@ -182,7 +182,7 @@ class ControlPlane(NodeCoordination):
         old_backups: str,
     ) -> None:
         with suspend_gc():
-            from .node.keys import derive_proof_key
+            from .node.keys_old import derive_proof_key
             from .node.opening import build_raft_settings
             from .raft.network.credentials import PeerCredentials
             from .raft.runtime import Runtime
@@ -228,7 +228,7 @@ class ControlPlane(NodeCoordination):
     def _build_services(self, config: Config, clock: Clock) -> None:
         """Build the services for restores, backups and key changes."""
         with suspend_gc():
-            from .node.backups import NodeBackups
+            from .node.backups_old import NodeBackups
             from .node.key_change import KeyChange
             from .node.key_files import KeyFileMonitor
             from .node.lifecycle import Lifecycle
@@ -677,7 +677,7 @@ class ControlPlane(NodeCoordination):
         return attach_service(host, self)
 
     def _clean_up_interrupted_restore_test(self) -> None:
-        from .catalogue.records import TEST_HOST
+        from .catalogue.records_old import TEST_HOST
 
         if TEST_HOST.read(self.backups):  # Otherwise the restore test code is never imported.
             self._drill_host.finish()

@@ -96,7 +96,7 @@ CLIENT_EXPRESSION = re.compile(r"(client|\b(within|connect\w*)\(.*\))$")
 MAX_RAW_REQUESTS = 15
 
 # Only these modules name backup records or use them without a type.
-RECORD_MODULES = ("catalogue.records", "catalogue.backups")
+RECORD_MODULES = ("catalogue.records_old", "catalogue.backups")
 UNTYPED_RECORD_USE = re.compile(
     r"(backups|records)\.(records?|change)\b|\bRecord(Family)?\(f?[\"']"
     r"|(BackupRecord\(|\(BACKUPS, )f?[\"']"
@@ -379,7 +379,7 @@ def test_raw_request_is_counted(line: str, is_raw: bool) -> None:
 
 def test_backup_records_are_used_through_their_declarations() -> None:
     uses = [
-        f"{module} uses {match[0]}: use a declaration of catalogue/records.py"
+        f"{module} uses {match[0]}: use a declaration of catalogue/records_old.py"
         for module, (_, source) in read_sources().items()
         if module not in RECORD_MODULES
         for match in UNTYPED_RECORD_USE.finditer(source)

@@ -131,9 +131,9 @@ class LocalMachine:
         if config is None:
             return LocalSettings(self.data_dir, self.load_keys())
         configured_keys = config.backup.encryption_key_file
-        # Choose the wrapping key as node/keys.py does. A cluster.key in the data directory is used
-        # only if neither of these is set, and a key given for an archive only if the node's own key
-        # is missing.
+        # Choose the wrapping key as node/keys_old.py does. A cluster.key in the data directory is
+        # used only if neither of these is set, and a key given for an archive only if the node's
+        # own key is missing.
         is_same_node = configured_keys == self.key_files or config.node.data_dir == self.data_dir
         node_key_file = (
             configured_keys[0]

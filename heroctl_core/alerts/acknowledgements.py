@@ -9,7 +9,7 @@ from typing import Final
 
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backups import Backups
-from ..catalogue.records import ACKNOWLEDGEMENTS
+from ..catalogue.records_old import ACKNOWLEDGEMENTS
 from ..values.alerts import Acknowledgement, Alert
 
 TOKEN_ALERTS: Final = ("token_expires", "token_expired")

@@ -23,7 +23,7 @@ from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..catalogue.backups import Backups as Records
 from ..catalogue.collisions import read_collision
 from ..catalogue.earlier_cluster import read_earlier_cluster
-from ..catalogue.records import CONFLICT, MEMBERS, MISSED_WRITES
+from ..catalogue.records_old import CONFLICT, MEMBERS, MISSED_WRITES
 from ..catalogue.tasks import Tasks
 from ..config.model import Backup
 from ..raft.interface import Mode, RaftStatus, Replicator

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from ..catalogue.backup_records import CopyState
 from ..catalogue.backups import Backups
-from ..catalogue.records import VISIBILITY
+from ..catalogue.records_old import VISIBILITY
 from ..errors import StorageError
 from ..raft.interface import Replicator
 from .destination_doctor import Finding, Level, ok_finding

@@ -32,7 +32,7 @@ from ..catalogue.backup_records import (
 )
 from ..catalogue.backups import Backups
 from ..catalogue.reads import check_type
-from ..catalogue.records import DELETING
+from ..catalogue.records_old import DELETING
 from ..errors import (
     CommandRejected,
     HeroctlError,

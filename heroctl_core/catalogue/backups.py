@@ -29,7 +29,7 @@ from .backup_records import (
 )
 from .damage import Damage
 from .reads import LOCAL, StateReader
-from .records import (
+from .records_old import (
     ACKNOWLEDGEMENTS,
     ARCHIVES,
     DAMAGE,

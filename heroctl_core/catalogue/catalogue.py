@@ -29,7 +29,7 @@ from .access_control.grants import ACL_COMMANDS
 from .audit import AuditLog
 from .backups import Backups
 from .call_queue import CallQueue
-from .extensions import ExtensionTable
+from .extensions_old import ExtensionTable
 from .lock_shares import LockShares
 from .locks import Leases, Locks
 from .members import Members
@@ -37,7 +37,7 @@ from .metrics import Metrics, SeriesShares
 from .milestones import read_milestone
 from .payloads import build_transaction
 from .reads import Consistency, StateReader, document_read
-from .records import RESTORED, UPGRADED
+from .records_old import RESTORED, UPGRADED
 from .resources.ingress import Ingress
 from .resources.jobs import Jobs
 from .resources.nodes import Nodes

@@ -7,7 +7,7 @@ from functools import partial
 from .access_control.tokens import derive_accessor
 from .backups import Backups
 from .record_types import TrustingTokens
-from .records import CLIENT_TRUST
+from .records_old import CLIENT_TRUST
 
 
 class ClientTrust:

@@ -16,7 +16,7 @@ from ..errors import StorageError
 from ..raft.interface import Replicator
 from .backups import Backups
 from .record_types import CollisionRecord
-from .records import COLLISIONS
+from .records_old import COLLISIONS
 
 # --dest excludes the snapshots that the rolled-back node has made in its own directory.
 RESTORE_COMMAND: Final = "heroctl snapshot restore --latest --online --dest {}"

@@ -15,7 +15,7 @@ from ..base.formatting import shell_quote
 from .backups import Backups
 from .collisions import ACCEPT_COMMAND
 from .record_types import EarlierClusterRecord
-from .records import EARLIER_CLUSTER, REPLACES
+from .records_old import EARLIER_CLUSTER, REPLACES
 
 WARNING_PREFIX: Final = "this started as a new, empty cluster"
 KEEP_NEW_CLUSTER: Final = (

@@ -26,7 +26,7 @@ from ..state.lock_commands import DropLocks
 from .access_control.authorization import OPERATOR, Actor, check_permission
 from .milestones import read_milestone
 from .reads import Consistency, StateReader, check_type
-from .records import UPGRADED
+from .records_old import UPGRADED
 from .writes import CommandWriter
 
 if TYPE_CHECKING:

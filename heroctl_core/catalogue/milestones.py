@@ -8,7 +8,7 @@ from ..base.codec import unpack
 from ..state.rows import BACKUPS
 from .reads import Fields, StateReader
 from .record_types import Milestone
-from .records import Record
+from .records_old import Record
 
 if TYPE_CHECKING:
     from ..state.machine import View

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from .backups import Backups
 from .record_types import MissedWrites
-from .records import MISSED_WRITES
+from .records_old import MISSED_WRITES
 
 
 def settle_missed_writes(backups: Backups) -> None:

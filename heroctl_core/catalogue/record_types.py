@@ -1,4 +1,4 @@
-"""The types of the internal records that records.py declares. This module does no I/O.
+"""The types of the internal records that records_old.py declares. This module does no I/O.
 
 Field names are part of the stored format. The types of the public history are in backup_records.py.
 """

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from ..raft.datadir.directory import DataDirectory
     from ..raft.runtime import Runtime
     from ..recovery.planning.plan import RestorePlan
-    from .keys import NodeKeys
+    from .keys_old import NodeKeys
     from .lifecycle import Lifecycle
 
 _READ_INTERVAL_S: Final = 5.0

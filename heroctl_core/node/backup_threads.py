@@ -54,7 +54,7 @@ from ..recovery.planning.audit_report import build_test_report, store_report
 from ..recovery.selftest.restore_test_runner import RestoreTestRunner
 from ..recovery.selftest.restore_tests import RestoreTests
 from .destinations import open_local_storage, open_retention, open_timeline_surveyor
-from .keys import NodeKeys
+from .keys_old import NodeKeys
 from .scratch_node import ScratchNode, ScratchReplayer
 
 _UNSENT_DIR: Final = "unsent"  # The spool of change segments, in the backup directory.

@@ -20,7 +20,7 @@ from ..crypto.keys import BackupKey
 from ..errors import HeroctlError, NoKey
 from ..responses.cluster import ConfigCheckJson
 from .key_files import find_missing_key
-from .keys import read_credentials
+from .keys_old import read_credentials
 from .unreadable_files import list_unreadable_files
 
 

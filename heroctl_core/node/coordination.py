@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from ..catalogue.accessors import CatalogueParts
-from ..catalogue.coordination import CoordinationMixin
+from ..catalogue.coordination_old import CoordinationMixin
 from ..errors import UsageError
 
 if TYPE_CHECKING:

@@ -38,7 +38,7 @@ from ..catalogue.access_control.authorization import Actor, check_permission
 from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import Backups
 from ..catalogue.record_types import KeyCopy
-from ..catalogue.records import KEY_COPIES
+from ..catalogue.records_old import KEY_COPIES
 from ..config.model import Backup, Config, Storage
 from ..config.s3_providers import build_lifecycle_rule
 from ..config.shared import find_overriding_blocks
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from ..backup.runs.planned import Planned
     from ..raft.interface import Replicator
     from ..responses.backups import BackupKeyJson
-    from .keys import NodeKeys
+    from .keys_old import NodeKeys
     from .unreadable_files import UnreadableFileReporter
 
 # An operator is waiting, so retries are brief. Without any, one 503 would abort a recovery.

@@ -16,7 +16,7 @@ from ..crypto.keys import BackupKey
 from ..errors import Busy, ConfigError, RecoveryError, UsageError
 from ..raft.datadir.directory import DataDirectory
 from ..raft.generations.markers import read_departure_record
-from .keys import derive_proof_key, read_credentials, read_node_keys
+from .keys_old import derive_proof_key, read_credentials, read_node_keys
 
 log = logging.getLogger("heroctl.config")
 

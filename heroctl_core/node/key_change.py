@@ -15,7 +15,7 @@ from ..catalogue.backup_records import CopyState, Run, RunState
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.client_trust import ClientTrust
 from ..catalogue.record_types import KeyCopy, Resealed
-from ..catalogue.records import KEY_COPIES, KEY_STATE, RESEALED
+from ..catalogue.records_old import KEY_COPIES, KEY_STATE, RESEALED
 from ..catalogue.rotation import Rotation
 from ..config.model import Config
 from ..crypto.key_state import KeyStage, KeyState
@@ -32,7 +32,7 @@ from ..raft.network.handshake import Hello
 from ..state.audit import KEY_CHANGE_PREFIX
 from ..state.cluster_commands import SaveSnapshot
 from .key_warnings import describe_newer_key
-from .keys import NodeKeys
+from .keys_old import NodeKeys
 
 if TYPE_CHECKING:
     from ..responses.cluster import ExposedJson, KeyChangeJson

@@ -19,7 +19,7 @@ from ..raft.interface import RaftStatus
 from ..raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials, TlsSource
 from ..state.machine import StateMachine
 from .key_cache import read_key_cache, write_key_cache
-from .keys import NodeKeys, derive_proof_key, get_tls_source, read_key_record
+from .keys_old import NodeKeys, derive_proof_key, get_tls_source, read_key_record
 
 log = logging.getLogger("heroctl.keyring")
 

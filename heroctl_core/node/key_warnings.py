@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ..crypto.key_state import KeyStage
 from ..crypto.keys import list_key_ids
 from ..raft.interface import PeerKeys
-from .keys import NodeKeys
+from .keys_old import NodeKeys
 
 
 def describe_newer_key(keys: NodeKeys, peers: Sequence[PeerKeys]) -> str | None:

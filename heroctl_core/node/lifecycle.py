@@ -23,7 +23,7 @@ from ..base.service import Service
 from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_permission
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.record_types import MissedWrites, RestoreOrigin
-from ..catalogue.records import MISSED_WRITES, ORIGIN, PAUSED
+from ..catalogue.records_old import MISSED_WRITES, ORIGIN, PAUSED
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import (
@@ -40,7 +40,7 @@ from ..raft.interface import Mode
 from .confirmation import Confirmer
 from .engine_calls import call_on_engine, freeze_node, unfreeze_node
 from .generation_conflicts import GenerationConflicts
-from .keys import NodeKeys
+from .keys_old import NodeKeys
 
 if TYPE_CHECKING:
     from ..raft.datadir.directory import DataDirectory

@@ -9,7 +9,7 @@ from ..catalogue.access_control.authorization import LEADER
 from ..catalogue.backups import NEW_MEMBER_MS
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.record_types import KnownMembers
-from ..catalogue.records import FORMER_SIZE, MEMBERS
+from ..catalogue.records_old import FORMER_SIZE, MEMBERS
 from ..raft.interface import RaftStatus, Replicator
 from ..raft.members.membership import find_unlisted_members
 from ..state.audit import NEW_MEMBER_PREFIX

@@ -46,7 +46,7 @@ from ..snapshot.archive import ArchiveReader, KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
 from ..values.backups import Snapshot
 from .key_cache import choose_offline_backup_key, list_ca_warnings, read_key_cache
-from .keys import CLUSTER_KEY
+from .keys_old import CLUSTER_KEY
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from ..catalogue.catalogue import Catalogue
 from ..raft.datadir.directory import DataDirectory
 from ..raft.network.credentials import TlsCredentials
 from ..raft.runtime import Runtime
-from .backups import NodeBackups
+from .backups_old import NodeBackups
 from .key_files import KeyFileMonitor
 from .unreadable_files import UnreadableFileReporter
 

@@ -15,7 +15,7 @@ from ..raft.network.credentials import DerivedTls, TlsCredentials
 from ..raft.network.inspection import inspect_address, retry_if_disconnected
 from ..raft.network.probe import ProbeFailure, ProbeIdentity, probe_addresses
 from ..recovery.facts import ProbedPeer
-from .keys import derive_proof_key, read_credentials
+from .keys_old import derive_proof_key, read_credentials
 
 _TIMEOUT_S: Final = 5.0
 

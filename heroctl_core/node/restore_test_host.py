@@ -24,7 +24,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.record_types import HostingMember, ModeStart
-from ..catalogue.records import PAUSED, TEST_HOST
+from ..catalogue.records_old import PAUSED, TEST_HOST
 from ..catalogue.resources.jobs import Jobs
 from ..config.model import Config
 from ..crypto.keys import BackupKey

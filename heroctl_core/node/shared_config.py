@@ -32,7 +32,7 @@ from ..recovery.shared_config import StoredRow, read_copy, write_copy
 from ..state.cluster_commands import PutSharedConfig
 from ..state.extensions import SHARED_CONFIG
 from ..state.shared_config import SHARED_CONFIG_KEY, compute_row_digest
-from .keys import NodeKeys
+from .keys_old import NodeKeys
 from .unreadable_files import list_named_files
 
 _POLL_S: Final = 0.25

@@ -251,7 +251,7 @@ def _as_archive_path(
 
 
 def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
-    """Describe the stopped node, with the keys that node/keys.py will load at startup."""
+    """Describe the stopped node, with the keys that node/keys_old.py will load at startup."""
     from ..crypto.recipients import Recipient
     from ..recovery.shared_config import apply_stored_shared_config
     from ..recovery.source.stored_ends import find_stored_ends

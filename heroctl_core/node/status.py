@@ -22,7 +22,7 @@ from ..kinds import EXTRA_SECTIONS
 from ..server.status import Status
 from ..state.rows import KINDS, LOCKS
 from ..state.sizing import estimate_needed_bytes
-from .keys import get_tls_status
+from .keys_old import get_tls_status
 
 if TYPE_CHECKING:
     from ..alerts.alerts import Alerts

@@ -19,7 +19,7 @@ from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.secret_files import check_is_path_not_secret, read_secret
 from ..catalogue.backups import Backups
 from ..catalogue.record_types import FileReport
-from ..catalogue.records import FILE_REPORTS
+from ..catalogue.records_old import FILE_REPORTS
 from ..config.model import Config
 from ..config.values import flatten_config
 from ..errors import FileFault, HeroctlError, NotApplied

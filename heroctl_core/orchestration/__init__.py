@@ -9,22 +9,22 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from .agent import Agent
+    from .agent_old import Agent
     from .enrollment import AGENT_PREFIX, enroll_machine
-    from .ingress import IngressWriter
     from .ingress_formats import Listeners
+    from .ingress_old import IngressWriter
     from .inventory import Inventory, read_job_status
     from .report import MachineReport
-    from .scheduler import Scheduler
+    from .scheduler_old import Scheduler
 
 _MODULE_BY_NAME: Final = {
     "AGENT_PREFIX": "enrollment",
-    "Agent": "agent",
-    "IngressWriter": "ingress",
+    "Agent": "agent_old",
+    "IngressWriter": "ingress_old",
     "Inventory": "inventory",
     "Listeners": "ingress_formats",
     "MachineReport": "report",
-    "Scheduler": "scheduler",
+    "Scheduler": "scheduler_old",
     "enroll_machine": "enrollment",
     "read_job_status": "inventory",
 }

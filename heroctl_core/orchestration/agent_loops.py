@@ -25,7 +25,7 @@ from ..toolkit.jobs import (
     Allocation,
     parse_order,
 )
-from .drivers import Driver, InstanceConfig
+from .drivers_old import Driver, InstanceConfig
 from .orders import Order, OrderStore
 from .ports import PortPool
 from .replica import TimeSource

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from .. import limits
 from ..toolkit.files import write_atomic
-from .drivers import (
+from .drivers_old import (
     LOG_LIMIT_BYTES,
     DriverError,
     Instance,

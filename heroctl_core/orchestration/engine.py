@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Final
 
-from .drivers import DriverError
+from .drivers_old import DriverError
 
 ENGINE_TIMEOUT_S: Final = 60.0
 PARSE_ERRORS: Final = (AttributeError, KeyError, TypeError, ValueError)

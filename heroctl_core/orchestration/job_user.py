@@ -15,7 +15,7 @@ from typing import Final
 from ..errors import FileFault, UsageError
 from ..toolkit.files import write_atomic
 from ..toolkit.portable import read_proc
-from .drivers import DriverError
+from .drivers_old import DriverError
 from .launcher import Credentials
 
 if sys.platform != "win32":

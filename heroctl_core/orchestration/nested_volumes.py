@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 from ..toolkit.files import write_atomic
-from .drivers import DriverError, InstanceConfig
+from .drivers_old import DriverError, InstanceConfig
 from .engine import ContainerEngine
 from .volume_copy import copy_directory
 

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Collection
 from pathlib import Path
 
-from .drivers import DriverError
+from .drivers_old import DriverError
 from .engine import ContainerEngine
 
 log = logging.getLogger("heroctl.agent")

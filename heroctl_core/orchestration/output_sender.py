@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from .. import limits
 from ..errors import HeroctlError
 from ..toolkit.jobs import OUTPUT_REQUESTS_PREFIX, OutputRequest
-from .drivers import Driver, DriverError, InstanceConfig, RemovalInProgress
+from .drivers_old import Driver, DriverError, InstanceConfig, RemovalInProgress
 from .orders import OrderStore
 from .saved_output import SavedOutput
 

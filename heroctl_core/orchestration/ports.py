@@ -11,7 +11,7 @@ from collections.abc import Collection
 from ipaddress import ip_address
 
 from .addresses import is_ip_address, resolve_host
-from .drivers import DriverError
+from .drivers_old import DriverError
 
 
 class PortPool:

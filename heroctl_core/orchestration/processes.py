@@ -26,7 +26,13 @@ from ..errors import FileFault
 from ..toolkit import portable
 from ..toolkit.files import find_interpreter, write_atomic
 from . import launcher
-from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
+from .drivers_old import (
+    LOG_LIMIT_BYTES,
+    DriverError,
+    Instance,
+    InstanceConfig,
+    decode_secret_variables,
+)
 from .job_user import JobUser
 
 if sys.platform != "win32":

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from ..toolkit.jobs import HealthCheck, JobVersion
-from .drivers import Instance, InstanceConfig
+from .drivers_old import Instance, InstanceConfig
 from .health import Health, record_check, run_check
 from .orders import Order
 from .ports import find_address_warning

@@ -9,7 +9,7 @@ from typing import Final
 
 from ..errors import HeroctlError
 from ..toolkit.files import write_atomic
-from .drivers import Driver, InstanceConfig
+from .drivers_old import Driver, InstanceConfig
 
 SAVED_VERSIONS: Final = 3  # of each job
 

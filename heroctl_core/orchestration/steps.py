@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from .drivers import Instance
+from .drivers_old import Instance
 from .orders import Order
 
 FIRST_BACKOFF_S: Final = 0.5

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ..errors import HeroctlError, NotApplied, Unreachable
 from ..toolkit.jobs import JobVersion
-from .drivers import Driver, DriverError, Instance, InstanceConfig, PullInProgress
+from .drivers_old import Driver, DriverError, Instance, InstanceConfig, PullInProgress
 from .orders import Order, OrderStore
 from .ports import PortPool, resolve_address
 from .replica import Replica, TimeSource

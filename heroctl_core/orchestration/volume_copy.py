@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 from ..toolkit.jobs import JobSpec
-from .drivers import DriverError
+from .drivers_old import DriverError
 from .engine import ContainerEngine
 
 _MOUNT: Final = "/heroctl-copy"

@@ -32,7 +32,7 @@ from ..state.locks import describe_held_lock, may_update_hold
 from ..state.rows import LOCKS
 from .handoffs import Handoffs
 from .interface import Renewal, Waiter
-from .leases import LeaseTracker
+from .leases_old import LeaseTracker
 from .lock_queues import Claim, LockWaitQueues
 from .waiter_ids import PARK_OFFER, parse_turn_request, parse_withdrawals
 

@@ -12,7 +12,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
 from ..catalogue.backups import list_damage
 from ..catalogue.damage import DamageFinding, parse_finding
-from ..catalogue.records import RESTORE_TESTS, RUNS
+from ..catalogue.records_old import RESTORE_TESTS, RUNS
 from ..errors import CommandRejected
 from ..responses.backups import (
     ArchiveListJson,

@@ -17,7 +17,7 @@ from ..catalogue.access_control.acl import Acl
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.audit import AuditLog
 from ..catalogue.backups import Backups
-from ..catalogue.extensions import ExtensionTable
+from ..catalogue.extensions_old import ExtensionTable
 from ..catalogue.locks import Leases, Locks
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics

@@ -1,6 +1,6 @@
 """Apply commands to the cluster's backup records.
 
-The content of a record is declared in catalogue/records.py. Records are included in Raft
+The content of a record is declared in catalogue/records_old.py. Records are included in Raft
 snapshots and fingerprints, but not in backup archives.
 """
 

@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_core import ControlPlane
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.commands import PutSecret
 from tests.harness.operated_site import (

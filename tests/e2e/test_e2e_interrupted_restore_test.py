@@ -16,7 +16,7 @@ import pytest
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from heroctl_core.catalogue.backup_records import Archive, CopyState, Verdict
-from heroctl_core.catalogue.records import STARTED_TEST
+from heroctl_core.catalogue.records_old import STARTED_TEST
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node import periodic_tasks, scratch_node

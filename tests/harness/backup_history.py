@@ -21,7 +21,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records import KEY_COPIES, RESTORE_TESTS
+from heroctl_core.catalogue.records_old import KEY_COPIES, RESTORE_TESTS
 
 from .memory_node import KEY, MemoryNode
 

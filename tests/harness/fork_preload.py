@@ -20,7 +20,7 @@ _MODULES: Final = (
     "cryptography.hazmat.backends.openssl",
     "heroctl_core.backup.storage.s3_client",
     "heroctl_core.node.alerts",
-    "heroctl_core.node.backups",
+    "heroctl_core.node.backups_old",
     "heroctl_core.node.hooks",
     "heroctl_core.node.key_change",
     "heroctl_core.node.lifecycle",

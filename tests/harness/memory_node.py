@@ -41,7 +41,7 @@ from heroctl_core.node.backup_commands import LocalBackupCommands
 from heroctl_core.node.config_check import check_config_file
 from heroctl_core.node.doctor import Doctor
 from heroctl_core.node.key_change import KeyChange
-from heroctl_core.node.keys import NodeKeys
+from heroctl_core.node.keys_old import NodeKeys
 from heroctl_core.node.shared_config import SharedConfigReplica, SharedConfigService
 from heroctl_core.node.unreadable_files import UnreadableFileReporter
 from heroctl_core.recovery.applying.target import RestoreTestResult

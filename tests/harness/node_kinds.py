@@ -13,7 +13,7 @@ from typing import Final, cast
 import pytest
 
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.catalogue.coordination import CoordinationMixin
+from heroctl_core.catalogue.coordination_old import CoordinationMixin
 from heroctl_core.catalogue.locks import Leases
 from heroctl_core.catalogue.tasks import Tasks
 from heroctl_core.config.model import Config, Node

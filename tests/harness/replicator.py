@@ -32,7 +32,7 @@ from heroctl_core.raft.interface import (
     Waiter,
 )
 from heroctl_core.raft.lease_manager import find_holder, find_lock_conflict
-from heroctl_core.raft.leases import LeaseTracker
+from heroctl_core.raft.leases_old import LeaseTracker
 from heroctl_core.raft.lock_queues import Claim, LockWaitQueues
 from heroctl_core.raft.output_buffers import OutputBuffers
 from heroctl_core.raft.waiter_ids import parse_withdrawals

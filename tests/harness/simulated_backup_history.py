@@ -26,7 +26,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from heroctl_core.catalogue.records import ORIGIN
+from heroctl_core.catalogue.records_old import ORIGIN
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.recovery.planning.revisions import choose_unused_revision
 

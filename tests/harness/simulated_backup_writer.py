@@ -23,7 +23,7 @@ from heroctl_core.backup.naming.timelines import read_replaced_timelines
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Run
-from heroctl_core.catalogue.records import REPLACES
+from heroctl_core.catalogue.records_old import REPLACES
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import PermissionMissing

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from heroctl_core.orchestration.drivers import InstanceConfig
+from heroctl_core.orchestration.drivers_old import InstanceConfig
 from heroctl_core.orchestration.report import MachineReport
 from heroctl_core.values.job_status import JobStatus, derive_status
 from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord

@@ -18,9 +18,16 @@ from typing import Any, cast
 from unittest.mock import patch
 
 from heroctl_core import FileFault, HeroctlError
-from heroctl_core.orchestration import addresses, ingress, orders, readiness, replica, supervisor
+from heroctl_core.orchestration import (
+    addresses,
+    ingress_old,
+    orders,
+    readiness,
+    replica,
+    supervisor,
+)
 from heroctl_core.orchestration.agent_loops import AgentLoops
-from heroctl_core.orchestration.drivers import Instance, InstanceConfig
+from heroctl_core.orchestration.drivers_old import Instance, InstanceConfig
 from heroctl_core.orchestration.ingress_formats import Listeners, Site
 from heroctl_core.values.allocation import JobVersion
 
@@ -178,21 +185,21 @@ class JobProxy:
         self.upstreams: dict[str, Sequence[str]] = {}  # by host name
         self.last_resorts: set[str] = set()  # the upstreams that were last loaded as lapsed
         self._client: StoreClient | None = None
-        self._state = ingress._SavedState()
+        self._state = ingress_old._SavedState()
 
     def start_writer(self) -> None:
         self.stop_writer()
         self._client = StoreClient(self._store, self.link)
         with (
-            patch.object(ingress, "LocalProxy", lambda *_, **__: self),
-            patch.object(ingress, "_read_state", lambda _: self._state),
+            patch.object(ingress_old, "LocalProxy", lambda *_, **__: self),
+            patch.object(ingress_old, "_read_state", lambda _: self._state),
         ):
             client = cast("Any", self._client)
-            writer = ingress.IngressWriter(
+            writer = ingress_old.IngressWriter(
                 client, "nginx", Path("file"), Listeners(), name=self.name
             )
 
-        def save(state: ingress._SavedState) -> None:
+        def save(state: ingress_old._SavedState) -> None:
             self._state = writer._state = state
 
         writer._save = save  # type: ignore[method-assign]
@@ -256,6 +263,6 @@ def simulate_system_calls(loop: EventLoop) -> Iterator[None]:
         patch.object(replica, "run_check", run_check),
         patch.object(orders, "write_atomic", OrderFile.write),
         patch.object(readiness, "write_atomic", OrderFile.write),
-        patch.object(ingress, "time", loop),
+        patch.object(ingress_old, "time", loop),
     ):
         yield

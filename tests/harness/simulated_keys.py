@@ -13,14 +13,14 @@ from typing import Final
 
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.catalogue.backup_records import to_json
-from heroctl_core.catalogue.records import KEY_STATE
+from heroctl_core.catalogue.records_old import KEY_STATE
 from heroctl_core.crypto.key_state import KeyStage
 from heroctl_core.crypto.keys import BackupKey, combine_keys, list_key_ids
 from heroctl_core.errors import NodeFault
 from heroctl_core.node.key_cache import load_key_state, read_key_cache
 from heroctl_core.node.key_change import find_unready_members
 from heroctl_core.node.key_follower import KeyFollower
-from heroctl_core.node.keys import NodeKeys, derive_proof_key, read_key_record
+from heroctl_core.node.keys_old import NodeKeys, derive_proof_key, read_key_record
 from heroctl_core.node.offline import read_cluster_id
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.network.credentials import PeerCredentials

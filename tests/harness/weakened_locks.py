@@ -12,7 +12,7 @@ from typing import Any, Final
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.interface import Renewal, Waiter
 from heroctl_core.raft.lease_manager import LeaseManager, ReadWithCallback
-from heroctl_core.raft.leases import HeldLeases, LeaseTracker
+from heroctl_core.raft.leases_old import HeldLeases, LeaseTracker
 from heroctl_core.raft.lock_queues import Claim, LockWaitQueues
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state import rules as state_rules

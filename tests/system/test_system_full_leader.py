@@ -14,7 +14,7 @@ import pytest
 from heroctl_core import ControlPlane, RecoveryRequest
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.backup_records import CopyState, Run, RunState
-from heroctl_core.catalogue.records import FLUSH
+from heroctl_core.catalogue.records_old import FLUSH
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.limits import MIB
 from heroctl_core.node import full_disk, periodic_tasks, self_metrics

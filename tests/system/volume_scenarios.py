@@ -15,7 +15,7 @@ import pytest
 from engine_site import run_engine
 
 from heroctl_core.orchestration.containers import ContainerDriver
-from heroctl_core.orchestration.drivers import DriverError, InstanceConfig
+from heroctl_core.orchestration.drivers_old import DriverError, InstanceConfig
 from heroctl_core.orchestration.engine import ContainerEngine
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec

@@ -26,7 +26,7 @@ from ...catalogue.collisions import (
 )
 from ...catalogue.leadership import is_active_leader
 from ...catalogue.reads import call_between_entries, wait_until_current
-from ...catalogue.records import CHANGES
+from ...catalogue.records_old import CHANGES
 from ...crypto.keys import BackupKey
 from ...errors import HeroctlError, PermissionMissing, StorageError
 from ...raft.interface import Replicator

@@ -18,7 +18,7 @@ from ...base.clock import Clock
 from ...catalogue.backups import Backups
 from ...catalogue.leadership import is_active_leader
 from ...catalogue.record_types import MissedWrites
-from ...catalogue.records import MISSED_WRITES
+from ...catalogue.records_old import MISSED_WRITES
 from ...crypto.keys import BackupKey
 from ...errors import PermissionMissing, StorageError
 from ...raft.interface import Replicator

@@ -8,7 +8,7 @@ from typing import Final
 from ...catalogue.backup_records import LOCAL_PREFIX
 from ...catalogue.backups import Backups
 from ...catalogue.collisions import read_collision
-from ...catalogue.records import CONFLICT, MISSED_WRITES
+from ...catalogue.records_old import CONFLICT, MISSED_WRITES
 from ...raft.interface import Replicator
 
 TIMELINES_CONFLICT: Final = "timelines of this cluster conflict"

@@ -27,7 +27,7 @@ from ...catalogue.earlier_cluster import (
 from ...catalogue.leadership import is_active_leader
 from ...catalogue.missed_writes import request_missed_write_check, settle_missed_writes
 from ...catalogue.record_types import RestoreOrigin
-from ...catalogue.records import CONFLICT, MISSED_WRITES, ORIGIN, REPLACES
+from ...catalogue.records_old import CONFLICT, MISSED_WRITES, ORIGIN, REPLACES
 from ...errors import StorageDenied
 from ...raft.interface import Replicator
 from ...values.timeline_ids import format_timeline_id, shorten_id

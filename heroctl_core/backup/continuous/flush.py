@@ -22,7 +22,7 @@ from ...catalogue.backups import Backups
 from ...catalogue.collisions import read_collision
 from ...catalogue.damage import DamageFinding
 from ...catalogue.reads import call_between_entries, wait_until_current
-from ...catalogue.records import DELETING, FLUSH
+from ...catalogue.records_old import DELETING, FLUSH
 from ...errors import (
     HeroctlError,
     NotApplied,

@@ -25,7 +25,7 @@ from ...catalogue.backup_records import Run, RunState, UploadedChanges
 from ...catalogue.backups import Backups
 from ...catalogue.leadership import is_active_leader
 from ...catalogue.record_types import FlushRequest
-from ...catalogue.records import CHANGES, FLUSH
+from ...catalogue.records_old import CHANGES, FLUSH
 from ...catalogue.rotation import KeyringSource
 from ...errors import FileFault, UsageError, WrongKey
 from ...raft.interface import RaftStatus, Replicator

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from ...catalogue.backup_records import CopyState, UploadedChanges
 from ...catalogue.backups import Backups, change_damage, read_damage
-from ...catalogue.records import DESTINATIONS
+from ...catalogue.records_old import DESTINATIONS
 from ...config.model import Config, Storage
 from ...raft.interface import RaftStatus
 from ...values.timeline_ids import format_timeline_id

@@ -31,7 +31,7 @@ from ...catalogue.backups import Backups
 from ...catalogue.missed_writes import request_missed_write_check
 from ...catalogue.reads import wait_until_current
 from ...catalogue.record_types import DestinationUrls
-from ...catalogue.records import (
+from ...catalogue.records_old import (
     CHANGES,
     COLLISIONS,
     DAMAGE,

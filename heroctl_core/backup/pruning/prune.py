@@ -20,7 +20,7 @@ from ...catalogue.access_control.authorization import LEADER, Actor
 from ...catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Pruned, RetentionHold, Run
 from ...catalogue.backups import Backups
 from ...catalogue.record_types import PolicyAge
-from ...catalogue.records import (
+from ...catalogue.records_old import (
     ARCHIVES,
     HOLD,
     MISSED_WRITES,

@@ -26,7 +26,7 @@ from ...catalogue.backup_records import (
 from ...catalogue.backups import Backups, change_damage, read_damage
 from ...catalogue.damage import DamageFinding
 from ...catalogue.reads import wait_until_current
-from ...catalogue.records import DELETING
+from ...catalogue.records_old import DELETING
 from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
 from ...errors import FileFault, PermissionMissing, StorageError

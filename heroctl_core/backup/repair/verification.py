@@ -18,7 +18,7 @@ from ...catalogue.backup_records import CopyState
 from ...catalogue.backups import Backups
 from ...catalogue.damage import DamageFinding
 from ...catalogue.record_types import PassProgress
-from ...catalogue.records import CHANGES, PASS_PROGRESS
+from ...catalogue.records_old import CHANGES, PASS_PROGRESS
 from ...errors import FileFault, ObjectMissing, StorageError, StorageUnavailable
 from ...values.timeline_ids import format_timeline_id
 from ..inventory.catalog import Location

@@ -17,7 +17,7 @@ from ...catalogue.backup_records import Archive, Copy, Run, RunState, to_json
 from ...catalogue.backups import Backups
 from ...catalogue.collisions import read_collision
 from ...catalogue.reads import check_type, wait_until_current
-from ...catalogue.records import RUNS
+from ...catalogue.records_old import RUNS
 from ...catalogue.writes import parse_request_id, scope_request_id
 from ...config.model import Backup
 from ...errors import Busy, CommandRejected, Conflict, RecoveryError, UsageError

@@ -22,7 +22,7 @@ from ...values.allocation import (
 from ...values.job_secrets import is_shared_with_job
 from ..milestones import find_milestone
 from ..reads import Fields
-from ..records import RESTORED, UPGRADED
+from ..records_old import RESTORED, UPGRADED
 from .authorization import Actor
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..milestones import find_milestone
 from ..reads import LOCAL, Fields
-from ..records import RESTORED
+from ..records_old import RESTORED
 from ..values import (
     check_name,
     check_new_name,

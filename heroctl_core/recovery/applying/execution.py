@@ -16,7 +16,7 @@ from typing import Final
 from ...backup.runs.save import unwrap_keyring, write_view
 from ...base.clock import Clock, rfc3339
 from ...base.files import select_expired_safety_copies, wrap_os_errors
-from ...catalogue.records import FORMER_SIZE
+from ...catalogue.records_old import FORMER_SIZE
 from ...crypto.keys import BackupKey
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, CommandRejected, FileFault, HeroctlError, RecoveryError

@@ -27,7 +27,7 @@ from ...catalogue.access_control.authorization import LEADER, Actor
 from ...catalogue.backup_records import Check
 from ...catalogue.catalogue import Catalogue
 from ...catalogue.milestones import read_milestone
-from ...catalogue.records import RESTORED, UPGRADED
+from ...catalogue.records_old import RESTORED, UPGRADED
 from ...catalogue.writes import unwrap_outcome
 from ...client.blocking.client import Client
 from ...config.model import NamedCluster

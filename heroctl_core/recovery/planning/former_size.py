@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ...catalogue.record_types import FormerSize
-from ...catalogue.records import FORMER_SIZE
+from ...catalogue.records_old import FORMER_SIZE
 from ...config.shared import open_shared_config
 from ...errors import ArchiveError, ConfigError
 from ...state.extensions import SHARED_CONFIG

@@ -34,7 +34,7 @@ from ...base.formatting import format_count
 from ...base.schedule import Schedule
 from ...catalogue.backup_records import Archive, Check, RestoreTest, Run, Verdict
 from ...catalogue.backups import Backups
-from ...catalogue.records import RESTORE_TESTS
+from ...catalogue.records_old import RESTORE_TESTS
 from ...errors import (
     ConfigError,
     HeroctlError,

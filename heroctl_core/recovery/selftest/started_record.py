@@ -15,7 +15,7 @@ from ...base.clock import DAY_MS
 from ...catalogue.backup_records import RestoreTest, Verdict
 from ...catalogue.backups import Backups
 from ...catalogue.record_types import StartedTest
-from ...catalogue.records import RESTORE_TESTS, STARTED_TEST
+from ...catalogue.records_old import RESTORE_TESTS, STARTED_TEST
 from ...errors import CommandRejected
 from ...raft.interface import RaftStatus, Replicator
 

@@ -21,7 +21,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 
 STARTED_MS = NOW_MS + 90 * DAY_MS
 CATCH_UP_MS = int(CATCH_UP_S * 1000)

@@ -24,7 +24,7 @@ from heroctl_core.catalogue.backups import change_damage
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.collisions import Collision, record_collision
 from heroctl_core.catalogue.damage import DamageFinding
-from heroctl_core.catalogue.records import MEMBERS, RESTORE_TESTS, RETENTION
+from heroctl_core.catalogue.records_old import MEMBERS, RESTORE_TESTS, RETENTION
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring

@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_core import AsyncClient, Client
 from heroctl_core.catalogue.backup_records import RestoreTest, RunState, Verdict
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 from heroctl_core.catalogue.time_limits import limit_calls
 from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import (

@@ -20,7 +20,7 @@ from heroctl_core import limits
 from heroctl_core.backup.conflicts.collisions import CHECK_INTERVAL_S
 from heroctl_core.backup.continuous import service, spool
 from heroctl_core.catalogue.backup_records import RunState
-from heroctl_core.catalogue.records import FLUSH
+from heroctl_core.catalogue.records_old import FLUSH
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from tests.harness.memory_storage import MemoryStorage
 

@@ -16,7 +16,7 @@ from heroctl_core.backup.inventory.catalog import Catalog
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.record_types import MissedWrites
-from heroctl_core.catalogue.records import MISSED_WRITES, REPLACES
+from heroctl_core.catalogue.records_old import MISSED_WRITES, REPLACES
 from heroctl_core.errors import RecoveryError
 from heroctl_core.raft.interface import Generation
 from heroctl_core.recovery.applying.confirmation import ClaimDestination, ConfirmationAttempt

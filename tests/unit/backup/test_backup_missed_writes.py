@@ -13,7 +13,7 @@ from heroctl_core.backup.naming.names import build_archive_name, build_segment_n
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.catalogue.missed_writes import request_missed_write_check, settle_missed_writes
 from heroctl_core.catalogue.record_types import MissedWrites
-from heroctl_core.catalogue.records import MISSED_WRITES
+from heroctl_core.catalogue.records_old import MISSED_WRITES
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.recovery.source.stored_ends import read_stored_ends

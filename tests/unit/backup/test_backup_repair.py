@@ -21,7 +21,7 @@ from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
 from heroctl_core.catalogue.collisions import Collision, record_collision
 from heroctl_core.catalogue.record_types import MissedWrites
-from heroctl_core.catalogue.records import CONFLICT, MISSED_WRITES, RESTORE_TESTS
+from heroctl_core.catalogue.records_old import CONFLICT, MISSED_WRITES, RESTORE_TESTS
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied, StorageUnavailable

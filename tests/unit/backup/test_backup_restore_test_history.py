@@ -17,7 +17,7 @@ from heroctl_core.backup.health.restore_test_history import (
 )
 from heroctl_core.backup.naming.object_metadata import build_archive_record
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests

@@ -24,7 +24,7 @@ from heroctl_core.backup.naming.ownership import TimelineCheck
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.catalogue.earlier_cluster import read_earlier_cluster
-from heroctl_core.catalogue.records import CONFLICT, ORIGIN
+from heroctl_core.catalogue.records_old import CONFLICT, ORIGIN
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import PermissionMissing, StorageUnavailable

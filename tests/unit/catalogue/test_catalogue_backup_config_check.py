@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records import CONFIG_DIGESTS
-from heroctl_core.node.backups import BackupConfigCheck
+from heroctl_core.catalogue.records_old import CONFIG_DIGESTS
+from heroctl_core.node.backups_old import BackupConfigCheck
 from tests.harness.replicator import InMemoryReplicator
 
 

@@ -19,7 +19,7 @@ from heroctl_core.catalogue.backup_records import (
     to_json,
 )
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 from heroctl_core.errors import CommandRejected
 
 RUN = Run(scheduled_ms=5, started_ms=6, node="n1", member="m1")

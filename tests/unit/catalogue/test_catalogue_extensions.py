@@ -7,7 +7,7 @@ from watching import actor, take_changes
 
 from heroctl_core.catalogue.access_control.authorization import Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.extensions import ExtensionRow
+from heroctl_core.catalogue.extensions_old import ExtensionRow
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.extensions import CallStamp, Changes, Extension

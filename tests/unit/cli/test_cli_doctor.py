@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.records import KEY_COPIES
+from heroctl_core.catalogue.records_old import KEY_COPIES
 from tests.harness.memory_node import KEY, ServedNode
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import Unreachable
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner

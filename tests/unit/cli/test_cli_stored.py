@@ -39,7 +39,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records import HOLD, RESTORE_TESTS
+from heroctl_core.catalogue.records_old import HOLD, RESTORE_TESTS
 from heroctl_core.client import retry
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable

@@ -20,7 +20,7 @@ from heroctl_core import FileFault, Invalid
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import containers
 from heroctl_core.orchestration.containers import ContainerDriver
-from heroctl_core.orchestration.drivers import (
+from heroctl_core.orchestration.drivers_old import (
     LOG_LIMIT_BYTES,
     DriverError,
     InstanceConfig,

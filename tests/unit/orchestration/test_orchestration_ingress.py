@@ -10,8 +10,8 @@ import pytest
 
 from heroctl_core import Client, ControlPlane, Damaged, HeroctlError
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration.ingress import IngressWriter
 from heroctl_core.orchestration.ingress_formats import Listeners, build_sites
+from heroctl_core.orchestration.ingress_old import IngressWriter
 from heroctl_core.orchestration.ingress_table import RoutingTable
 from heroctl_core.state.commands import PutNodeState
 from heroctl_core.values.allocation import KEEP

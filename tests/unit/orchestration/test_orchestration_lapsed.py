@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.orchestration import replica as replica_module
-from heroctl_core.orchestration.drivers import Instance, InstanceConfig
+from heroctl_core.orchestration.drivers_old import Instance, InstanceConfig
 from heroctl_core.orchestration.orders import Order
 from heroctl_core.orchestration.readiness import ReadinessStore
 from heroctl_core.orchestration.replica import Replica

@@ -13,7 +13,7 @@ from heroctl_core import Client, Job
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.orchestration.reconciler import JobReconciler
-from heroctl_core.orchestration.scheduler import Scheduler
+from heroctl_core.orchestration.scheduler_old import Scheduler
 from heroctl_core.testing import LocalCluster
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX
 from heroctl_core.values.job_status import JobStatus

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.orchestration.drivers import Instance, InstanceConfig
+from heroctl_core.orchestration.drivers_old import Instance, InstanceConfig
 from heroctl_core.orchestration.health import Health, record_check
 from heroctl_core.orchestration.orders import Order
 from heroctl_core.orchestration.steps import compute_backoff_s, plan_steps, select_retiring

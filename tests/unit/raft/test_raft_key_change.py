@@ -13,7 +13,7 @@ from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.node.keys import derive_proof_key
+from heroctl_core.node.keys_old import derive_proof_key
 from heroctl_core.raft.members.membership import (
     Candidate,
     Configuration,

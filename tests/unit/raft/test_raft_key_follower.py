@@ -17,7 +17,7 @@ from heroctl_core.crypto.keys import BackupKey, combine_keys
 from heroctl_core.crypto.pem import list_derived_key_ids
 from heroctl_core.node.key_cache import load_key_state, read_key_cache, write_key_cache
 from heroctl_core.node.key_follower import KeyFollower
-from heroctl_core.node.keys import NodeKeys
+from heroctl_core.node.keys_old import NodeKeys
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.network.credentials import PeerCredentials

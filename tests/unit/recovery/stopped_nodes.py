@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from heroctl_core.base.codec import pack, pack_canonical, unpack
-from heroctl_core.catalogue.records import FORMER_SIZE, HOLD, MISSED_WRITES, ORIGIN
+from heroctl_core.catalogue.records_old import FORMER_SIZE, HOLD, MISSED_WRITES, ORIGIN
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node import offline

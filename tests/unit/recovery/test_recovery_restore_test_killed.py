@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import Actor
-from heroctl_core.catalogue.records import TEST_HOST
+from heroctl_core.catalogue.records_old import TEST_HOST
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
 from heroctl_core.node.lifecycle import Lifecycle

@@ -14,7 +14,7 @@ from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue import backup_records
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Verdict
 from heroctl_core.catalogue.record_types import StartedTest
-from heroctl_core.catalogue.records import RESTORE_TESTS, STARTED_TEST
+from heroctl_core.catalogue.records_old import RESTORE_TESTS, STARTED_TEST
 from heroctl_core.config.model import Backup, RestoreTest, Storage
 from heroctl_core.errors import CommandRejected, NodeFault
 from heroctl_core.raft.interface import Member

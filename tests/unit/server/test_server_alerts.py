@@ -14,7 +14,7 @@ from test_server_api import raw
 from heroctl_core.alerts.notifier import Delivery
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
-from heroctl_core.catalogue.records import RESTORE_TESTS
+from heroctl_core.catalogue.records_old import RESTORE_TESTS
 from heroctl_core.server.metrics import FAMILIES
 from heroctl_core.server.status import Status, TlsStatus
 from heroctl_core.state.commands import PutTask

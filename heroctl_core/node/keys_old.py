@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ..base.clock import Clock
 from ..base.codec import unpack
-from ..catalogue.records import KEY_STATE
+from ..catalogue.records_old import KEY_STATE
 from ..config.model import Config
 from ..crypto.key_state import KeyState
 from ..crypto.keys import BackupKey, expand_keys, generate_key_file, list_key_ids, load_key_file

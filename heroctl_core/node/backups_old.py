@@ -12,7 +12,14 @@ from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL_PREFIX, RunState
 from ..catalogue.backups import Backups, read_damage
 from ..catalogue.record_types import ConfigDigest
-from ..catalogue.records import CONFIG_DIGESTS, HOLD, KEY_COPIES, ORIGIN, REHEARSAL, STARTED_TEST
+from ..catalogue.records_old import (
+    CONFIG_DIGESTS,
+    HOLD,
+    KEY_COPIES,
+    ORIGIN,
+    REHEARSAL,
+    STARTED_TEST,
+)
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
@@ -23,7 +30,7 @@ from ..raft.interface import Mode, Replicator
 from ..state.extensions import SHARED_CONFIG
 from ..state.rows import BACKUPS
 from .key_warnings import list_key_warnings
-from .keys import NodeKeys
+from .keys_old import NodeKeys
 
 if TYPE_CHECKING:
     from ..backup.conflicts.timeline_monitor import Advance

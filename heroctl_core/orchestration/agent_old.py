@@ -39,7 +39,7 @@ from ..toolkit.jobs import ALLOCATIONS_PREFIX
 from ..toolkit.pinned_code import pin_code
 from .agent_loops import AgentLoops
 from .containers import ContainerDriver
-from .drivers import Driver
+from .drivers_old import Driver
 from .job_user import choose_job_user, find_user_warnings
 from .orders import OrderStore
 from .orphans import OrphanedVolumes
