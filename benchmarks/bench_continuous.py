@@ -35,7 +35,7 @@ from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Outcome, Stamp
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 
 RATES: Final = (1, 10, 100, 1000)
 SEGMENTS: Final = 2  # The number of segments uploaded at each write rate.

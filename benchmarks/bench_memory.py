@@ -25,7 +25,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.polling import wait
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 
 WRITES: Final = 70_000
 KEYS: Final = 2_000

@@ -29,8 +29,8 @@ from benchmarks.network_targets import (
     Target,
 )
 from benchmarks.report import Line, show
-from tests.harness.emulated_cluster import CLIENT
-from tests.harness.emulated_network import links_between
+from tests.harness.injectors.emulated_cluster import CLIENT
+from tests.harness.injectors.emulated_network import links_between
 from tests.harness.polling import wait
 
 _PEER_LINKS: Final = links_between(NODES, NODES)

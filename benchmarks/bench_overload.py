@@ -30,7 +30,7 @@ from benchmarks.overload_targets import (
 )
 from benchmarks.report import Line, show
 from heroctl_core.base.portable import raise_open_file_limit
-from heroctl_core.raft.waiter_ids import PARK_S
+from heroctl_core.raft.leases.waiter_ids import PARK_S
 
 FACTOR: Final = 10
 CLIENTS_MAX: Final = 8000  # This is within the default limit on connections.

@@ -46,9 +46,9 @@ from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
-from tests.harness.minio_server import run_minio
-from tests.harness.replicator import InMemoryReplicator
-from tests.harness.s3_server import S3Server
+from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server
 
 LOSS_ROUNDS: Final = 3
 WRITES_PER_S: Final = 100

@@ -31,9 +31,9 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import StorageError
 from heroctl_core.snapshot.archive import outline
-from tests.harness.minio_server import run_minio
-from tests.harness.s3_faults import s3_faults
-from tests.harness.s3_server import S3Server
+from tests.harness.injectors.s3_faults import s3_faults
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server
 
 LINES: Final = (
     Line("restore_s", "snapshot restore --latest", "s"),

@@ -24,7 +24,7 @@ from botocore.config import Config
 from benchmarks.memory import peak_mb, reset_peak, resident_mb
 from benchmarks.report import Line, show
 from heroctl_core.backup.storage.s3 import S3Storage
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 SIZE_BYTES: Final = 100_000_000
 NETWORK_BYTES_S: Final = 50_000_000

@@ -23,7 +23,7 @@ from heroctl_core.snapshot.change_segment import encode_segment
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Stamp
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 EVERY_S: Final = 10
 DAY_S: Final = 24 * 3600

@@ -15,9 +15,9 @@ from typing import Final, Protocol
 
 from benchmarks import etcd
 from heroctl_core import Client, HeroctlError
-from tests.harness.emulated_cluster import API_PORT, CLIENT, RAFT_PORT, EmulatedCluster
-from tests.harness.emulated_network import EmulatedNetwork
-from tests.harness.emulated_services import LOCK_HELD, LOCK_LOST, EmulatedServices
+from tests.harness.injectors.emulated_cluster import API_PORT, CLIENT, RAFT_PORT, EmulatedCluster
+from tests.harness.injectors.emulated_network import EmulatedNetwork
+from tests.harness.injectors.emulated_services import LOCK_HELD, LOCK_LOST, EmulatedServices
 from tests.harness.polling import wait
 
 NODES: Final = ("node-1", "node-2", "node-3")

@@ -23,7 +23,7 @@ from benchmarks.load import make_value
 from heroctl_cli.cluster.local_agents import enroll_machine
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
-from heroctl_core.raft.waiter_ids import PARK_S, make_waiter_id
+from heroctl_core.raft.leases.waiter_ids import PARK_S, make_waiter_id
 
 ROWS: Final = 1000  # in one list
 WRITES_PER_REQUEST: Final = 32

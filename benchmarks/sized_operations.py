@@ -21,7 +21,7 @@ from benchmarks.sized_cluster import (
 )
 from benchmarks.sized_state import MB, SizedState
 from benchmarks.slow_link import SlowLink
-from heroctl_core.catalogue.backup_records import CopyState
+from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.snapshot.archive import outline
 
 Figures = dict[str, float]

@@ -28,21 +28,22 @@ if TYPE_CHECKING:
     from .catalogue.access_control.policies import Policies, Roles
     from .catalogue.access_control.tokens import Tokens
     from .catalogue.audit import AuditLog, AuditRecord
-    from .catalogue.backup_records import Archive as BackupArchive
-    from .catalogue.backup_records import Check, RestoreTest, RetentionHold
-    from .catalogue.backup_records import Copy as BackupCopy
-    from .catalogue.backup_records import CopyState as BackupCopyState
-    from .catalogue.backup_records import Pruned as PrunedArchive
-    from .catalogue.backup_records import Run as BackupRun
-    from .catalogue.backup_records import RunState as BackupRunState
-    from .catalogue.backup_records import Verdict as RestoreTestVerdict
-    from .catalogue.backup_results import BackupResult, BackupStatus, SnapshotStatus
-    from .catalogue.backups import Backups
-    from .catalogue.extensions_old import ExtensionTable
-    from .catalogue.locks import Leases, Locks
+    from .catalogue.coordination.locks import Leases, Locks
+    from .catalogue.coordination.tasks import Tasks
+    from .catalogue.extensions.tables import ExtensionTable
     from .catalogue.members import Members
     from .catalogue.metrics import Metrics
     from .catalogue.reads import Consistency
+    from .catalogue.records.backup_records import Archive as BackupArchive
+    from .catalogue.records.backup_records import Check, RestoreTest, RetentionHold
+    from .catalogue.records.backup_records import Copy as BackupCopy
+    from .catalogue.records.backup_records import CopyState as BackupCopyState
+    from .catalogue.records.backup_records import Pruned as PrunedArchive
+    from .catalogue.records.backup_records import Run as BackupRun
+    from .catalogue.records.backup_records import RunState as BackupRunState
+    from .catalogue.records.backup_records import Verdict as RestoreTestVerdict
+    from .catalogue.records.backup_results import BackupResult, BackupStatus, SnapshotStatus
+    from .catalogue.records.backup_store import Backups
     from .catalogue.resources.ingress import Ingress
     from .catalogue.resources.jobs import Jobs
     from .catalogue.resources.nodes import Nodes
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from .catalogue.resources.settings import Settings
     from .catalogue.rotation import Progress as RotationProgress
     from .catalogue.rotation import Rotation
-    from .catalogue.tasks import Tasks
     from .catalogue.watching.registry import Watches
     from .catalogue.watching.watch import Watch
     from .catalogue.writes import new_request_id
@@ -113,11 +113,11 @@ if TYPE_CHECKING:
     from .locks.election import Election
     from .locks.groups import GroupMember, Groups, Membership
     from .locks.lock import Lock
-    from .node.doctor import Doctor
-    from .node.lifecycle import Lifecycle
-    from .node.restore_test_host import DrillHost
+    from .node.backups.doctor import Doctor
+    from .node.restores.lifecycle import Lifecycle
+    from .node.restores.restore_test_host import DrillHost
+    from .node.restores.snapshots import Snapshots, restore
     from .node.shared_config import SharedConfigService
-    from .node.snapshots import Snapshots, restore
     from .node.workers.connecting import connect
     from .raft.interface import CommitTimes, Member, Mode, RaftStatus
     from .recovery.facts import ArchiveFacts, Loss, RestoreOptions, RestoreRefusal, RevivedToken
@@ -173,7 +173,7 @@ _MODULE_BY_NAME: Final = {
         "alerts.notifier": "Delivery",
         "backup.destination_doctor": "Finding FindingLevel",
         "backup.runs.planned": "Planned",
-        "catalogue.backup_records": (
+        "catalogue.records.backup_records": (
             "BackupArchive BackupCopy BackupCopyState BackupRun BackupRunState "
             "Check PrunedArchive RestoreTest RestoreTestVerdict RetentionHold"
         ),
@@ -187,12 +187,12 @@ _MODULE_BY_NAME: Final = {
         "catalogue.access_control.authorization": "OPERATOR Actor",
         "catalogue.access_control.acl": "Acl",
         "catalogue.audit": "AuditLog AuditRecord",
-        "catalogue.backup_results": "BackupResult BackupStatus SnapshotStatus",
-        "catalogue.backups": "Backups",
-        "catalogue.extensions_old": "ExtensionTable",
+        "catalogue.records.backup_results": "BackupResult BackupStatus SnapshotStatus",
+        "catalogue.records.backup_store": "Backups",
+        "catalogue.extensions.tables": "ExtensionTable",
         "catalogue.resources.ingress": "Ingress",
         "catalogue.resources.jobs": "Jobs",
-        "catalogue.locks": "Leases Locks",
+        "catalogue.coordination.locks": "Leases Locks",
         "catalogue.members": "Members",
         "catalogue.metrics": "Metrics",
         "catalogue.resources.nodes": "Nodes",
@@ -201,7 +201,7 @@ _MODULE_BY_NAME: Final = {
         "catalogue.rotation": "Rotation RotationProgress",
         "catalogue.resources.secrets": "Secrets",
         "catalogue.resources.settings": "Settings",
-        "catalogue.tasks": "Tasks",
+        "catalogue.coordination.tasks": "Tasks",
         "catalogue.access_control.tokens": "Tokens",
         "catalogue.watching.watch": "Watch",
         "catalogue.watching.registry": "Watches",
@@ -238,11 +238,11 @@ _MODULE_BY_NAME: Final = {
         "client.aio.groups": "AsyncGroups AsyncMembership",
         "client.aio.locks": "AsyncLock",
         "locks.lock": "Lock",
-        "node.doctor": "Doctor",
+        "node.backups.doctor": "Doctor",
         "node.shared_config": "SharedConfigService",
-        "node.restore_test_host": "DrillHost",
-        "node.lifecycle": "Lifecycle",
-        "node.snapshots": "Snapshots restore",
+        "node.restores.restore_test_host": "DrillHost",
+        "node.restores.lifecycle": "Lifecycle",
+        "node.restores.snapshots": "Snapshots restore",
         "node.workers.connecting": "connect",
         "raft.interface": "CommitTimes Member Mode RaftStatus",
         "recovery.planning.audit_report": "Evidence",

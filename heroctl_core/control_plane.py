@@ -39,16 +39,16 @@ if TYPE_CHECKING:
     from .backup.runs.save import SnapshotSaver as Saving
     from .backup.stored_archives import StoredBackups
     from .base.periodic import PeriodicRunner
-    from .catalogue.backup_actions import BackupCommands
+    from .catalogue.records.backup_actions import BackupCommands
     from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
-    from .node.automatic_recovery import AutomaticRecovery
-    from .node.doctor import Doctor
-    from .node.restore_test_host import DrillHost
+    from .node.backups.doctor import Doctor
+    from .node.restores.automatic_recovery import AutomaticRecovery
+    from .node.restores.restore_test_host import DrillHost
+    from .node.restores.sign_writer import SignWriter
+    from .node.restores.snapshots import Snapshots
     from .node.shared_config import SharedConfigReplica, SharedConfigService
-    from .node.sign_writer import SignWriter
-    from .node.snapshots import Snapshots
     from .recovery.selftest.restore_tests import RestoreTests
     from .recovery.source.repository import BackupRepository
     from .responses.cluster import ConfigCheckJson
@@ -139,7 +139,7 @@ class ControlPlane(NodeCoordination):
         """
         with suspend_gc():
             from .base.group_access import reset_data_directory_modes
-            from .node.keys_old import CLUSTER_KEY, discard_unused_key
+            from .node.keys.loading import CLUSTER_KEY, discard_unused_key
             from .raft.datadir.directory import DataDirectory
 
         reset_data_directory_modes(config.node.data_dir)
@@ -162,8 +162,8 @@ class ControlPlane(NodeCoordination):
         """
         with suspend_gc():
             from .node.first_start import check_first_start
-            from .node.key_follower import KeyFollower
-            from .node.keys_old import read_node_keys
+            from .node.keys.follower import KeyFollower
+            from .node.keys.loading import read_node_keys
 
         self._keys = read_node_keys(config, self._data_dir)
         old_backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
@@ -182,7 +182,7 @@ class ControlPlane(NodeCoordination):
         old_backups: str,
     ) -> None:
         with suspend_gc():
-            from .node.keys_old import derive_proof_key
+            from .node.keys.loading import derive_proof_key
             from .node.opening import build_raft_settings
             from .raft.network.credentials import PeerCredentials
             from .raft.runtime import Runtime
@@ -228,12 +228,12 @@ class ControlPlane(NodeCoordination):
     def _build_services(self, config: Config, clock: Clock) -> None:
         """Build the services for restores, backups and key changes."""
         with suspend_gc():
-            from .node.backups_old import NodeBackups
-            from .node.key_change import KeyChange
-            from .node.key_files import KeyFileMonitor
-            from .node.lifecycle import Lifecycle
+            from .node.backups.services import NodeBackups
+            from .node.keys.change import KeyChange
+            from .node.keys.files import KeyFileMonitor
+            from .node.monitoring.unreadable_files import UnreadableFileReporter
             from .node.parts import NodeParts
-            from .node.unreadable_files import UnreadableFileReporter
+            from .node.restores.lifecycle import Lifecycle
 
         catalogue = self._catalogue
         self._lifecycle = Lifecycle(
@@ -283,7 +283,7 @@ class ControlPlane(NodeCoordination):
         with suspend_gc():
             from .base.periodic import INTERVAL_S, PeriodicRunner
             from .node.hooks import ExtensionHooks
-            from .node.new_members import NewMemberRecorder
+            from .node.monitoring.new_members import NewMemberRecorder
 
         catalogue = self._catalogue
         self._periodic_tasks = self._build_periodic_tasks()
@@ -303,13 +303,13 @@ class ControlPlane(NodeCoordination):
             self._build_recovery_services(clock)
 
     def _build_recovery_services(self, clock: Clock) -> None:
-        from .node.sign_writer import SignWriter  # These imports load the storage code.
+        from .node.restores.sign_writer import SignWriter  # These imports load the storage code.
 
         self._sign_writer = SignWriter(
             self._runtime, lambda: self.config, lambda: self._keys.wrapping, clock
         )
         if self._data_dir.header is None:
-            from .node.automatic_recovery import AutomaticRecovery
+            from .node.restores.automatic_recovery import AutomaticRecovery
 
             self._recovery = AutomaticRecovery(
                 self._runtime,
@@ -509,7 +509,7 @@ class ControlPlane(NodeCoordination):
     @atomic_cached_property
     def snapshot(self) -> Snapshots:
         """The service that saves the state to an archive and restores it."""
-        from .node.snapshots import Snapshots
+        from .node.restores.snapshots import Snapshots
 
         snapshots = Snapshots(self._snapshot_saver, self._lifecycle, self._data_dir.spool)
         return attach_service(snapshots, self)
@@ -573,7 +573,7 @@ class ControlPlane(NodeCoordination):
         )
 
     def _open_backup_commands(self, actor: Actor) -> BackupCommands:
-        from .node.backup_commands import LocalBackupCommands  # This import loads the API's code.
+        from .node.backups.commands import LocalBackupCommands  # This import loads the API's code.
 
         check_actor_type(actor)
         return LocalBackupCommands(self, actor, self._runtime.check_running)
@@ -582,7 +582,7 @@ class ControlPlane(NodeCoordination):
     def _stored(self) -> StoredBackups:
         """The backups stored at the destinations and in this node's data directory."""
         # This import loads the archive and storage code.
-        from .node.destinations import open_stored_backups
+        from .node.backups.destinations import open_stored_backups
 
         backups = self._catalogue.backups
         keys = self._keys.all_keys
@@ -616,7 +616,7 @@ class ControlPlane(NodeCoordination):
         @atomic_cached_property
         def doctor(self) -> Doctor:
             """The service that diagnoses this node's backup setup."""
-            from .node.doctor import Doctor
+            from .node.backups.doctor import Doctor
 
             return attach_service(Doctor(self, clock=self._parts.clock), self)
 
@@ -629,7 +629,7 @@ class ControlPlane(NodeCoordination):
     def _planned(self) -> Planned:
         """The service for scheduled and manual backups, as configured on this node."""
         from .backup.runs.planned import Planned  # This import loads croniter.
-        from .node.destinations import open_local_storage
+        from .node.backups.destinations import open_local_storage
 
         planned = Planned(
             self._runtime,
@@ -665,7 +665,7 @@ class ControlPlane(NodeCoordination):
     @atomic_cached_property
     def _drill_host(self) -> DrillHost:
         """The service that runs other clusters' restore tests, if this cluster may be wiped."""
-        from .node.restore_test_host import DrillHost
+        from .node.restores.restore_test_host import DrillHost
 
         host = DrillHost(
             lambda: self.config,
@@ -677,7 +677,7 @@ class ControlPlane(NodeCoordination):
         return attach_service(host, self)
 
     def _clean_up_interrupted_restore_test(self) -> None:
-        from .catalogue.records_old import TEST_HOST
+        from .catalogue.records.declarations import TEST_HOST
 
         if TEST_HOST.read(self.backups):  # Otherwise the restore test code is never imported.
             self._drill_host.finish()
@@ -695,7 +695,7 @@ class ControlPlane(NodeCoordination):
         Returns:
             The Raft, backup, TLS and alert status.
         """
-        from .node.status import gather_status
+        from .node.monitoring.node_status import gather_status
 
         return gather_status(
             self._parts,
@@ -878,7 +878,7 @@ class ControlPlane(NodeCoordination):
             self.watches.close(self.fault)
 
     def _build_alerts(self) -> Alerts:
-        from .node.alerts import open_alerts
+        from .node.monitoring.alert_service import open_alerts
 
         return open_alerts(self._parts, lambda: self.config, self._alert_functions)
 

@@ -1,4 +1,4 @@
-"""The entry point of the scratch node subprocess that node/scratch_node.py starts."""
+"""The entry point of the scratch node subprocess that node/backups/scratch_node.py starts."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from typing import Any, Final
 from .backup.inventory.segments import SegmentStore
 from .backup.runs.save import unwrap_keyring
 from .backup.storage.directory import DirectoryStorage
-from .catalogue.backup_records import Check
+from .catalogue.records.backup_records import Check
 from .config.model import Cluster
 from .control_plane import ControlPlane
 from .crypto.keys import BackupKey, generate_key_file, load_key_file
 from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
 from .interpreter import use_one_malloc_arena
-from .node import offline
-from .node.restore_test_host import write_test_job
+from .node.restores import offline
+from .node.restores.restore_test_host import write_test_job
 from .recovery.applying.target import RestoreTestResult
 from .recovery.facts import RestoreOptions
 from .recovery.selftest.checks import examine_archive, verify_restored_state

@@ -34,7 +34,7 @@ from demo.state import CatalogState, compare
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.errors import HeroctlError
-from tests.harness.write_record import PREFIX
+from tests.harness.stress.write_record import PREFIX
 
 ROOT = Path(__file__).resolve().parents[1]
 CATALOGUE = ROOT / "examples" / "catalogue"

@@ -27,9 +27,9 @@ from heroctl_cli.console import web  # noqa: E402
 from heroctl_cli.main import run  # noqa: E402
 from heroctl_core import Client, ControlPlane  # noqa: E402
 from heroctl_core.base.clock import rfc3339  # noqa: E402
-from tests.harness.backup_history import seed_restore_tests  # noqa: E402
 from tests.harness.browser import launch_chromium  # noqa: E402
-from tests.harness.skewed_clock import SkewedClocks  # noqa: E402
+from tests.harness.injectors.skewed_clock import SkewedClocks  # noqa: E402
+from tests.harness.samples.backup_history import seed_restore_tests  # noqa: E402
 
 DIRECTORY = ROOT / "docs/pictures"
 PICTURES: dict[str, tuple[str, Any, int]] = {  # name: page, colours, height

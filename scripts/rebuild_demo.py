@@ -37,10 +37,10 @@ from benchmarks.filled import job_name, job_spec, secret_name
 from heroctl_core import Client
 from heroctl_core.base.files import write_atomic
 from heroctl_core.errors import HeroctlError
-from tests.harness.minio_server import run_minio
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server, s3_server
 from tests.harness.site import Machine, Site, find_loopback_addresses
-from tests.harness.write_record import PREFIX
+from tests.harness.stress.write_record import PREFIX
 from tests.system.namespaces import HUB_IP, Namespaces
 
 CATALOGUE: Final = Path(__file__).resolve().parents[1] / "examples" / "catalogue"

@@ -19,7 +19,7 @@ from hypothesis.internal.conjecture import providers
 from heroctl_core.base.clock import SystemClock
 from tests.harness import default_tier
 from tests.harness.default_schedules import wait_out_default_schedules
-from tests.harness.late_threads import delay_background_threads
+from tests.harness.injectors.late_threads import delay_background_threads
 from tests.harness.node_kinds import NODE_KINDS
 from tests.harness.process_state import preserve_process_state
 

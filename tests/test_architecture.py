@@ -53,7 +53,7 @@ TOP = {
 TOP |= {"settings_source"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
 ENGINE_INTERFACE_LAYERS = {"catalogue", "backup", "alerts", "server"}
-ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.waiter_ids"}
+ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.leases.waiter_ids"}
 
 # The CLI modules that work without a running node, on archives, data directories, key files or
 # server.yaml, or that run a node. Only they may import the internals of the core.
@@ -96,7 +96,7 @@ CLIENT_EXPRESSION = re.compile(r"(client|\b(within|connect\w*)\(.*\))$")
 MAX_RAW_REQUESTS = 15
 
 # Only these modules name backup records or use them without a type.
-RECORD_MODULES = ("catalogue.records_old", "catalogue.backups")
+RECORD_MODULES = ("catalogue.records.declarations", "catalogue.records.backup_store")
 UNTYPED_RECORD_USE = re.compile(
     r"(backups|records)\.(records?|change)\b|\bRecord(Family)?\(f?[\"']"
     r"|(BackupRecord\(|\(BACKUPS, )f?[\"']"
@@ -105,13 +105,16 @@ UNTYPED_DICTIONARY = re.compile(r"\b(dict|\w*Mapping)\b(\[\w+, (Any|object)\]|(?
 # HeroCtl does not define the keys of these: boto3's parameters and responses, and users' documents.
 FOREIGN_DICTIONARIES = {"S3Client.call", "S3Client.call_with_retries", "select_documents"}
 
-# Each of these builds one object from parts in its package, which may refer back to it.
-OWNERS_OF_PARTS = (
-    "raft.node",
-    "server.http.connection",
-    "client.aio.client",
-    "client.blocking.client",
-)
+# In each of these packages, one module builds an object from parts, which may refer back to it.
+OWNERS_OF_PARTS = {
+    "raft": "raft.consensus.node",
+    "server.http": "server.http.connection",
+    "client.aio": "client.aio.client",
+    "client.blocking": "client.blocking.client",
+}
+# The orchestrator's programs run on different machines, and meet only in the replicated state.
+# Each folder may import itself, the shared modules beside it, and the folders listed here.
+ORCHESTRATOR_PARTS = {"scheduler": (), "agent": ("drivers",), "drivers": (), "ingress": ()}
 
 # The modules that may import each library, at module level or inside a function.
 ADAPTERS: dict[str, tuple[str, ...]] = {
@@ -126,7 +129,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "jinja2": ("heroctl_cli.console.rendering", "heroctl_cli.values.templates"),
     "msgpack": ("base.codec",),
     "pydantic_settings": ("settings_source",),
-    "pysyncobj": ("raft.pysyncobj_adapter",),
+    "pysyncobj": ("raft.consensus.pysyncobj_adapter",),
     "pytest": ("testing.fixtures",),
     "typing_extensions": ("typed_extension", "typed_table"),  # Only type checkers import it.
     "yaml": ("config.yaml_text", "config.yaml_foreign"),
@@ -155,7 +158,7 @@ NOT_PORTABLE = re.compile(
 # Containers exist only on Linux.
 LINUX_ONLY_MODULES = (
     *("base.portable", "heroctl_cli.terminal.launch"),
-    *("orchestration.launcher", "orchestration.containers"),
+    *("orchestration.drivers.launcher", "orchestration.drivers.containers"),
 )
 
 
@@ -169,7 +172,7 @@ class Import:
 
 
 def get_module_name(path: Path) -> str:
-    """Return a module's dotted name, such as `raft.node` for heroctl_core/raft/node.py.
+    """Return a module's dotted name, such as `raft.runtime` for heroctl_core/raft/runtime.py.
 
     A package's `__init__` has the name of the package.
     """
@@ -271,6 +274,21 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
         yield f"imports {target}: the CLI must use the public API and the client"
     elif layer == "orchestration" and other != layer and not _matches(target, PUBLIC_MODULES):
         yield f"imports {target}: the orchestrator must use the public API"
+    elif layer == other == "orchestration" and not _may_orchestrator_import(module, target):
+        yield f"imports {target}: the orchestrator's parts must not import each other"
+
+
+def _may_orchestrator_import(module: str, target: str) -> bool:
+    own = _get_orchestrator_part(module)
+    imported = _get_orchestrator_part(target)
+    if own is None or imported is None:
+        return True
+    return imported == own or imported in ORCHESTRATOR_PARTS[own]
+
+
+def _get_orchestrator_part(module: str) -> str | None:
+    folder = module.removeprefix("orchestration.").partition(".")[0]
+    return folder if folder in ORCHESTRATOR_PARTS else None
 
 
 def _may_cli_import(module: str, target: str) -> bool:
@@ -379,7 +397,7 @@ def test_raw_request_is_counted(line: str, is_raw: bool) -> None:
 
 def test_backup_records_are_used_through_their_declarations() -> None:
     uses = [
-        f"{module} uses {match[0]}: use a declaration of catalogue/records_old.py"
+        f"{module} uses {match[0]}: use a declaration of catalogue/records/declarations.py"
         for module, (_, source) in read_sources().items()
         if module not in RECORD_MODULES
         for match in UNTYPED_RECORD_USE.finditer(source)
@@ -440,9 +458,9 @@ def test_modules_have_no_import_cycle() -> None:
         }
         for module, (path, source) in known.items()
     }
-    for owner in OWNERS_OF_PARTS:
+    for package, owner in OWNERS_OF_PARTS.items():
         for module, targets in graph.items():
-            if module.startswith(owner.rpartition(".")[0] + "."):
+            if module.startswith(f"{package}."):
                 targets.discard(owner)
     assert find_cycle(graph) == []
 
@@ -472,7 +490,7 @@ KNOWN = {
     "state.rules",
     "raft",
     "raft.interface",
-    "raft.pysyncobj_adapter",
+    "raft.consensus.pysyncobj_adapter",
     "catalogue.resources.jobs",
 }
 
@@ -489,30 +507,42 @@ KNOWN = {
         ("errors", "from .catalogue import jobs", "is below"),
         (
             "catalogue.resources.jobs",
-            "from ...raft.pysyncobj_adapter import Engine",
+            "from ...raft.consensus.pysyncobj_adapter import Engine",
             "through raft.interface",
         ),
-        ("server.routes", "from ..raft import pysyncobj_adapter", "through raft.interface"),
+        (
+            "server.routes",
+            "from ..raft.consensus import pysyncobj_adapter",
+            "through raft.interface",
+        ),
         (
             "raft.log.entry_log",
             "import pysyncobj.journal",
-            "whose adapter is raft.pysyncobj_adapter",
+            "whose adapter is raft.consensus.pysyncobj_adapter",
         ),
         ("control_plane", "def f():\n    import boto3", "whose adapter is backup.storage.s3"),
         ("base.codec", "from pickle import loads", "formats are forbidden"),
-        ("raft.pysyncobj_adapter", "import pysyncobj.pickle", "formats are forbidden"),
+        ("raft.consensus.pysyncobj_adapter", "import pysyncobj.pickle", "formats are forbidden"),
         ("heroctl_cli.commands.job", "from heroctl_core.client.wire import ApiCall", "public API"),
         ("heroctl_cli.console.page", "from heroctl_core.catalogue.audit import x", "public API"),
         ("heroctl_cli.commands.server", "from heroctl_core.state.rules import x", "public API"),
-        ("orchestration.plan", "from ..catalogue.resources import jobs", "public API"),
-        ("orchestration.plan", "from ..base.files import lock_dir", "public API"),
-        ("orchestration.plan", "from ..values.allocation import KEEP", "public API"),
-        ("heroctl_cli.commands.job", "from heroctl_core.orchestration.plan import x", "public API"),
+        ("orchestration.scheduler.plan", "from ...catalogue.resources import jobs", "public API"),
+        ("orchestration.scheduler.plan", "from ...base.files import lock_dir", "public API"),
+        ("orchestration.scheduler.plan", "from ...values.allocation import KEEP", "public API"),
+        (
+            "heroctl_cli.commands.job",
+            "from heroctl_core.orchestration.scheduler.plan import x",
+            "public API",
+        ),
         ("heroctl_cli.commands.job", "from heroctl_core.values.job_spec import x", "public API"),
+        ("orchestration.scheduler.plan", "from ..agent.orders import x", "each other"),
+        ("orchestration.agent.orders", "from ..ingress.table import x", "each other"),
+        ("orchestration.ingress.table", "from ..scheduler.plan import x", "each other"),
+        ("orchestration.drivers.engine", "from ..agent.orders import x", "each other"),
         ("client.wire", "import requests", "without an adapter"),
         (
             "heroctl_cli.main",
-            "from heroctl_core.raft.pysyncobj_adapter import Engine",
+            "from heroctl_core.raft.consensus.pysyncobj_adapter import Engine",
             "public API",
         ),
     ],
@@ -528,11 +558,18 @@ def test_forbidden_import_is_reported(module: str, line: str, message: str) -> N
     ("module", "line"),
     [
         ("state.rules", "import hashlib\nfrom ..errors import ConfigError"),
-        ("raft.pysyncobj_adapter", "from pysyncobj import SyncObj\nfrom .interface import Mode"),
+        (
+            "raft.consensus.pysyncobj_adapter",
+            "from pysyncobj import SyncObj\nfrom ..interface import Mode",
+        ),
         ("catalogue.resources.jobs", "from ...raft.interface import Mode"),
-        ("control_plane", "from .raft.pysyncobj_adapter import Engine"),
+        ("control_plane", "from .raft.consensus.pysyncobj_adapter import Engine"),
         ("heroctl_cli.commands.job", "from heroctl_core import Client"),
-        ("heroctl_cli.commands.restore", "from heroctl_core.node.offline import open_restore"),
+        (
+            "heroctl_cli.commands.restore",
+            "from heroctl_core.node.restores.offline import open_restore",
+        ),
+        ("orchestration.agent.orders", "from ..drivers.interface import x"),
         ("heroctl_cli.main", "import click\nfrom heroctl_core.errors import UsageError"),
     ],
 )

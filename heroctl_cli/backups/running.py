@@ -72,7 +72,7 @@ def connect_damage_recorder(connect: Connect, data_dir: Path) -> DamageRecorder:
     """
     from heroctl_core.backup.health.damage_recorder import DamageRecorder  # These imports are slow.
     from heroctl_core.backup.inventory.findings import parse_expectation
-    from heroctl_core.catalogue.backup_records import to_json
+    from heroctl_core.catalogue.records.backup_records import to_json
 
     def read_expectations() -> dict[str, ExpectedContents]:
         try:

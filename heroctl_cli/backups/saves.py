@@ -17,7 +17,7 @@ from heroctl_core import Client, Download, build_path
 from heroctl_core.base.files import AtomicFile, wrap_os_errors
 from heroctl_core.base.formatting import format_count
 from heroctl_core.base.user import find_temp_dir
-from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
+from heroctl_core.catalogue.records.backup_records import LOCAL_PREFIX
 from heroctl_core.client.blocking import backup_procedures as procedures
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
@@ -32,7 +32,7 @@ from ..terminal import output, progress
 from . import archives
 
 if TYPE_CHECKING:
-    from heroctl_core.node.offline import LocalSettings
+    from heroctl_core.node.restores.offline import LocalSettings
     from heroctl_core.responses.backups import (
         BackupRunJson,
         CopyJson,
@@ -160,7 +160,7 @@ def _save_snapshot_from_stopped_node(
     include_uncommitted: bool,
 ) -> SnapshotSummaryJson:
     """Save a snapshot from a stopped node's data directory and return its summary."""
-    from heroctl_core.node import offline
+    from heroctl_core.node.restores import offline
     from heroctl_core.server import wire
 
     with _open_binary_stdout() if file == "-" else nullcontext(file) as target:

@@ -11,7 +11,7 @@ import click
 
 from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, format_size, shell_quote
-from heroctl_core.catalogue.backup_results import iter_status_warnings
+from heroctl_core.catalogue.records.backup_results import iter_status_warnings
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable, UsageError
 
@@ -99,7 +99,7 @@ def _list_through_node(addr: str | None, dest: str) -> ArchiveListJson:
 def _list_without_node(config: Config, dest: str) -> ArchiveListJson:
     """List the snapshots with the configured cluster name, among which a restore would choose."""
     from heroctl_core.backup.inventory.catalog import filter_locations, open_locations
-    from heroctl_core.node.destinations import list_archives
+    from heroctl_core.node.backups.destinations import list_archives
 
     locations = filter_locations(open_locations(config), dest)
     listing = list_archives([location.snapshots for location in locations], output.print_notice)

@@ -25,7 +25,7 @@ from ..terminal import output
 from .local_arguments import find_embedded_node
 
 if TYPE_CHECKING:
-    from heroctl_core.node.offline import LocalSettings
+    from heroctl_core.node.restores.offline import LocalSettings
     from heroctl_core.recovery.applying.restore import Probe
     from heroctl_core.snapshot.archive import KeyWrapper
 
@@ -73,7 +73,7 @@ class LocalMachine:
     @property
     def has_node(self) -> bool:
         """Whether the data directory has a node that belongs to a cluster, or is joining one."""
-        from heroctl_core.node.offline import is_claimed  # This import is slow.
+        from heroctl_core.node.restores.offline import is_claimed  # This import is slow.
 
         return is_claimed(self.data_dir)
 
@@ -112,7 +112,7 @@ class LocalMachine:
 
         These are the current cluster key and all public keys in `backup.encryption_recipients`.
         """
-        from heroctl_core.node.key_cache import choose_offline_backup_key  # This import is slow.
+        from heroctl_core.node.keys.cache import choose_offline_backup_key  # This import is slow.
 
         own = choose_offline_backup_key(self.data_dir, self.load_keys())
         return [*own, *self.parse_encryption_public_keys()]
@@ -124,15 +124,15 @@ class LocalMachine:
 
     def describe_stopped_node(self) -> LocalSettings:
         """Describe the stopped local node for offline operations, including its peers."""
-        from heroctl_core.node.offline import LocalSettings  # This import is slow.
+        from heroctl_core.node.restores.offline import LocalSettings  # This import is slow.
         from heroctl_core.recovery.source.stored_ends import find_stored_ends
 
         config = self.config
         if config is None:
             return LocalSettings(self.data_dir, self.load_keys())
         configured_keys = config.backup.encryption_key_file
-        # Choose the wrapping key as node/keys_old.py does. A cluster.key in the data directory is
-        # used only if neither of these is set, and a key given for an archive only if the node's
+        # Choose the wrapping key as node/keys/loading.py does. A cluster.key in the data directory
+        # is used only if neither of these is set, and a key given for an archive only if the node's
         # own key is missing.
         is_same_node = configured_keys == self.key_files or config.node.data_dir == self.data_dir
         node_key_file = (
@@ -159,7 +159,7 @@ class LocalMachine:
     def build_peer_probe(self, stopped: LocalSettings) -> Probe:
         """Return a function that probes peer addresses with the local node's credentials."""
         from heroctl_core.base.clock import SystemClock
-        from heroctl_core.node.probing import probe_peers
+        from heroctl_core.node.restores.probing import probe_peers
 
         name = stopped.find_cluster_name()
         keys = stopped.load_all_keys()

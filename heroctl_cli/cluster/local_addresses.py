@@ -39,7 +39,8 @@ def wait_for_addresses(
     awaited = None
     is_reload_pending = False
     while (missing := _find_missing_address(config)) is not None:
-        from heroctl_core.node.offline import is_claimed  # A normal start does not need this.
+        # A normal start does not need this.
+        from heroctl_core.node.restores.offline import is_claimed
 
         if time.monotonic() >= deadline_s or not is_claimed(config.node.data_dir):
             break

@@ -14,8 +14,8 @@ from heroctl_core import Client
 from heroctl_core.base.files import lock_dir, write_atomic
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.orchestration import enroll_machine
-from heroctl_core.orchestration.agent_old import PROCESSES_DIRECTORY
-from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.agent.service import PROCESSES_DIRECTORY
+from heroctl_core.orchestration.drivers.processes import ProcessDriver
 
 from .local_cluster import STOP_TIMEOUT_S, LocalCluster, build_exit_with_parent_command
 

@@ -45,7 +45,8 @@ def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[Diagno
         if connection.is_cluster_specified(addr) or config is None:
             raise
         output.print_notice("no node is reachable: checking server.yaml locally")
-    from heroctl_core.node.doctor import examine_backup_setup  # This imports every storage backend.
+    # This imports every storage backend.
+    from heroctl_core.node.backups.doctor import examine_backup_setup
 
     assert config is not None
     return [finding.to_json() for finding in examine_backup_setup(config)]

@@ -28,7 +28,7 @@ def join_cluster(address: str) -> None:
             TypedApi(client).join_cluster(address)
         text = f"joining the cluster at {address}"
     except Unreachable:
-        from heroctl_core.node import offline
+        from heroctl_core.node.restores import offline
 
         offline.join(local.resolve_local_machine(None).describe_stopped_node(), address)
         text = f"the node will join the cluster at {address} when you start it: heroctl server"
@@ -50,7 +50,8 @@ def join_cluster(address: str) -> None:
 def bootstrap_cluster(config_file: Path | None) -> None:
     """Initialize an empty data directory as a single-node cluster."""
     from heroctl_core.crypto.keys import generate_key
-    from heroctl_core.node import first_start, offline
+    from heroctl_core.node import first_start
+    from heroctl_core.node.restores import offline
 
     machine = local.resolve_local_machine(None, config_file=config_file)
     stopped = machine.describe_stopped_node()

@@ -33,8 +33,8 @@ from heroctl_core.config.shared import describe_overrides, extract_shared_config
 from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import ArchiveError, HeroctlError, NotFound, Unreachable, UsageError
-from heroctl_core.node.key_files import find_missing_key
-from heroctl_core.node.keys_old import read_credentials
+from heroctl_core.node.keys.files import find_missing_key
+from heroctl_core.node.keys.loading import read_credentials
 from heroctl_core.recovery.shared_config import read_stored_shared_config
 
 from ..cluster import connection, local, local_node_check

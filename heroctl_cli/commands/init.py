@@ -18,10 +18,10 @@ from heroctl_core.config.shared import SharedConfig
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import generate_key
 from heroctl_core.errors import RecoveryError, StorageError, UsageError
-from heroctl_core.node import offline
-from heroctl_core.node.destination_check import check_new_destinations
+from heroctl_core.node.backups.destination_check import check_new_destinations
 from heroctl_core.node.first_start import refuse_while_members_dial
-from heroctl_core.node.key_cache import write_key_cache
+from heroctl_core.node.keys.cache import write_key_cache
+from heroctl_core.node.restores import offline
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_copy,

@@ -14,9 +14,9 @@ from heroctl_core.config.model import Config
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, combine_keys, expand_keys, list_key_ids
 from heroctl_core.errors import RecoveryError, Unreachable, UsageError, WrongKey
-from heroctl_core.node import offline
-from heroctl_core.node.key_cache import write_key_cache
-from heroctl_core.node.probing import identify_member, probe_peers
+from heroctl_core.node.keys.cache import write_key_cache
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.probing import identify_member, probe_peers
 from heroctl_core.recovery.facts import ProbedPeer
 
 from ..setup import existing

@@ -20,7 +20,7 @@ from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.key_state import KeyStage
 from heroctl_core.crypto.keys import combine_keys, generate_key, list_key_ids, load_key_file
 from heroctl_core.errors import Busy, NoKey, NotApplied, OutcomeUnknown, UsageError, WrongKey
-from heroctl_core.node.key_cache import read_key_cache
+from heroctl_core.node.keys.cache import read_key_cache
 
 from ..cluster import connection, local
 from ..setup.key_install import check_members_can_read, install_key

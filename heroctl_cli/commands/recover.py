@@ -12,7 +12,7 @@ from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import UsageError
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.rollback import Rollback, read_newest_state
 from heroctl_core.recovery.source.discovery import DiscoveringRepository

@@ -266,7 +266,7 @@ def _restore_offline(
     For a dry run, return the plan instead. `was_asked` means that the operator has already
     answered whether the old machines are destroyed.
     """
-    from heroctl_core.node.offline import open_restore
+    from heroctl_core.node.restores.offline import open_restore
     from heroctl_core.recovery.planning.plan_json import serialize_plan
 
     stopped = machine.describe_stopped_node()
@@ -371,7 +371,7 @@ def undo_restore(
     yes: bool,
     revoke_tokens: bool,
 ) -> None:
-    from heroctl_core.node.offline import open_undo  # This import is slow.
+    from heroctl_core.node.restores.offline import open_undo  # This import is slow.
     from heroctl_core.recovery.facts import RestoreOptions
     from heroctl_core.recovery.planning.plan_json import serialize_plan
 

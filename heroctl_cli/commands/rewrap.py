@@ -121,7 +121,7 @@ def _rekey_archives_at_destinations(
 def _identify_owner(machine: local.LocalMachine) -> Callable[[ArchiveName], bool]:
     """Return a test for this cluster's snapshots. Without a node, only the name is known."""
     from heroctl_core.backup.naming.ownership import Owner
-    from heroctl_core.node.offline import read_cluster_id
+    from heroctl_core.node.restores.offline import read_cluster_id
 
     if (cluster_id := read_cluster_id(machine.data_dir)) is None:
         return lambda snapshot: snapshot.cluster == machine.cluster_name

@@ -25,7 +25,7 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, NodeFault, RecoveryError, UsageError
 from heroctl_core.interpreter import dedicate_process, freeze_gc, suspend_gc
 from heroctl_core.limits import RESERVED_FILES
-from heroctl_core.node.key_files import find_missing_key
+from heroctl_core.node.keys.files import find_missing_key
 from heroctl_core.version import __version__
 
 from ..cluster.local import config_option

@@ -19,7 +19,7 @@ from heroctl_core.crypto.pki import (
     issue_certificate,
 )
 from heroctl_core.errors import UsageError
-from heroctl_core.node.key_cache import read_key_cache
+from heroctl_core.node.keys.cache import read_key_cache
 
 from ..setup.key_node import find_node_config
 from ..setup.keys import Kit, read_kit

@@ -134,7 +134,7 @@ def list_clusters(storage: Storage) -> set[str]:
     from heroctl_core.backup.naming.names import parse_archive_name
     from heroctl_core.backup.storage.factory import open_storage
     from heroctl_core.backup.storage.watchdog import Watchdog
-    from heroctl_core.node.doctor import INTERACTIVE_RETRY_POLICY
+    from heroctl_core.node.backups.doctor import INTERACTIVE_RETRY_POLICY
 
     opened = open_storage(storage, INTERACTIVE_RETRY_POLICY)
     if storage.type == "local":  # Unlike a bucket, a network mount has no timeout of its own.
@@ -147,7 +147,7 @@ def _list_deleted_clusters(storage: Storage) -> set[str]:
     """Return the names of the clusters of which a versioned bucket keeps former snapshots."""
     from heroctl_core.backup.naming.names import parse_archive_name
     from heroctl_core.backup.storage.factory import open_storage
-    from heroctl_core.node.doctor import INTERACTIVE_RETRY_POLICY
+    from heroctl_core.node.backups.doctor import INTERACTIVE_RETRY_POLICY
 
     try:
         versions = list(open_storage(storage, INTERACTIVE_RETRY_POLICY).list_versions())

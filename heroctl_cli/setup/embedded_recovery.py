@@ -18,8 +18,8 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.interpreter import suspend_gc
-from heroctl_core.node import offline
-from heroctl_core.node.probing import probe_peers
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
 from heroctl_core.recovery.planning.content import ArchiveContent
 from heroctl_core.recovery.planning.plan_json import serialize_plan

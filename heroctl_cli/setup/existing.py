@@ -15,7 +15,7 @@ from heroctl_core.config.load import load_for_command
 from heroctl_core.config.model import Config
 from heroctl_core.crypto.keys import BackupKey, expand_keys, load_key_file
 from heroctl_core.errors import RecoveryError, WrongKey
-from heroctl_core.node.offline import check_not_removed
+from heroctl_core.node.restores.offline import check_not_removed
 
 from ..terminal import output
 from .node_options import NodeOptions

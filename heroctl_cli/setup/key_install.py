@@ -24,8 +24,8 @@ from heroctl_core.errors import (
     Unreachable,
     WrongKey,
 )
-from heroctl_core.node.key_cache import read_key_cache
-from heroctl_core.node.offline import read_cluster_id
+from heroctl_core.node.keys.cache import read_key_cache
+from heroctl_core.node.restores.offline import read_cluster_id
 
 from ..cluster import connection
 from ..terminal import output

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from heroctl_core.config import model
 from heroctl_core.errors import NoKey
-from heroctl_core.node.key_files import describe_embedded_node
+from heroctl_core.node.keys.files import describe_embedded_node
 
 from ..cluster import local
 

@@ -35,8 +35,8 @@ from heroctl_core.crypto.keys import (
     read_key_file,
 )
 from heroctl_core.errors import FileFault, NoKey, UsageError
-from heroctl_core.node.key_cache import choose_offline_backup_key, read_key_cache
-from heroctl_core.node.key_files import find_missing_key
+from heroctl_core.node.keys.cache import choose_offline_backup_key, read_key_cache
+from heroctl_core.node.keys.files import find_missing_key
 
 from ..cluster import local
 from ..terminal import output

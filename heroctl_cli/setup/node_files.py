@@ -20,7 +20,7 @@ from heroctl_core.config.peers import name_peers
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file
 from heroctl_core.errors import FileFault, RecoveryError, WrongKey
-from heroctl_core.node.offline import DataDirStage, LocalSettings, classify_data_dir
+from heroctl_core.node.restores.offline import DataDirStage, LocalSettings, classify_data_dir
 
 from .keys import merge_kits, read_key_option
 

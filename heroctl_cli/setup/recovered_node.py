@@ -16,9 +16,9 @@ from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import ConfigError, Damaged, FileFault, NoKey, WrongKey
 from heroctl_core.interpreter import suspend_gc
-from heroctl_core.node import offline
-from heroctl_core.node.key_cache import list_ca_warnings, write_key_cache
-from heroctl_core.node.probing import probe_peers
+from heroctl_core.node.keys.cache import list_ca_warnings, write_key_cache
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.confirmation_rules import CONFIRM_COMMAND
 from heroctl_core.recovery.planning.content import ArchiveContent

@@ -8,8 +8,8 @@ from hashlib import sha256
 from typing import Final
 
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.backups import Backups
-from ..catalogue.records_old import ACKNOWLEDGEMENTS
+from ..catalogue.records.backup_store import Backups
+from ..catalogue.records.declarations import ACKNOWLEDGEMENTS
 from ..values.alerts import Acknowledgement, Alert
 
 TOKEN_ALERTS: Final = ("token_expires", "token_expired")

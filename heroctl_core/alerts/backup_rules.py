@@ -9,7 +9,7 @@ from typing import Final
 from ..backup.health.recovery_point import find_last_verified_ms
 from ..base.clock import is_future_dated, rfc3339
 from ..base.formatting import format_age, format_count
-from ..catalogue.backup_records import (
+from ..catalogue.records.backup_records import (
     DESTINATION_CHANGE,
     LOCAL_PREFIX,
     Archive,
@@ -18,7 +18,7 @@ from ..catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from ..catalogue.damage import DamageFinding
+from ..catalogue.records.damage import DamageFinding
 from ..limits import BACKUP_RECORDS
 from ..values.alerts import AlertProblem, ProblemsBySubject
 from .facts import HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts

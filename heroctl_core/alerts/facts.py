@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from ..catalogue.backup_records import Archive, RestoreTest, Run
-from ..catalogue.collisions import Collision
-from ..catalogue.damage import DamageFinding
-from ..catalogue.earlier_cluster import EarlierCluster
-from ..catalogue.record_types import MissedWrites
+from ..catalogue.records.backup_records import Archive, RestoreTest, Run
+from ..catalogue.records.collisions import Collision
+from ..catalogue.records.damage import DamageFinding
+from ..catalogue.records.earlier_cluster import EarlierCluster
+from ..catalogue.records.record_types import MissedWrites
 from ..crypto.renewal import Renewal
 from ..values.tasks import Task
 

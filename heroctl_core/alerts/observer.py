@@ -19,12 +19,12 @@ from ..backup.health.safety import read_evidence
 from ..base.clock import DAY_MS, is_future_dated
 from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.isolation import Isolation
-from ..catalogue.backup_records import filter_copies, list_active_locations
-from ..catalogue.backups import Backups as Records
-from ..catalogue.collisions import read_collision
-from ..catalogue.earlier_cluster import read_earlier_cluster
-from ..catalogue.records_old import CONFLICT, MEMBERS, MISSED_WRITES
-from ..catalogue.tasks import Tasks
+from ..catalogue.coordination.tasks import Tasks
+from ..catalogue.records.backup_records import filter_copies, list_active_locations
+from ..catalogue.records.backup_store import Backups as Records
+from ..catalogue.records.collisions import read_collision
+from ..catalogue.records.declarations import CONFLICT, MEMBERS, MISSED_WRITES
+from ..catalogue.records.earlier_cluster import read_earlier_cluster
 from ..config.model import Backup
 from ..raft.interface import Mode, RaftStatus, Replicator
 from ..state.names import TASK_LOCK_PREFIX

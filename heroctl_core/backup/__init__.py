@@ -2,8 +2,8 @@
 
 Invariants:
 
-- The stored objects are the source of truth. The replicated records (`catalogue/records_old.py`)
-  are an index of them, and a restore needs none.
+- The stored objects are the source of truth. The replicated records
+  (`catalogue/records/declarations.py`) are an index of them, and a restore needs none.
 - A snapshot is verified before it is uploaded, and confirmed before an older one is deleted.
 - Retention deletes only objects with the cluster's name and id, and none at a destination while
   another history of the cluster is stored.

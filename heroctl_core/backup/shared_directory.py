@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..catalogue.backup_records import CopyState
-from ..catalogue.backups import Backups
-from ..catalogue.records_old import VISIBILITY
+from ..catalogue.records.backup_records import CopyState
+from ..catalogue.records.backup_store import Backups
+from ..catalogue.records.declarations import VISIBILITY
 from ..errors import StorageError
 from ..raft.interface import Replicator
 from .destination_doctor import Finding, Level, ok_finding

@@ -21,7 +21,8 @@ from ..catalogue.access_control.authorization import (
     check_actor_type,
     check_permission,
 )
-from ..catalogue.backup_records import (
+from ..catalogue.reads import check_type
+from ..catalogue.records.backup_records import (
     LOCAL_PREFIX,
     CopyState,
     Pruned,
@@ -30,9 +31,8 @@ from ..catalogue.backup_records import (
     filter_copies,
     list_active_locations,
 )
-from ..catalogue.backups import Backups
-from ..catalogue.reads import check_type
-from ..catalogue.records_old import DELETING
+from ..catalogue.records.backup_store import Backups
+from ..catalogue.records.declarations import DELETING
 from ..errors import (
     CommandRejected,
     HeroctlError,

@@ -27,24 +27,24 @@ from .access_control.acl import Acl
 from .access_control.authorization import OPERATOR, Actor, check_actor_type
 from .access_control.grants import ACL_COMMANDS
 from .audit import AuditLog
-from .backups import Backups
-from .call_queue import CallQueue
-from .extensions_old import ExtensionTable
-from .lock_shares import LockShares
-from .locks import Leases, Locks
+from .coordination.lock_shares import LockShares
+from .coordination.locks import Leases, Locks
+from .coordination.tasks import Tasks
+from .extensions.call_queue import CallQueue
+from .extensions.tables import ExtensionTable
 from .members import Members
 from .metrics import Metrics, SeriesShares
-from .milestones import read_milestone
 from .payloads import build_transaction
 from .reads import Consistency, StateReader, document_read
-from .records_old import RESTORED, UPGRADED
+from .records.backup_store import Backups
+from .records.declarations import RESTORED, UPGRADED
+from .records.milestones import read_milestone
 from .resources.ingress import Ingress
 from .resources.jobs import Jobs
 from .resources.nodes import Nodes
 from .resources.secrets import Secrets
 from .resources.settings import Settings
 from .restores import Restores
-from .tasks import Tasks
 from .values import invalid_input
 from .watching.cache_source import CacheableResource, LocalCacheFactory
 from .watching.registry import Watches

@@ -1,4 +1,4 @@
-"""Relay the output of a job from an agent to a reader, through raft/output_buffers.py.
+"""Relay the output of a job from an agent to a reader, through raft/requests/output_buffers.py.
 
 Only the request is replicated. A buffer's key names its job and its machine, so a permission on
 one of them gives no access to the buffers of another.

@@ -24,9 +24,9 @@ from ..state.cluster_commands import PutBackupRecord, RemoveMember, TransferLead
 from ..state.compatibility import ALLOCATIONS_SCHEMA
 from ..state.lock_commands import DropLocks
 from .access_control.authorization import OPERATOR, Actor, check_permission
-from .milestones import read_milestone
 from .reads import Consistency, StateReader, check_type
-from .records_old import UPGRADED
+from .records.declarations import UPGRADED
+from .records.milestones import read_milestone
 from .writes import CommandWriter
 
 if TYPE_CHECKING:

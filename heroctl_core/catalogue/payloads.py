@@ -19,7 +19,14 @@ from ..state.extensions import BUILTIN_SECTIONS
 from ..state.invariants import has_required_fields
 from ..state.rows import KINDS
 from ..tasks.records import TaskRecord
-from .records_old import ACKNOWLEDGEMENTS, ARCHIVES, CHANGES, RESTORE_TESTS, RETENTION, RUNS
+from .records.declarations import (
+    ACKNOWLEDGEMENTS,
+    ARCHIVES,
+    CHANGES,
+    RESTORE_TESTS,
+    RETENTION,
+    RUNS,
+)
 
 # By the first segment of a record's name.
 _BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {

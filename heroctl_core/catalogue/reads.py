@@ -187,7 +187,8 @@ def require_complete_state(machine: StateMachine) -> StateMachine:
     """Return `machine`, unless a caller would mistake it for an empty or much older cluster.
 
     Raises:
-        NoLeader: The node is joining, recovering or replaying its log; see raft/completeness.py.
+        NoLeader: The node is joining, recovering or replaying its log; see
+        raft/consensus/completeness.py.
     """
     if machine.is_incomplete:
         message, hint = machine.refusal or (STATE_MISSING, "use another node")

@@ -12,7 +12,7 @@ from ..base.forks import register_fork_cleanup
 from ..base.thread_pool import DaemonThreadPool
 from ..errors import UsageError
 from ..raft.interface import Renewal, Waiter
-from ..raft.waiter_ids import PARK_S, LockTurn
+from ..raft.leases.waiter_ids import PARK_S, LockTurn
 from ..tasks.records import parse_task_run
 from ..tasks.scheduling import TaskHolder, TaskPlan
 from ..values.tasks import TaskRun, TaskRunState

@@ -28,7 +28,7 @@ from ..errors import (
     UsageError,
 )
 from ..raft.interface import Renewal, Waiter
-from ..raft.waiter_ids import SESSION_BYTES, LockTurn, compute_lease_prefix, make_waiter_id
+from ..raft.leases.waiter_ids import SESSION_BYTES, LockTurn, compute_lease_prefix, make_waiter_id
 from ..state.locks import LEASE_BYTES
 from .acquisition import Acquisition, LocalWaiter, LockRequest
 from .lock import Lock

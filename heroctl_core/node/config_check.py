@@ -19,9 +19,9 @@ from ..config.values import merge_reloadable
 from ..crypto.keys import BackupKey
 from ..errors import HeroctlError, NoKey
 from ..responses.cluster import ConfigCheckJson
-from .key_files import find_missing_key
-from .keys_old import read_credentials
-from .unreadable_files import list_unreadable_files
+from .keys.files import find_missing_key
+from .keys.loading import read_credentials
+from .monitoring.unreadable_files import list_unreadable_files
 
 
 def check_config_file(

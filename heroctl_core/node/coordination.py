@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from ..catalogue.accessors import CatalogueParts
-from ..catalogue.coordination_old import CoordinationMixin
+from ..catalogue.coordination.api import CoordinationMixin
 from ..errors import UsageError
 
 if TYPE_CHECKING:
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
     from ..catalogue.access_control.authorization import Actor
     from ..catalogue.catalogue import Catalogue
-    from ..catalogue.locks import Leases
-    from ..catalogue.tasks import Tasks
+    from ..catalogue.coordination.locks import Leases
+    from ..catalogue.coordination.tasks import Tasks
     from ..client.documents import Part
     from ..state.commands import Command
     from ..state.outcome import Outcome

@@ -10,13 +10,13 @@ import logging
 
 from ..base.clock import SystemClock
 from ..base.formatting import shell_quote
-from ..catalogue.earlier_cluster import EarlierCluster
+from ..catalogue.records.earlier_cluster import EarlierCluster
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import Busy, ConfigError, RecoveryError, UsageError
 from ..raft.datadir.directory import DataDirectory
 from ..raft.generations.markers import read_departure_record
-from .keys_old import derive_proof_key, read_credentials, read_node_keys
+from .keys.loading import derive_proof_key, read_credentials, read_node_keys
 
 log = logging.getLogger("heroctl.config")
 
@@ -117,7 +117,7 @@ def _find_earlier_cluster(config: Config) -> EarlierCluster | None:
     if not config.backup.storage:
         return None
     from ..backup.storage.factory import open_storage  # Import the adapters only when needed.
-    from .destinations import list_archives
+    from .backups.destinations import list_archives
 
     name = config.cluster.name
     listing = list_archives([open_storage(entry) for entry in config.backup.storage])

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ..base.threads import create_library_thread
-from ..catalogue.backups import read_restored_revision
+from ..catalogue.records.backup_store import read_restored_revision
 from ..errors import HeroctlError
 from ..raft.datadir.header import RESTORED_INDEX
 from ..raft.interface import Mode
 from ..state.extensions import Extension
-from .restore_hooks import RestoreHooks, call_hook, record_baseline
+from .restores.restore_hooks import RestoreHooks, call_hook, record_baseline
 
 if TYPE_CHECKING:
     from ..catalogue.catalogue import Catalogue

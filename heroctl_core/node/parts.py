@@ -9,9 +9,9 @@ from ..catalogue.catalogue import Catalogue
 from ..raft.datadir.directory import DataDirectory
 from ..raft.network.credentials import TlsCredentials
 from ..raft.runtime import Runtime
-from .backups_old import NodeBackups
-from .key_files import KeyFileMonitor
-from .unreadable_files import UnreadableFileReporter
+from .backups.services import NodeBackups
+from .keys.files import KeyFileMonitor
+from .monitoring.unreadable_files import UnreadableFileReporter
 
 
 class NodeParts(NamedTuple):

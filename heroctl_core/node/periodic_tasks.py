@@ -8,9 +8,9 @@ from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while
 from ..catalogue.maintenance import CatalogueMaintenance
 from ..config.model import Config
 from ..interpreter import MemoryReleaser
-from .full_disk import FullDiskHandover
+from .backups.full_disk import FullDiskHandover
+from .monitoring.self_metrics import NodeMetricsRecorder
 from .parts import NodeParts
-from .self_metrics import NodeMetricsRecorder
 
 
 def build_periodic_tasks(

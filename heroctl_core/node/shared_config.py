@@ -32,8 +32,8 @@ from ..recovery.shared_config import StoredRow, read_copy, write_copy
 from ..state.cluster_commands import PutSharedConfig
 from ..state.extensions import SHARED_CONFIG
 from ..state.shared_config import SHARED_CONFIG_KEY, compute_row_digest
-from .keys_old import NodeKeys
-from .unreadable_files import list_named_files
+from .keys.loading import NodeKeys
+from .monitoring.unreadable_files import list_named_files
 
 _POLL_S: Final = 0.25
 _VERIFY_INTERVAL_SCHEMA: Final = 11
@@ -171,7 +171,8 @@ class SharedConfigReplica:
         """Test the destinations that are not in use yet, so an outage blocks no other change."""
         in_use = self.apply_to(local := self._get_local()).backup.storage
         if new := [storage for storage in shared.backup.storage if storage not in in_use]:
-            from .destination_check import check_new_destinations  # This loads the adapters.
+            # This loads the adapters.
+            from .backups.destination_check import check_new_destinations
 
             keys = local.backup.encryption_key_file  # `tls.auto` is not valid without them.
             config = replace(

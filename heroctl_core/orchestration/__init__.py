@@ -9,22 +9,22 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from .agent_old import Agent
+    from .agent.service import Agent
     from .enrollment import AGENT_PREFIX, enroll_machine
-    from .ingress_formats import Listeners
-    from .ingress_old import IngressWriter
+    from .ingress.formats import Listeners
+    from .ingress.writer import IngressWriter
     from .inventory import Inventory, read_job_status
     from .report import MachineReport
-    from .scheduler_old import Scheduler
+    from .scheduler.service import Scheduler
 
 _MODULE_BY_NAME: Final = {
     "AGENT_PREFIX": "enrollment",
-    "Agent": "agent_old",
-    "IngressWriter": "ingress_old",
+    "Agent": "agent.service",
+    "IngressWriter": "ingress.writer",
     "Inventory": "inventory",
-    "Listeners": "ingress_formats",
+    "Listeners": "ingress.formats",
     "MachineReport": "report",
-    "Scheduler": "scheduler_old",
+    "Scheduler": "scheduler.service",
     "enroll_machine": "enrollment",
     "read_job_status": "inventory",
 }

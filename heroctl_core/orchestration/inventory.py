@@ -18,7 +18,7 @@ from ..toolkit.jobs import (
     derive_status,
     parse_job_spec,
 )
-from .machines import Machine, collect_replicas, list_unreported
+from .scheduler.machines import Machine, collect_replicas, list_unreported
 
 if TYPE_CHECKING:
     from heroctl_core import Client, ControlPlane, Job

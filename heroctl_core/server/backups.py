@@ -9,10 +9,17 @@ from typing import Annotated, Any, Final, get_type_hints
 
 from ..base.clock import SystemClock, format_optional_time, rfc3339
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
-from ..catalogue.backups import list_damage
-from ..catalogue.damage import DamageFinding, parse_finding
-from ..catalogue.records_old import RESTORE_TESTS, RUNS
+from ..catalogue.records.backup_records import (
+    Archive,
+    Pruned,
+    RestoreTest,
+    RetentionHold,
+    Run,
+    to_json,
+)
+from ..catalogue.records.backup_store import list_damage
+from ..catalogue.records.damage import DamageFinding, parse_finding
+from ..catalogue.records.declarations import RESTORE_TESTS, RUNS
 from ..errors import CommandRejected
 from ..responses.backups import (
     ArchiveListJson,

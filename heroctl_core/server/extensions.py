@@ -1,6 +1,6 @@
 """Routes for the extension tables that an embedding service registers.
 
-Binary values are base64-encoded in JSON. catalogue/extensions_old.py checks the permissions.
+Binary values are base64-encoded in JSON. catalogue/extensions/tables.py checks the permissions.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Final
 
 from ..base.text import from_base64
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.extensions_old import ExtensionTable
+from ..catalogue.extensions.tables import ExtensionTable
 from ..errors import CommandRejected, NotApplied, UsageError
 from ..responses.common import Base64, PageJson
 from ..responses.resources import CallResultJson, ExtensionRowJson

@@ -1,6 +1,6 @@
 """Routes for distributed locks, used by operators and by lock holders that are not nodes.
 
-catalogue/locks.py checks the permissions.
+catalogue/coordination/locks.py checks the permissions.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ..base.futures import map_future
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
 from ..raft.interface import Renewal, Waiter
-from ..raft.waiter_ids import LockTurn
+from ..raft.leases.waiter_ids import LockTurn
 from ..responses.common import HexId, Name
 from ..responses.resources import LockJson, LockRenewalJson, LockTurnJson
 from ..state.commands import Command

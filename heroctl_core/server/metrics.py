@@ -18,8 +18,8 @@ from ..base import portable
 from ..base.clock import is_future_dated
 from ..base.isolation import Isolation
 from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ..catalogue.reads import may_see_table
+from ..catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ..raft.interface import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
 from ..values.job_status import JobStatus
 from ..values.tasks import Task

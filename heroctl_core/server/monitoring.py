@@ -8,7 +8,7 @@ from typing import Any, Final
 from ..base.clock import SystemClock
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.backup_records import filter_copies, list_active_locations
+from ..catalogue.records.backup_records import filter_copies, list_active_locations
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly
 from ..raft.interface import Mode
 from .declaration import declare_streaming_route, operation

@@ -16,15 +16,15 @@ from ..base.refusals import RefusalCounter
 from ..catalogue.access_control.acl import Acl
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.audit import AuditLog
-from ..catalogue.backups import Backups
-from ..catalogue.extensions_old import ExtensionTable
-from ..catalogue.locks import Leases, Locks
+from ..catalogue.coordination.locks import Leases, Locks
+from ..catalogue.coordination.tasks import Tasks
+from ..catalogue.extensions.tables import ExtensionTable
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics
 from ..catalogue.reads import Consistency, StateReader
+from ..catalogue.records.backup_store import Backups
 from ..catalogue.resources.jobs import Jobs
 from ..catalogue.rotation import Rotation
-from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
 from ..catalogue.writes import CommandWriter
 from ..responses.backups import BackupKeyJson

@@ -1,6 +1,6 @@
 """Routes for scheduled tasks, used by operators and by task runners that are not nodes.
 
-catalogue/tasks.py checks the permissions.
+catalogue/coordination/tasks.py checks the permissions.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Run calls at their exact place in the log, and encode the commands that replace their payloads.
 
-raft/leader_calls.py ensures that no other command comes between the given state and these commands.
+raft/requests/leader_calls.py ensures that no other command comes between the given state and these
+commands.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The commands for distributed locks. See state/commands.py for the conventions.
 
 Nothing is written to the log while a lock is held. The leader tracks lease renewals in memory
-(raft/leases_old.py).
+(raft/leases/renewals.py).
 """
 
 from __future__ import annotations

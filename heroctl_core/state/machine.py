@@ -215,7 +215,7 @@ class StateMachine:
         self._captured_restore_id: str | None = None
         self._replaced_view: View | None = None
         self.turns = Turns()
-        self.is_incomplete = False  # Stale reads are refused; see raft/completeness.py.
+        self.is_incomplete = False  # Stale reads are refused; see raft/consensus/completeness.py.
         self.refusal: tuple[str, str] | None = None  # A specific message and hint for that error.
 
     @property

@@ -37,7 +37,7 @@ log = logging.getLogger("heroctl.tasks")
 
 
 class TaskService(Protocol):
-    """The backend that claims runs and records their results; see catalogue/tasks.py."""
+    """Claims runs and records their results; see catalogue/coordination/tasks.py."""
 
     def _claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None: ...
     def _record_end(

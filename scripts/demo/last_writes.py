@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from tests.harness.write_record import (
+from tests.harness.stress.write_record import (
     UPLOAD_S,
     Write,
     Writers,

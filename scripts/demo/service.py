@@ -14,7 +14,7 @@ from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.orchestration.enrollment import AGENT_PREFIX
-from heroctl_core.orchestration.machines import Machine, collect_replicas
+from heroctl_core.orchestration.scheduler.machines import Machine, collect_replicas
 from heroctl_core.values.job_status import derive_status
 
 from .clients import connect

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from s3_servers import S3_SERVERS, ceph_gateway
 
-from tests.harness.minio_server import Minio, run_minio
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.servers.minio_server import Minio, run_minio
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 
 @pytest.fixture(scope="session")

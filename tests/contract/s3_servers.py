@@ -21,7 +21,7 @@ from botocore.config import Config
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto import pki
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.s3_server import S3Server
 
 MINIO: Final = pytest.param("minio", marks=pytest.mark.system)
 S3_SERVERS: Final = [  # These are fixture names.

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown
-from heroctl_core.raft.reply import EngineFuture, OutcomeFuture
+from heroctl_core.raft.requests.reply import EngineFuture, OutcomeFuture
 from heroctl_core.state.outcome import Applied, Outcome
 
 LONG_S = 10.0

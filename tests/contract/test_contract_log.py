@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_core.raft.log.entry_log import DumpRef, RaftLog
 from heroctl_core.raft.log.replay import LogState
-from tests.harness.memory_log import MemoryLog
+from tests.harness.in_memory.memory_log import MemoryLog
 
 ANCHOR = b"\x01"
 

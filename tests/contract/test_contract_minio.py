@@ -19,8 +19,8 @@ from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.s3_providers import build_lifecycle_rule
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
-from tests.harness.minio_server import Minio, run_minio
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.minio_server import Minio, run_minio
+from tests.harness.servers.s3_server import S3Server
 
 pytestmark = pytest.mark.system
 

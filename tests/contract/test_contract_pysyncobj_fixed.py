@@ -11,9 +11,9 @@ import pytest
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.members.membership import Candidate
 from heroctl_core.state.outcome import Applied
-from tests.harness.crash_disk import PowerCut
-from tests.harness.memory_log import MemoryLog
-from tests.harness.raft_bench import RaftBench, append_entries, entries, members
+from tests.harness.in_memory.memory_log import MemoryLog
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, entries, members
+from tests.harness.injectors.crash_disk import PowerCut
 
 
 def start_follower(bench: RaftBench, letters: str = "abc") -> None:

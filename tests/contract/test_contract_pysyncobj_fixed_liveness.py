@@ -16,7 +16,7 @@ from heroctl_core.base import codec
 from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.raft.members.membership import Candidate
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
-from tests.harness.raft_bench import RaftBench, append_entries, entries, job, members
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, entries, job, members
 
 
 def test_row_21_learner_is_promoted_despite_reconnects() -> None:

@@ -10,12 +10,12 @@ import pytest
 
 from heroctl_core.base.codec import unpack
 from heroctl_core.errors import NodeFault
+from heroctl_core.raft.consensus.votes import may_participate
 from heroctl_core.raft.log.records import LogCheckpoint
 from heroctl_core.raft.network.handshake import Hello, Relation, classify_peer
-from heroctl_core.raft.votes import may_participate
 from heroctl_core.state.outcome import Applied
-from tests.harness.memory_log import MemoryLog
-from tests.harness.raft_bench import RaftBench, append_entries, entries, members
+from tests.harness.in_memory.memory_log import MemoryLog
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, entries, members
 
 
 def start_follower(bench: RaftBench, letters: str = "abc") -> None:

@@ -1,4 +1,4 @@
-"""The private pysyncobj names that raft/pysyncobj_adapter.py overrides, sets and reads.
+"""The private pysyncobj names that raft/consensus/pysyncobj_adapter.py overrides, sets and reads.
 
 Setting a renamed attribute would not fail: Python would create it, and the core would keep using
 its own. These tests therefore show that each override is called and each assigned value has an
@@ -32,7 +32,7 @@ from stock_pysyncobj import (
     patch,
 )
 
-from heroctl_core.raft import pysyncobj_adapter
+from heroctl_core.raft.consensus import pysyncobj_adapter
 
 OVERRIDDEN = (
     "_SyncObj__applyLogEntries",
@@ -47,9 +47,9 @@ USED = sorted(
 )
 
 
-# These are the files that raft/pysyncobj_adapter.py drives or subclasses. If a digest changes,
-# review the changes, especially in the OVERRIDDEN methods, `_onTick` and `__onMessageReceived`, and
-# then update it.
+# These are the files that raft/consensus/pysyncobj_adapter.py drives or subclasses. If a digest
+# changes, review the changes, especially in the OVERRIDDEN methods, `_onTick` and
+# `__onMessageReceived`, and then update it.
 REVIEWED_DIGESTS = {
     "syncobj.py": "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4",
     "node.py": "e4a3f027cd8291f558334bb9c977e952f6b6989e7e1fa1588d3005ef0b990e2c",

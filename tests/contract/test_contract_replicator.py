@@ -24,7 +24,7 @@ from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
 from heroctl_core.state.outcome import Applied, Outcome, Rejected
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 DEADLINE_S = 10.0
 

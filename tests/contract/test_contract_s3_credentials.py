@@ -12,8 +12,8 @@ import pytest
 from heroctl_core.backup.storage.s3 import S3Storage
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.errors import StorageDenied, StorageError, StorageUnavailable
-from tests.harness.s3_faults import Fault, S3Faults, s3_faults
-from tests.harness.s3_server import S3Server
+from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.servers.s3_server import S3Server
 
 pytestmark = pytest.mark.process
 

@@ -9,8 +9,8 @@ import pytest
 from heroctl_core.backup.destination_doctor import Finding, check_destination
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.clock import SystemClock
-from tests.harness.s3_faults import Fault, S3Faults, s3_faults
-from tests.harness.s3_server import s3_server
+from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.servers.s3_server import s3_server
 
 pytestmark = pytest.mark.process
 

@@ -18,8 +18,8 @@ from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.crypto import pki
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageError, StorageUnavailable
-from tests.harness.s3_faults import Fault, S3Faults, s3_faults
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 pytestmark = pytest.mark.process
 

@@ -22,7 +22,7 @@ from heroctl_core.backup.storage.s3_client import S3Client
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.config import model
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.s3_server import S3Server
 
 pytestmark = pytest.mark.process
 

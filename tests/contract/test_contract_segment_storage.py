@@ -14,8 +14,8 @@ from heroctl_core.backup.storage.factory import open_segment_storage, open_stora
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.config.model import Backup, Continuous
 from heroctl_core.errors import StorageDenied
-from tests.harness.minio_server import Minio
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.minio_server import Minio
+from tests.harness.servers.s3_server import S3Server
 
 pytestmark = pytest.mark.system
 

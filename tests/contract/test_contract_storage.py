@@ -18,8 +18,8 @@ from heroctl_core.backup.storage.base import BackupStorage, ListedObject
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config import model
 from heroctl_core.errors import FileFault, ObjectMissing, UsageError
-from tests.harness.memory_storage import MemoryStorage
-from tests.harness.s3_server import S3Server
+from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.servers.s3_server import S3Server
 
 METADATA = {"cluster-id": "0123456789ab", "sha256": "ab" * 32}
 

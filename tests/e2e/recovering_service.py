@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from heroctl_core import ControlPlane
-from heroctl_core.node import automatic_recovery, confirmation
+from heroctl_core.node.restores import automatic_recovery, confirmation
 from heroctl_core.recovery.automatic import rules
 
 vars(rules).update(SILENCE_S=1.0)

@@ -16,9 +16,9 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.snapshot.archive import outline
-from tests.harness.minio_server import run_minio
-from tests.harness.s3_faults import Fault, s3_faults
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.injectors.s3_faults import Fault, s3_faults
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ import pytest
 from test_cli_server import heroctl
 
 from heroctl_core import Client
-from tests.harness.faulty_cluster import FaultyCluster
+from tests.harness.stress.faulty_cluster import FaultyCluster
 
 CLUSTER = "faults"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from test_cli_server import environment
 
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration.health import run_check
+from heroctl_core.orchestration.agent.health import run_check
 
 ROOT = Path(__file__).resolve().parents[2]
 HEROCTL = [sys.executable, "-m", "heroctl_cli"]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
-from tests.harness.webhook_receiver import run_webhook_receiver
+from tests.harness.servers.webhook_receiver import run_webhook_receiver
 
 
 def test_channel_added_by_reload_receives_alerts(tmp_path: Path) -> None:

@@ -20,11 +20,15 @@ from heroctl_core.server.openapi import build_openapi_document
 from heroctl_core.server.route import Router, StreamRoute
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
-from tests.harness.api_examples import LEASE, NAME, example_body, seed
 from tests.harness.forked import ForkedCluster
-from tests.harness.memory_node import serve
-from tests.harness.prepared_backups import KEY_LINE, build_small_state, write_prepared_backup
+from tests.harness.in_memory.memory_node import serve
 from tests.harness.response_schemas import ResponseChecker
+from tests.harness.samples.api_examples import LEASE, NAME, example_body, seed
+from tests.harness.samples.prepared_backups import (
+    KEY_LINE,
+    build_small_state,
+    write_prepared_backup,
+)
 
 DOCUMENT = json.loads(json.dumps(build_openapi_document(ROUTES)))
 ROUTER = Router(ROUTES)

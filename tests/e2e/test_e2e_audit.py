@@ -11,7 +11,7 @@ from cluster_fixture import ThreeNodes, put
 from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft import divergence
+from heroctl_core.raft.health import divergence
 from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit

@@ -22,11 +22,11 @@ from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.crypto.pki import create_ca, issue_certificate
 from heroctl_core.errors import ConfigError, HeroctlError, Unreachable, UsageError, WrongKey
-from heroctl_core.node.probing import identify_member, probe_peers
+from heroctl_core.node.restores.probing import identify_member, probe_peers
 from heroctl_core.raft.interface import Mode
 from heroctl_core.raft.network.transport import Transport
+from tests.harness.injectors.skewed_clock import SkewedClocks
 from tests.harness.polling import wait
-from tests.harness.skewed_clock import SkewedClocks
 from tests.harness.tls import connect_strictly
 
 AUTO = Tls(auto=True)
@@ -289,7 +289,7 @@ def test_server_a_year_ahead_joins_and_another_key_exits_with_8(tmp_path: Path) 
 
 
 def test_silent_address_is_reported_as_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("heroctl_core.node.probing._TIMEOUT_S", 0.05)
+    monkeypatch.setattr("heroctl_core.node.restores.probing._TIMEOUT_S", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
         pytest.raises(Unreachable, match="did not respond within") as raised,

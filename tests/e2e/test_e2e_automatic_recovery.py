@@ -19,8 +19,8 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.config.model import Api
 from heroctl_core.errors import ConfigError, NoLeader, NotApplied, UsageError
-from heroctl_core.node import automatic_recovery, confirmation, sign_writer
 from heroctl_core.node.opening import resolve_config
+from heroctl_core.node.restores import automatic_recovery, confirmation, sign_writer
 from heroctl_core.node.workers.request import describe_caller
 from heroctl_core.node.workers.run_directory import RunDirectory
 from heroctl_core.raft.generations import lock_pause

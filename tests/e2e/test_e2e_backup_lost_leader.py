@@ -13,8 +13,8 @@ from typing import Any
 from test_e2e_backups import at
 
 from tests.harness.forked import ForkedCluster
-from tests.harness.s3_faults import Fault, s3_faults
-from tests.harness.s3_server import s3_server
+from tests.harness.injectors.s3_faults import Fault, s3_faults
+from tests.harness.servers.s3_server import s3_server
 
 
 def test_next_leader_repeats_backup_for_waiting_command(tmp_path: Path) -> None:

@@ -25,10 +25,10 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.snapshot.archive import outline
-from tests.harness.damage import overwrite
 from tests.harness.forked import ForkedCluster, run_command
-from tests.harness.s3_faults import Fault, s3_faults
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.injectors.damage import overwrite
+from tests.harness.injectors.s3_faults import Fault, s3_faults
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 # The schedule is half a day away, so that no run starts while the tests count runs.
 HOUR = (datetime.now(UTC).hour + 12) % 24

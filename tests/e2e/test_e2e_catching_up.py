@@ -10,7 +10,7 @@ import pytest
 from cluster_fixture import ThreeNodes, put
 
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.raft import core_callbacks
+from heroctl_core.raft.consensus import core_callbacks
 from heroctl_core.server.http.api_server import ApiServer
 from tests.harness.polling import wait
 

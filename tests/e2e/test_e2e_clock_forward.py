@@ -14,8 +14,8 @@ from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.errors import CommandRejected
 from heroctl_core.raft.interface import SYNC_TIME, AdminOperation
 from tests.harness.clock import AdjustableClock
+from tests.harness.in_memory.raft_bench import RaftBench
 from tests.harness.polling import wait
-from tests.harness.raft_bench import RaftBench
 
 HOUR_MS = 3_600_000
 

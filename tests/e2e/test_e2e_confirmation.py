@@ -18,7 +18,7 @@ from heroctl_core import ControlPlane, RecoveryRequest, outline
 from heroctl_core.backup.naming.object_metadata import build_archive_record
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import NotApplied, RecoveryError
-from heroctl_core.node import confirmation
+from heroctl_core.node.restores import confirmation
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.polling import wait
 from tests.harness.site import Machine, Site, find_loopback_addresses

@@ -26,7 +26,7 @@ from heroctl_core import (
     connect,
     generate_key_file,
 )
-from heroctl_core.node.key_cache import read_key_cache
+from heroctl_core.node.keys.cache import read_key_cache
 from heroctl_core.node_process import decide_exit
 from tests.harness.polling import wait
 from tests.harness.worker_nodes import find_node_processes, list_started_nodes, stop_node

@@ -16,8 +16,8 @@ from test_e2e_backups import at
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.forked import ForkedCluster, run_command
-from tests.harness.s3_faults import Fault, S3Faults, s3_faults
-from tests.harness.s3_server import s3_server
+from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.servers.s3_server import s3_server
 
 DENIED = Fault(status=403, code="AccessDenied")
 

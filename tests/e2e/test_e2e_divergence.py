@@ -9,7 +9,7 @@ import pytest
 from cluster_fixture import ThreeNodes, put
 
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft import divergence
+from heroctl_core.raft.health import divergence
 from tests.harness.polling import wait
 
 

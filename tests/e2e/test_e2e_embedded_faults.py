@@ -24,7 +24,7 @@ from heroctl_core.errors import (
     RecoveryError,
     WrongKey,
 )
-from heroctl_core.node.backups_old import NodeBackups
+from heroctl_core.node.backups.services import NodeBackups
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.outcome import Applied

@@ -20,7 +20,7 @@ from heroctl_core.config.model import Config
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import RecoveryError
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.interface import Mode
 from heroctl_core.recovery.applying.execution import STEPS, PreparedRestore
 from heroctl_core.recovery.facts import RestoreOptions

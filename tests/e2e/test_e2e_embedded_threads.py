@@ -19,7 +19,7 @@ from heroctl_core.errors import (
     NodeFault,
     UsageError,
 )
-from heroctl_core.raft import calls
+from heroctl_core.raft.requests import calls
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.outcome import Applied, Outcome
@@ -187,7 +187,7 @@ def test_concurrent_calls_all_end_on_close(tmp_path: Path) -> None:
 MAIN_THREAD_ENDS = """
 import pathlib, sys, threading
 from heroctl_core import ControlPlane
-from heroctl_core.raft import compaction
+from heroctl_core.raft.consensus import compaction
 compaction.DUMP_AFTER_ENTRIES = 20
 
 def serve(plane):

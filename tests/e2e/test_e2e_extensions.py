@@ -13,7 +13,7 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NotApplied, RecoveryError, StateDefect
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.extensions import CallStamp, Extension
 from heroctl_core.state.table_view import TableView

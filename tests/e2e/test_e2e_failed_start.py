@@ -10,7 +10,7 @@ from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from heroctl_core.config import model
 from heroctl_core.errors import NoKey, Unreachable, UsageError
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.identity import read_identity
 from tests.harness.polling import wait
 from tests.harness.site import Machine, Site, find_loopback_addresses

@@ -9,8 +9,8 @@ import pytest
 
 from heroctl_core import Answer
 from heroctl_core.client.blocking import coalescing
-from tests.harness.faults import LIGHT_PACE_S, FaultRun
-from tests.harness.faulty_cluster import FaultyCluster
+from tests.harness.stress.faults import LIGHT_PACE_S, FaultRun
+from tests.harness.stress.faulty_cluster import FaultyCluster
 
 FAULTS = ("kill leader", "pause leader", "isolate leader", "leader deaf", "slow network")
 

@@ -20,8 +20,8 @@ from heroctl_core.config.model import Api, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import RecoveryError
-from heroctl_core.node import offline
-from heroctl_core.node.probing import probe_peers
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import AdminOperation, Mode, RaftStatus
 from heroctl_core.recovery.facts import RestoreOptions

@@ -13,7 +13,7 @@ from heroctl_core import Client, ControlPlane, connect, limits
 from heroctl_core.config.model import Limits
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ConfigError, TooLarge
-from heroctl_core.node.restore_test_host import write_test_job
+from heroctl_core.node.restores.restore_test_host import write_test_job
 from heroctl_core.state.names import RESTORE_TEST_JOB
 from tests.harness.polling import wait
 

@@ -17,7 +17,7 @@ from heroctl_core.base.periodic import PeriodicRunner
 from heroctl_core.errors import LogFault, NodeFault
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.server import status
-from tests.harness.crash_disk import CrashDisk
+from tests.harness.injectors.crash_disk import CrashDisk
 from tests.harness.polling import wait
 
 TOO_MANY_FILES = OSError(errno.EMFILE, os.strerror(errno.EMFILE))

@@ -13,8 +13,8 @@ from types import SimpleNamespace
 import pytest
 
 from heroctl_core.raft.generations import rules
-from tests.harness.breakpoints import Breakpoint
-from tests.harness.operated_site import YES, OperatedSite, SiteMachine, move_away
+from tests.harness.injectors.breakpoints import Breakpoint
+from tests.harness.operators.operated_site import YES, OperatedSite, SiteMachine, move_away
 from tests.harness.polling import wait
 
 RESUME = ("cluster", "resume")
@@ -251,7 +251,7 @@ def test_waiting_for_a_silent_rival(
 ) -> None:
     site.close()
     delete_uploads_since_recovery(contested)
-    site.constants["heroctl_core.node.generation_conflicts._DECISION_TIMEOUT_S"] = 3.0
+    site.constants["heroctl_core.node.restores.generation_conflicts._DECISION_TIMEOUT_S"] = 3.0
     for name in ("PEERS_WAIT_S", "PARENT_VOTERS_WAIT_S"):
         site.constants[f"heroctl_core.raft.generations.rules.{name}"] = 0
     host, _, port = node.address.partition(":")

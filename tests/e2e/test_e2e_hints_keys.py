@@ -13,7 +13,7 @@ import pytest
 from heroctl_cli.commands.key_change import _WAITS
 from heroctl_core import Client
 from heroctl_core.crypto.pki import NODE_DAYS, create_ca, issue_certificate
-from tests.harness.operated_site import CLUSTER, HOUR_S, OperatedSite, SiteMachine
+from tests.harness.operators.operated_site import CLUSTER, HOUR_S, OperatedSite, SiteMachine
 
 FINISH = ("key", "finish")
 RESTART = "restart the node"

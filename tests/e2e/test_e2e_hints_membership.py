@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.operated_site import DAY_S, OperatedSite, SiteMachine
+from tests.harness.operators.operated_site import DAY_S, OperatedSite, SiteMachine
 from tests.harness.polling import wait
 
 RULES = "heroctl_core.alerts.node_rules"
@@ -161,10 +161,10 @@ def test_unexpected_member(site: OperatedSite) -> None:
 
 @pytest.mark.long
 def test_states_differ_without_a_majority(site: OperatedSite) -> None:
-    site.constants["heroctl_core.raft.divergence.CHECK_INTERVAL_S"] = 0.2
+    site.constants["heroctl_core.raft.health.divergence.CHECK_INTERVAL_S"] = 0.2
     node = site.create_cluster()
     faulty = site.add_machine()
-    fault = "heroctl_core.raft.divergence.sha256"
+    fault = "heroctl_core.raft.health.divergence.sha256"
     site.constants[fault] = hashlib.blake2s
     faulty.join(node)
     del site.constants[fault]

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.operated_site import (
+from tests.harness.operators.operated_site import (
     HOUR_S,
     YES,
     OperatedSite,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.operated_site import (
+from tests.harness.operators.operated_site import (
     YES,
     OperatedSite,
     SiteMachine,

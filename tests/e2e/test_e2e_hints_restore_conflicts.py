@@ -14,8 +14,8 @@ import pytest
 from heroctl_core import CallStamp, ControlPlane, Extension, TableView
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.snapshot.manifest import SECTIONS
-from tests.harness.breakpoints import Breakpoint
-from tests.harness.operated_site import YES, OperatedSite, SiteMachine
+from tests.harness.injectors.breakpoints import Breakpoint
+from tests.harness.operators.operated_site import YES, OperatedSite, SiteMachine
 from tests.harness.polling import wait
 
 RESTORE = ("snapshot", "restore")
@@ -74,7 +74,7 @@ def test_quorum_that_returns_during_a_forced_bootstrap(
     new.join(node)
     site.close()
     # The first call is for the plan.
-    opened = Breakpoint(site, "heroctl_core.node.lifecycle._open_restore_archive", call=2)
+    opened = Breakpoint(site, "heroctl_core.node.restores.lifecycle._open_restore_archive", call=2)
     node.start()
     with (
         node.operate() as operator,
@@ -308,7 +308,7 @@ def test_forced_bootstrap_that_is_not_serving_yet(
 ) -> None:
     new.join(node)
     site.close()
-    site.constants["heroctl_core.node.lifecycle._SERVING_TIMEOUT_S"] = 0
+    site.constants["heroctl_core.node.restores.lifecycle._SERVING_TIMEOUT_S"] = 0
     node.start()
     with node.operate({"Start them": new.start}) as operator:
         operator.resolve_refusal("still not serving", *RESTORE, archive, "--force-bootstrap")

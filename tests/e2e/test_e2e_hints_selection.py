@@ -19,7 +19,13 @@ from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import decode_segment, encode_segment
 from tests.harness.fast_timers import advance_clock
-from tests.harness.operated_site import DAY_S, HOUR_S, OperatedSite, SiteMachine, move_away
+from tests.harness.operators.operated_site import (
+    DAY_S,
+    HOUR_S,
+    OperatedSite,
+    SiteMachine,
+    move_away,
+)
 from tests.harness.polling import wait
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.operated_site import YES, OperatedSite, SiteMachine
+from tests.harness.operators.operated_site import YES, OperatedSite, SiteMachine
 from tests.harness.polling import DEADLINE_S, wait
 
 

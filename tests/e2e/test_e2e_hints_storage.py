@@ -13,15 +13,15 @@ from urllib.parse import urlsplit
 import pytest
 
 from heroctl_core.backup.storage.factory import open_storage
-from tests.harness.breakpoints import Breakpoint
 from tests.harness.forked import run_command
-from tests.harness.hint_operator import Operator
-from tests.harness.minio_server import run_minio
-from tests.harness.operated_site import DAY_S, HOUR_S, YES, OperatedSite, SiteMachine
+from tests.harness.injectors.breakpoints import Breakpoint
+from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.operators.hint_operator import Operator
+from tests.harness.operators.operated_site import DAY_S, HOUR_S, YES, OperatedSite, SiteMachine
 from tests.harness.polling import wait
-from tests.harness.s3_faults import Fault, S3Faults, s3_faults
-from tests.harness.s3_server import S3Server, s3_server
-from tests.harness.webhook_receiver import run_webhook_receiver
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server, s3_server
+from tests.harness.servers.webhook_receiver import run_webhook_receiver
 
 RUN_TEST = ("backup", "test", "--run")
 
@@ -359,7 +359,7 @@ def test_wrong_restore_test_target(site: OperatedSite, refusal: str, phrase: str
 def test_busy_restore_test_target(site: OperatedSite) -> None:
     site.constants["heroctl_core.recovery.applying.online_target._BUSY_TIMEOUT_S"] = 0
     node = start_handwritten_node(site, test_restore={"target": "staging"})
-    held = Breakpoint(site, "heroctl_core.node.restore_test_host.examine_archive")
+    held = Breakpoint(site, "heroctl_core.node.restores.restore_test_host.examine_archive")
     staging = start_staging_cluster(site)
     token = write_private(site.directory / "token", "t" * 32)
     allow_restore_tests(staging, token)

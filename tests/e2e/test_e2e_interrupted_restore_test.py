@@ -15,11 +15,12 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.backup_records import Archive, CopyState, Verdict
-from heroctl_core.catalogue.records_old import STARTED_TEST
+from heroctl_core.catalogue.records.backup_records import Archive, CopyState, Verdict
+from heroctl_core.catalogue.records.declarations import STARTED_TEST
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.node import periodic_tasks, scratch_node
+from heroctl_core.node import periodic_tasks
+from heroctl_core.node.backups import scratch_node
 from heroctl_core.recovery.selftest import restore_tests
 from tests.harness.polling import DEADLINE_S, wait
 
@@ -56,7 +57,7 @@ def open_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], C
     monkeypatch.setattr(restore_tests, "find_due_test_ms", find_due)
     monkeypatch.setattr(periodic_tasks, "INTERVAL_S", 0.01)
     monkeypatch.setattr("heroctl_core.backup.runs.scheduler._INTERVAL_S", 0.05)
-    monkeypatch.setattr("heroctl_core.node.confirmation.CLAIM_WAIT_S", 0.1)
+    monkeypatch.setattr("heroctl_core.node.restores.confirmation.CLAIM_WAIT_S", 0.1)
     generate_key_file(tmp_path / "key")
     (tmp_path / "store").mkdir()
     backup = model.Backup(

@@ -13,7 +13,7 @@ from test_e2e_package_upgrade import TIMEOUT_S, is_ready, start
 from heroctl_core import Client, HeroctlError
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import enroll_machine, read_job_status
-from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from tests.harness.polling import wait
 from tests.harness.releases import RELEASES, install_release
 from tests.harness.workloads import Journal

@@ -18,7 +18,7 @@ from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import list_key_ids, load_key_file
 from heroctl_core.errors import Busy, Unreachable, WrongKey
-from heroctl_core.node.probing import identify_member
+from heroctl_core.node.restores.probing import identify_member
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.site import Site, find_loopback_addresses
 

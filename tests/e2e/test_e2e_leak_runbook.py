@@ -16,8 +16,8 @@ from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import WrongKey
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import decode_segment
-from tests.harness.leak_runbook import EmbeddedNodes, Pods, Servers, find_token
-from tests.harness.operated_site import OperatedSite
+from tests.harness.operators.leak_runbook import EmbeddedNodes, Pods, Servers, find_token
+from tests.harness.operators.operated_site import OperatedSite
 from tests.harness.polling import wait
 
 REVOCATION = re.compile(r"^ +(\w+)(?: \(.*\))?: heroctl (acl token .*)", re.MULTILINE)

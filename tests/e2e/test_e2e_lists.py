@@ -15,9 +15,9 @@ from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import AsyncClient, Client
 from heroctl_core.client import retry
 from heroctl_core.client.response_parser import ResponseParser
-from tests.harness.call_history import CallHistory
-from tests.harness.list_load import END, PREFIX, ListLoad
 from tests.harness.polling import DEADLINE_S
+from tests.harness.stress.call_history import CallHistory
+from tests.harness.stress.list_load import END, PREFIX, ListLoad
 
 Rows = list[tuple[str, int]]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import locks
+from tests.harness.stress import locks
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import pytest
 from heroctl_core import ControlPlane, Mode
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NodeFault, OutcomeUnknown, ReadOnly
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir import file_monitor
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait

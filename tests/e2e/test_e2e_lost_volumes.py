@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.main import run
-from heroctl_core.catalogue.earlier_cluster import KEEP_NEW_CLUSTER, WARNING_PREFIX
+from heroctl_core.catalogue.records.earlier_cluster import KEEP_NEW_CLUSTER, WARNING_PREFIX
 from tests.harness.polling import wait
 
 TIMEOUT_S = 90

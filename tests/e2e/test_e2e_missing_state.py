@@ -14,10 +14,11 @@ import pytest
 from heroctl_core import Client, ControlPlane
 from heroctl_core.config.model import Cluster, Config, Raft
 from heroctl_core.errors import LogFull, NodeFault, NoLeader, UsageError
-from heroctl_core.node import offline
-from heroctl_core.raft import core_callbacks, reads
+from heroctl_core.node.restores import offline
+from heroctl_core.raft.consensus import core_callbacks
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.generations import opening
-from heroctl_core.raft.node import RaftNode
+from heroctl_core.raft.requests import reads
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
 from tests.e2e.cluster_fixture import ThreeNodes

@@ -18,9 +18,9 @@ from heroctl_core.config.destinations import parse_destination
 from heroctl_core.config.load import load
 from heroctl_core.recovery.source import replay
 from tests.e2e.test_e2e_new_machine import Cli, heroctl
-from tests.harness.minio_server import run_minio
 from tests.harness.polling import wait
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server, s3_server
 from tests.harness.site import Machine, Site, find_loopback_addresses
 
 __all__ = ["heroctl"]

@@ -17,11 +17,11 @@ from heroctl_cli.main import run
 from heroctl_core import ControlPlane, outline
 from heroctl_core.config.load import load
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.node import confirmation
+from heroctl_core.node.restores import confirmation
 from heroctl_core.raft.datadir.directory import DataDirectory
 from tests.e2e.test_e2e_confirmation import answer_on_terminal
 from tests.harness.polling import wait
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 from tests.harness.site import Machine, Site, find_loopback_addresses
 
 SAMPLE = Path(__file__).parents[2] / "examples/deploy/server.yaml"

@@ -17,11 +17,11 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Config
 from heroctl_core.errors import Busy, ConfigError, RecoveryError, UsageError
 from heroctl_core.node.opening import resolve_config
-from heroctl_core.raft.elections import Timing
+from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.interface import Mode
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 
 PAGE = Path(__file__).parents[2] / "docs/how-to/embedding.md"
 

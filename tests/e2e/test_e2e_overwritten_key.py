@@ -12,7 +12,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.config.load import load
 from heroctl_core.crypto.keys import format_key_file, generate_key
 from heroctl_core.errors import WrongKey
-from heroctl_core.node.key_files import KeyFileMonitor
+from heroctl_core.node.keys.files import KeyFileMonitor
 from tests.harness.polling import wait
 from tests.harness.site import find_loopback_addresses
 

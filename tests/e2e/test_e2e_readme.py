@@ -20,8 +20,8 @@ from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
 from tests.harness.readme_program import build_environment, read_program, replace_once
-from tests.harness.s3_server import s3_server
-from tests.harness.webhook_receiver import WebhookReceiver, run_webhook_receiver
+from tests.harness.servers.s3_server import s3_server
+from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
 
 SETTING = "invoices/last-run"
 

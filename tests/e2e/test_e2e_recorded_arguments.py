@@ -24,7 +24,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.raft.datadir.identity import read_json, write_json
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 
 CONFIRM = ("--yes", "--confirm-cluster", "heroctl")
 NODE: dict[str, Any] = {"data_dir": "state", "key_file": "cluster.key"}

@@ -9,15 +9,15 @@ import pytest
 
 from heroctl_core import ControlPlane
 from heroctl_core.base.files import write_atomic
-from heroctl_core.catalogue.backup_records import CopyState
+from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.node import confirmation
+from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.shared_config import apply_stored_shared_config
 from tests.e2e.test_e2e_new_machine import AS_PROD, DESTROYED, Cli, heroctl
 from tests.harness.polling import wait
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 from tests.harness.site import Machine, Site, find_loopback_addresses
 
 __all__ = ["heroctl"]

@@ -11,7 +11,7 @@ import pytest
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.catalogue.records_old import FORMER_SIZE, MEMBERS
+from heroctl_core.catalogue.records.declarations import FORMER_SIZE, MEMBERS
 from heroctl_core.errors import NotApplied
 from heroctl_core.raft.generations.lock_pause import LOCK_PAUSE_S
 from tests.harness.clock import AdjustableClock

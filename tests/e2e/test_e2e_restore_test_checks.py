@@ -15,13 +15,13 @@ import pytest
 from heroctl_core.config.model import NamedCluster
 from heroctl_core.crypto.keys import KEY_BYTES, BackupKey
 from heroctl_core.errors import WrongKey
-from heroctl_core.node.scratch_node import ScratchNode
+from heroctl_core.node.backups.scratch_node import ScratchNode
 from heroctl_core.recovery.applying import online_target
 from heroctl_core.recovery.applying.online_target import StagingCluster
 from heroctl_core.recovery.applying.target import RestoreTestTarget
 from heroctl_core.snapshot.archive import rewrap
 from tests.harness.forked import ForkedCluster
-from tests.harness.prepared_backups import (
+from tests.harness.samples.prepared_backups import (
     DEFECTS_BY_CHECK,
     KEY,
     KEY_LINE,

@@ -12,10 +12,10 @@ from cluster_fixture import ThreeNodes
 
 from heroctl_core.config.model import Drill, Limits
 from heroctl_core.errors import Busy, NodeFault
-from heroctl_core.node import restore_test_host
-from heroctl_core.node.lifecycle import Lifecycle
+from heroctl_core.node.restores import restore_test_host
+from heroctl_core.node.restores.lifecycle import Lifecycle
 from tests.harness.polling import wait
-from tests.harness.prepared_backups import KEY, build_small_state, write_prepared_backup
+from tests.harness.samples.prepared_backups import KEY, build_small_state, write_prepared_backup
 
 
 @pytest.fixture

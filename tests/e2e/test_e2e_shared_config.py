@@ -26,16 +26,16 @@ from heroctl_core.config.shared import SharedConfig
 from heroctl_core.config.values import merge_reloadable
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError, StorageError, WrongKey
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_archived_shared_config,
     store_initial_shared_config,
 )
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.injectors.s3_faults import S3Faults, s3_faults
 from tests.harness.polling import wait
-from tests.harness.s3_faults import S3Faults, s3_faults
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 
 HOOK = {"type": "webhook", "name": "chat", "url": "http://127.0.0.1:9/hook-secret"}
 

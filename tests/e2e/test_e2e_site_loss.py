@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import site_loss
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
+from tests.harness.stress import site_loss
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from heroctl_core.crypto.pki import issue_certificate
 from heroctl_core.errors import HeroctlError
 from tests.harness.forked import ForkedCluster
 from tests.harness.forked import run_command as heroctl
-from tests.harness.fuzz import fuzz_raft_port
+from tests.harness.fuzzers.fuzz import fuzz_raft_port
 
 NODES = ("node-1", "node-2", "node-3")
 

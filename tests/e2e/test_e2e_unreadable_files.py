@@ -12,9 +12,9 @@ from test_e2e_shared_config import SharedNodes
 
 from heroctl_core import Client, ControlPlane
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records_old import FILE_REPORTS
+from heroctl_core.catalogue.records.declarations import FILE_REPORTS
 from heroctl_core.config.model import AlertChannel, Config
-from heroctl_core.node import unreadable_files
+from heroctl_core.node.monitoring import unreadable_files
 from tests.harness.polling import DEADLINE_S, wait
 
 

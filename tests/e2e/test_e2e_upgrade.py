@@ -41,7 +41,7 @@ from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 from tests.harness.releases import LATEST, RELEASES, install_release
-from tests.harness.s3_server import s3_server
+from tests.harness.servers.s3_server import s3_server
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -17,7 +17,7 @@ from heroctl_core import limits
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.runs.scheduling import retry_after_ms
-from heroctl_core.catalogue.backup_records import Run
+from heroctl_core.catalogue.records.backup_records import Run
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.values.alerts import Alert
@@ -35,9 +35,9 @@ SHORT_INTERVALS: Final[Mapping[str, object]] = {
     "heroctl_core.backup.runs.scheduler._RETRY_S": 1.0,
     "heroctl_core.backup.runs.upload.retry_after_ms": partial(retry_after_ms, waits_ms=(500, 1000)),
     "heroctl_core.backup.continuous.sender._RETRY_S": (0.5, 1.0),
-    "heroctl_core.node.confirmation.CLAIM_WAIT_S": 0.1,
-    "heroctl_core.node.confirmation._POLL_S": 0.05,
-    "heroctl_core.node.confirmation._RETRY_S": (0.5, 1.0),
+    "heroctl_core.node.restores.confirmation.CLAIM_WAIT_S": 0.1,
+    "heroctl_core.node.restores.confirmation._POLL_S": 0.05,
+    "heroctl_core.node.restores.confirmation._RETRY_S": (0.5, 1.0),
     "heroctl_core.raft.network.callers._LISTEN_S": 0.01,
     # The alert about a new member belongs to membership, and ends by itself after an hour.
     "heroctl_core.alerts.node_rules.NEW_MEMBER_MS": 0,

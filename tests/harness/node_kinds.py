@@ -13,15 +13,15 @@ from typing import Final, cast
 import pytest
 
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.catalogue.coordination_old import CoordinationMixin
-from heroctl_core.catalogue.locks import Leases
-from heroctl_core.catalogue.tasks import Tasks
+from heroctl_core.catalogue.coordination.api import CoordinationMixin
+from heroctl_core.catalogue.coordination.locks import Leases
+from heroctl_core.catalogue.coordination.tasks import Tasks
 from heroctl_core.config.model import Config, Node
 from heroctl_core.errors import HeroctlError
 from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.state.extensions import Extension
 
-from .memory_node import MemoryNode
+from .in_memory.memory_node import MemoryNode
 
 _REAL: Final = pytest.param("real", marks=pytest.mark.process)
 NODE_KINDS: Final = ("memory", _REAL)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from .checkouts import ROOT
-from .s3_server import S3Server
+from .servers.s3_server import S3Server
 
 
 def read_program(peers: Sequence[str], bucket: str) -> str:

@@ -8,12 +8,12 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from heroctl_core.orchestration.drivers_old import InstanceConfig
+from heroctl_core.orchestration.drivers.interface import InstanceConfig
 from tests.harness.releases import RELEASES
 
 _START = """
 import pathlib, sys
-from heroctl_core.orchestration import containers, drivers_old as drivers, processes
+from heroctl_core.orchestration import containers, drivers, processes
 assert pathlib.Path.cwd() in pathlib.Path(drivers.__file__).parents
 config, directory = drivers.InstanceConfig.parse(sys.argv[1]), pathlib.Path(sys.argv[2])
 if engine := sys.argv[3]:

@@ -20,9 +20,9 @@ from heroctl_core.backup.naming.names import (
     parse_archive_name,
     parse_segment_name,
 )
-from tests.harness.minio_server import run_minio
 from tests.harness.polling import wait
-from tests.harness.webhook_receiver import run_webhook_receiver
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.webhook_receiver import run_webhook_receiver
 from tests.system.machine import Machine, booted
 from tests.system.namespaces import HUB_IP, Namespaces
 

@@ -18,7 +18,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.checkouts import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.readme_program import build_environment, read_program, replace_once
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.s3_server import S3Server
 
 POLL_S: Final = 0.2
 _CALLBACK: Final = """

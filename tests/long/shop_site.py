@@ -19,9 +19,9 @@ from heroctl_core import Client
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.forked import ForkedCluster, run_command
-from tests.harness.hints import PrintedCommand, parse_steps
+from tests.harness.operators.hints import PrintedCommand, parse_steps
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.proxies import LOOPBACK, WRITER_RULES, RealProxy
+from tests.harness.servers.proxies import LOOPBACK, WRITER_RULES, RealProxy
 from tests.long.shop_traffic import HOST, ShopTraffic
 
 REDIS_MACHINE = "m1"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.proxies import LOOPBACK
+from tests.harness.servers.proxies import LOOPBACK
 
 HOST = "shop.test"
 POLL_S = 0.25

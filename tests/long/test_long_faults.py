@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.harness.fault_kinds import MEMBER_KINDS
-from tests.harness.faults import LIGHT_PACE_S, FaultRun
-from tests.harness.faulty_cluster import FaultyCluster
+from tests.harness.stress.fault_kinds import MEMBER_KINDS
+from tests.harness.stress.faults import LIGHT_PACE_S, FaultRun
+from tests.harness.stress.faulty_cluster import FaultyCluster
 
 FAULTS = (
     ("requests cut", "transfer"),

@@ -16,7 +16,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.checkouts import ROOT
 from tests.harness.pods import Pod
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 CONFIG_MAP, *_, STATEFUL_SET = yaml.safe_load_all(
     (ROOT / "examples/deploy/kubernetes.yaml").read_bytes()

@@ -11,8 +11,8 @@ from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.source.chain import RecoveryTarget, ReplayState, apply_segments
 from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
-from tests.harness.changing_cluster import KEY, ChangingCluster
 from tests.harness.example_counts import scale_examples
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 # Each step is a batch of changes, a segment that may overlap the last one, or a key rotation.
 parts = st.lists(

@@ -13,7 +13,7 @@ from heroctl_core.catalogue.access_control.authorization import Actor, Policy, R
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
 from tests.harness.example_counts import scale_examples
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 PROBES = list(product(("read", "write"), ("job", "secret"), ("a", "b")))
 NAMES = ("p", "q", "r")

@@ -13,8 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
-from tests.harness.crash_disk import CrashDisk, PowerCut
 from tests.harness.example_counts import scale_examples
+from tests.harness.injectors.crash_disk import CrashDisk, PowerCut
 
 SEGMENT = 8192
 State = tuple[int, int, dict[int, tuple[bytes, int]], int, str | None, DumpRef | None]

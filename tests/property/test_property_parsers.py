@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.harness.fuzz_parsers import run_round
+from tests.harness.fuzzers.fuzz_parsers import run_round
 
 
 def test_parsers_survive_damaged_input() -> None:

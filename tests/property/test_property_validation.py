@@ -45,7 +45,16 @@ from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.names import find_name_error
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
 from tests.harness.clock import ManualClock
-from tests.harness.example_commands import (
+from tests.harness.fuzzers.hostile_values import (
+    ENCODABLE,
+    HOSTILE,
+    iter_paths,
+    make_nested,
+    replace_at,
+)
+from tests.harness.in_memory.memory_node import KEY, MemoryNode
+from tests.harness.in_memory.raft_bench import members
+from tests.harness.samples.example_commands import (
     EXAMPLE_BODIES,
     KEYRING,
     NOTES,
@@ -54,9 +63,6 @@ from tests.harness.example_commands import (
     example_machine,
     load_dump,
 )
-from tests.harness.hostile_values import ENCODABLE, HOSTILE, iter_paths, make_nested, replace_at
-from tests.harness.memory_node import KEY, MemoryNode
-from tests.harness.raft_bench import members
 
 SIZE_LIMITS = (limits.NAME_BYTES, limits.BACKUP_RECORD_BYTES, limits.ROW_BYTES, limits.ENTRY_BYTES)
 sizes = st.builds(int.__add__, st.sampled_from(SIZE_LIMITS), st.integers(-200, 2))
@@ -251,7 +257,8 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
 def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> None:
-    """A new command kind fails here until tests/harness/example_commands.py has an example."""
+    """A new command kind fails here until tests/harness/samples/example_commands.py has an
+    example."""
     command = from_operation([kind, EXAMPLE_BODIES[kind]])
     assert isinstance(check_refused_or_harmless(command, directory), Applied)
 

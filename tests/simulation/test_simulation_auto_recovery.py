@@ -11,9 +11,9 @@ from functools import cache
 
 import pytest
 
-from tests.harness.auto_recovery.real_nodes import EPISODES
-from tests.harness.auto_recovery.weakened import RECOVERY_WITHOUT
-from tests.harness.simulate import main, run_real_recovery, run_recover
+from tests.harness.simulation.auto_recovery.real_nodes import EPISODES
+from tests.harness.simulation.auto_recovery.weakened import RECOVERY_WITHOUT
+from tests.harness.simulation.simulate import main, run_real_recovery, run_recover
 
 pytestmark = pytest.mark.slow
 

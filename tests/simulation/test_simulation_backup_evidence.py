@@ -10,9 +10,9 @@ import pytest
 
 from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.backup.storage.factory import CHANGES
-from heroctl_core.catalogue.backups import list_damage
-from tests.harness.simulated_site import YES, SimulatedSite, SiteMachine, open_site
-from tests.harness.simulated_threads import let_time_pass, skip_time
+from heroctl_core.catalogue.records.backup_store import list_damage
+from tests.harness.simulation.site import YES, SimulatedSite, SiteMachine, open_site
+from tests.harness.simulation.threads import let_time_pass, skip_time
 
 pytestmark = pytest.mark.process
 

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from tests.harness.simulate import main, run_backups
-from tests.harness.weakened_backups import BACKUPS_WITHOUT
+from tests.harness.simulation.simulate import main, run_backups
+from tests.harness.simulation.weakened_backups import BACKUPS_WITHOUT
 
 SEEDS = 10
 ONCE_FAILED = (120, 144, 151, 798, 822)

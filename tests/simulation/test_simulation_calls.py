@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from tests.harness.simulate import run_calls, run_seeds
-from tests.harness.simulated_calls import CALLS_WITHOUT
+from tests.harness.simulation.calls import CALLS_WITHOUT
+from tests.harness.simulation.simulate import run_calls, run_seeds
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.raft.network.handshake import PeerClassification, Relation
-from tests.harness.simulate import FENCING, main, run_generations, run_seeds
-from tests.harness.simulated_generations import GenerationWorld
-from tests.harness.simulated_member import Member
+from tests.harness.simulation.generations import GenerationWorld
+from tests.harness.simulation.member import Member
+from tests.harness.simulation.simulate import FENCING, main, run_generations, run_seeds
 
 pytestmark = pytest.mark.slow
 
@@ -127,7 +127,10 @@ def test_removing_fencing_is_caught() -> None:
 
 
 def test_generation_seed_is_deterministic_across_processes() -> None:
-    program = "from tests.harness.simulate import run_generations; print(run_generations(1).digest)"
+    program = (
+        "from tests.harness.simulation.simulate import run_generations\n"
+        "print(run_generations(1).digest)"
+    )
     digests = {
         subprocess.run(
             [sys.executable, "-c", program],

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.simulate import run_rollouts
-from tests.harness.weakened_jobs import JOBS_WITHOUT
+from tests.harness.simulation.simulate import run_rollouts
+from tests.harness.simulation.weakened_jobs import JOBS_WITHOUT
 
 # The seed, and the invariant that it violates without the rule.
 # After a change to the model, find new seeds with: scripts/simulate --seeds 100 --without RULE

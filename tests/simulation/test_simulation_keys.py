@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from heroctl_core.crypto.key_state import KeyState
-from tests.harness.simulate import run_keys
+from tests.harness.simulation.simulate import run_keys
 
 pytestmark = pytest.mark.slow
 
@@ -23,5 +23,5 @@ def test_simulation_detects_a_node_that_goes_back(monkeypatch: pytest.MonkeyPatc
     def start_with_oldest_key(_: object, chain: Sequence[str], **__: bool) -> KeyState:
         return KeyState(chain[-1], is_tentative=True)
 
-    monkeypatch.setattr("tests.harness.simulated_keys.load_key_state", start_with_oldest_key)
+    monkeypatch.setattr("tests.harness.simulation.keys.load_key_state", start_with_oldest_key)
     assert "accepts the retired key" in str(run_keys(0).violation)

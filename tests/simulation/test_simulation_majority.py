@@ -7,8 +7,8 @@ from functools import cache
 
 import pytest
 
-from tests.harness.simulate import main, run_majority, run_seeds
-from tests.harness.weakened_majority import MAJORITY_WITHOUT
+from tests.harness.simulation.simulate import main, run_majority, run_seeds
+from tests.harness.simulation.weakened_majority import MAJORITY_WITHOUT
 
 pytestmark = pytest.mark.slow
 

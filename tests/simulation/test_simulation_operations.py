@@ -9,8 +9,8 @@ from concurrent.futures import Executor, ProcessPoolExecutor
 
 import pytest
 
-from tests.harness.simulate import run_site
-from tests.harness.weakened_backups import OPERATIONS_WITHOUT
+from tests.harness.simulation.simulate import run_site
+from tests.harness.simulation.weakened_backups import OPERATIONS_WITHOUT
 
 pytestmark = [
     pytest.mark.process,

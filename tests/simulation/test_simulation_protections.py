@@ -10,13 +10,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.harness.invariants import Violation
-from tests.harness.linearizability import Kind
-from tests.harness.simulate import run_seeds
-from tests.harness.simulated_host import Host
-from tests.harness.simulated_network import RELIABLE
-from tests.harness.simulator import World
-from tests.harness.weakened import WITHOUT, NodeComponents
+from tests.harness.simulation.host import Host
+from tests.harness.simulation.invariants import Violation
+from tests.harness.simulation.network import RELIABLE
+from tests.harness.simulation.simulate import run_seeds
+from tests.harness.simulation.simulator import World
+from tests.harness.simulation.weakened import WITHOUT, NodeComponents
+from tests.harness.stress.linearizability import Kind
 
 LONG_S = 15.0
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.simulate import run_requests
-from tests.harness.weakened_backups import REQUESTS_WITHOUT
+from tests.harness.simulation.simulate import run_requests
+from tests.harness.simulation.weakened_backups import REQUESTS_WITHOUT
 
 pytestmark = pytest.mark.slow
 

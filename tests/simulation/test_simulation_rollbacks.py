@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.storage.factory import CHANGES
-from heroctl_core.catalogue.backup_records import RunState
+from heroctl_core.catalogue.records.backup_records import RunState
 from heroctl_core.values.alerts import Alert
 from tests.harness.polling import wait
-from tests.harness.simulated_site import YES, SimulatedSite, SiteMachine, open_site
+from tests.harness.simulation.site import YES, SimulatedSite, SiteMachine, open_site
 
 pytestmark = pytest.mark.slow
 

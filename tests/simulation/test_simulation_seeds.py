@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core.raft import catch_up
-from heroctl_core.raft.node import RaftNode
-from heroctl_core.raft.stalls import StallDetector
-from tests.harness.simulate import Run, main, run_seed, run_seeds
+from heroctl_core.raft.consensus import catch_up
+from heroctl_core.raft.consensus.node import RaftNode
+from heroctl_core.raft.health.stalls import StallDetector
+from tests.harness.simulation.simulate import Run, main, run_seed, run_seeds
 
 pytestmark = pytest.mark.slow
 
@@ -109,7 +109,9 @@ def test_excused_stalls_and_early_snapshots_keep_all_invariants(
 @pytest.mark.parametrize("seed", [2, 9, 13])
 def test_seed_is_deterministic_across_processes(seed: int) -> None:
     """Seed 9 runs on real files."""
-    program = f"from tests.harness.simulate import run_seed; print(run_seed({seed}).digest)"
+    program = (
+        f"from tests.harness.simulation.simulate import run_seed; print(run_seed({seed}).digest)"
+    )
     digests = {
         subprocess.run(
             [sys.executable, "-c", program],

@@ -24,7 +24,7 @@ from heroctl_core.values.job_status import JobStatus, derive_status
 from tests.harness.checkouts import ROOT
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
-from tests.harness.proxies import RealProxy
+from tests.harness.servers.proxies import RealProxy
 
 DOCKER = ROOT / ".run" / "docker"  # scripts/test --system unpacks Debian's packages here.
 SERVE_VERSION = 'echo -n "$VERSION" > /index.html; exec httpd -f -p 8080 -h /'

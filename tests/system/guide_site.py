@@ -20,9 +20,9 @@ from namespaces import HUB_IP, Namespaces
 from heroctl_core import Client
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import Busy
-from tests.harness.minio_server import run_minio
 from tests.harness.polling import wait
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server
 
 ROOT = Path(__file__).resolve().parents[2]
 CONFIG = "/etc/heroctl/server.yaml"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.harness.faulty_cluster import FaultyCluster, Network
+from tests.harness.stress.faulty_cluster import FaultyCluster, Network
 
 PORT = 7101
 HUB_IP = "10.93.0.254"

@@ -17,10 +17,10 @@ from agent_site import Site, run_site
 
 from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core import Client, Denied
-from heroctl_core.orchestration.drivers_old import LOG_LIMIT_BYTES
+from heroctl_core.orchestration.drivers.interface import LOG_LIMIT_BYTES
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
-from tests.harness.proxies import wait_for_nginx_reload
+from tests.harness.servers.proxies import wait_for_nginx_reload
 
 pytestmark = pytest.mark.system
 

@@ -15,7 +15,7 @@ import pytest
 
 from heroctl_core import AsyncClient, Client
 from tests.harness.blocking_adapter import BlockingAdapter
-from tests.harness.emulated_cluster import CLIENT, EmulatedCluster
+from tests.harness.injectors.emulated_cluster import CLIENT, EmulatedCluster
 from tests.harness.polling import DEADLINE_S, wait
 
 pytestmark = pytest.mark.system

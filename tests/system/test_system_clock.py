@@ -14,7 +14,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.base.clock import rfc3339
-from tests.harness.skewed_clock import SkewedClocks
+from tests.harness.injectors.skewed_clock import SkewedClocks
 
 pytestmark = pytest.mark.system
 

@@ -9,7 +9,7 @@ from commands import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
-from tests.harness.skewed_clock import SkewedClocks
+from tests.harness.injectors.skewed_clock import SkewedClocks
 
 pytestmark = pytest.mark.system
 

@@ -9,7 +9,7 @@ import pytest
 from compose import resolve_project
 
 from heroctl_cli.main import run
-from tests.harness import compose_project
+from tests.harness.samples import compose_project
 
 pytestmark = pytest.mark.system
 

@@ -19,10 +19,10 @@ from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.console import web
 from heroctl_cli.main import run
 from heroctl_core import Client
-from tests.harness.backup_history import seed_backups
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
-from tests.harness.memory_node import serve
-from tests.harness.skewed_clock import SkewedClocks
+from tests.harness.in_memory.memory_node import serve
+from tests.harness.injectors.skewed_clock import SkewedClocks
+from tests.harness.samples.backup_history import seed_backups
 
 pytestmark = pytest.mark.system
 

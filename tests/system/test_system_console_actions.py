@@ -12,8 +12,8 @@ from playwright.sync_api import Browser, Page, expect
 from heroctl_cli.console import web
 from heroctl_core import Client
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
-from tests.harness.console_rows import seed_failed_rollout, seed_failed_task, take_lock
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
 
 pytestmark = pytest.mark.system
 

@@ -16,11 +16,11 @@ from heroctl_cli.console import formatting, rollouts, web
 from heroctl_cli.main import run
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.backup_records import CopyState
-from tests.harness.backup_history import seed_backups, seed_metrics, seed_restore_tests
+from heroctl_core.catalogue.records.backup_records import CopyState
 from tests.harness.browser import find_overflows, launch_chromium, open_page
-from tests.harness.console_rows import seed_failed_rollout, seed_failed_task, take_lock
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.samples.backup_history import seed_backups, seed_metrics, seed_restore_tests
+from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
 
 pytestmark = pytest.mark.system
 

@@ -20,7 +20,7 @@ from install_page import prepare_deployment
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.values import flatten_config
-from heroctl_core.node.keys_old import read_credentials
+from heroctl_core.node.keys.loading import read_credentials
 from tests.harness.tls import connect_strictly
 
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"

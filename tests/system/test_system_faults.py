@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from namespaces import cluster_in_namespaces
 
-from tests.harness.faults import FaultRun
-from tests.harness.faulty_cluster import FaultyCluster
-from tests.harness.skewed_clock import SkewedClocks
+from tests.harness.injectors.skewed_clock import SkewedClocks
+from tests.harness.stress.faults import FaultRun
+from tests.harness.stress.faulty_cluster import FaultyCluster
 
 pytestmark = pytest.mark.system
 

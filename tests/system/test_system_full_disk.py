@@ -30,8 +30,8 @@ from heroctl_core.errors import (
     StorageDenied,
     StorageUnavailable,
 )
-from heroctl_core.node import offline
-from heroctl_core.node.offline import PreparedRestore
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import PreparedRestore
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.interface import Mode

@@ -11,7 +11,7 @@ import pytest
 from commands import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
-from tests.harness.small_disk import SmallDisk
+from tests.harness.injectors.small_disk import SmallDisk
 
 pytestmark = pytest.mark.system
 

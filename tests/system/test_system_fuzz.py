@@ -13,7 +13,14 @@ pytestmark = pytest.mark.system
 
 
 def test_parsers_survive_a_minute_of_fuzzing() -> None:
-    command = [sys.executable, "-m", "tests.harness.fuzz", "--parsers", "--seconds=60", "--seed=1"]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.harness.fuzzers.fuzz",
+        "--parsers",
+        "--seconds=60",
+        "--seed=1",
+    ]
     result = subprocess.run(
         command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
     )

@@ -18,9 +18,9 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
 from heroctl_core.toolkit.jobs import PROXIES_PREFIX, ProxyRecord
-from tests.harness.ingress_rows import JOB_PORT, put_report, put_route
 from tests.harness.polling import wait
-from tests.harness.proxies import LOOPBACK, PROGRAMS, WRITER_RULES, RealProxy
+from tests.harness.samples.ingress_rows import JOB_PORT, put_report, put_route
+from tests.harness.servers.proxies import LOOPBACK, PROGRAMS, WRITER_RULES, RealProxy
 
 # Each is a valid route path. Most would end a string, a directive or a block if left unescaped.
 ODD_PATHS = [

@@ -14,11 +14,11 @@ import pytest
 from heroctl_core import HeroctlError
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration.ingress_formats import Listeners, Site
-from heroctl_core.orchestration.ingress_probe import accepts_connection, can_bind
-from heroctl_core.orchestration.ingress_proxy import LocalProxy
+from heroctl_core.orchestration.ingress.formats import Listeners, Site
+from heroctl_core.orchestration.ingress.probe import accepts_connection, can_bind
+from heroctl_core.orchestration.ingress.proxy import LocalProxy
 from tests.harness.polling import wait
-from tests.harness.proxies import LOOPBACK, RealProxy, wait_for_nginx_reload
+from tests.harness.servers.proxies import LOOPBACK, RealProxy, wait_for_nginx_reload
 
 CHALLENGE = "/.well-known/acme-challenge/a-B_1"
 
@@ -72,7 +72,7 @@ class Nginx(RealProxy):
 
 def extend_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("proxy._CONFIRM_TIMEOUT_S", "probe._RETIRE_TIMEOUT_S", "probe._TIMEOUT_S"):
-        monkeypatch.setattr(f"heroctl_core.orchestration.ingress_{name}", 60)
+        monkeypatch.setattr(f"heroctl_core.orchestration.ingress.{name}", 60)
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from heroctl_core import FileFault, UsageError
-from heroctl_core.orchestration.drivers_old import DriverError, InstanceConfig
-from heroctl_core.orchestration.job_user import choose_job_user, find_user_warnings
-from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.drivers.interface import DriverError, InstanceConfig
+from heroctl_core.orchestration.drivers.job_user import choose_job_user, find_user_warnings
+from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait
@@ -29,7 +29,7 @@ NOBODY = pwd.getpwnam("nobody")
 VOLUMES = {"machines": ["m1"], "volumes": [{"name": "data", "path": "/data"}]}
 START_WITH_RELEASE = """
 import pathlib, sys
-from heroctl_core.orchestration.drivers_old import InstanceConfig
+from heroctl_core.orchestration.drivers import InstanceConfig
 from heroctl_core.orchestration.processes import ProcessDriver
 driver, config = ProcessDriver(pathlib.Path(sys.argv[1])), InstanceConfig.parse(sys.argv[2])
 driver.create(config, {})

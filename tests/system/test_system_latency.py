@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import NotApplied, OutcomeUnknown, Unreachable
-from tests.harness.emulated_cluster import EmulatedCluster
-from tests.harness.emulated_network import links_between
+from tests.harness.injectors.emulated_cluster import EmulatedCluster
+from tests.harness.injectors.emulated_network import links_between
 from tests.harness.polling import wait
 from tests.harness.releases import RELEASES, install_release
 

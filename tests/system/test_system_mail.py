@@ -11,7 +11,7 @@ from exim_server import run_exim
 
 from heroctl_core.alerts.notifier import Evaluation, Notifier
 from heroctl_core.config.model import AlertChannel
-from heroctl_core.node.alerts import open_channel
+from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.polling import wait
 

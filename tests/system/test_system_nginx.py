@@ -19,7 +19,7 @@ from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import create_ca, issue_certificate
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "deploy" / "nginx.conf"

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown
-from tests.harness.emulated_cluster import RAFT_PORT, EmulatedCluster
-from tests.harness.emulated_network import links_between
+from tests.harness.injectors.emulated_cluster import RAFT_PORT, EmulatedCluster
+from tests.harness.injectors.emulated_network import links_between
 from tests.harness.other_systems import build_environment
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.releases import LATEST, install_release

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.main import run
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,

@@ -13,7 +13,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.values.job_status import JobStatus, derive_status
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
-from tests.harness.proxies import PROGRAMS, WRITER_RULES, RealProxy
+from tests.harness.servers.proxies import PROGRAMS, WRITER_RULES, RealProxy
 from tests.harness.workloads import Journal
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]

@@ -22,10 +22,10 @@ from heroctl_core.config.values import to_json_tree
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ArchiveError, RecoveryError
 from tests.harness.forked import ForkedCluster, run_command
-from tests.harness.minio_server import Minio, run_minio
 from tests.harness.polling import wait
 from tests.harness.releases import RELEASES, install_release
-from tests.harness.s3_server import S3Server
+from tests.harness.servers.minio_server import Minio, run_minio
+from tests.harness.servers.s3_server import S3Server
 
 pytestmark = pytest.mark.system
 

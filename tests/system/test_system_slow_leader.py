@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.emulated_services import LOCK_HELD, LOCK_LOST, EmulatedServices
+from tests.harness.injectors.emulated_services import LOCK_HELD, LOCK_LOST, EmulatedServices
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.system

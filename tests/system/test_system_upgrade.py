@@ -17,8 +17,8 @@ from heroctl_core import Cluster, ControlPlane, __version__
 from tests.harness.checkouts import ROOT as NEW
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
-from tests.harness.proxies import WRITER_RULES
 from tests.harness.releases import LATEST, install_release
+from tests.harness.servers.proxies import WRITER_RULES
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 

@@ -21,7 +21,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.orchestration import read_job_status
 from tests.harness.polling import wait
-from tests.harness.proxies import RealProxy
+from tests.harness.servers.proxies import RealProxy
 from tests.harness.workloads import Journal
 
 _HEROCTL = ("-m", "heroctl_cli")

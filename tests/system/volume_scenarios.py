@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from engine_site import run_engine
 
-from heroctl_core.orchestration.containers import ContainerDriver
-from heroctl_core.orchestration.drivers_old import DriverError, InstanceConfig
-from heroctl_core.orchestration.engine import ContainerEngine
+from heroctl_core.orchestration.drivers.containers import ContainerDriver
+from heroctl_core.orchestration.drivers.engine import ContainerEngine
+from heroctl_core.orchestration.drivers.interface import DriverError, InstanceConfig
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.released_drivers import start_with_0_7_0

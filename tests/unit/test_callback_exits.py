@@ -12,7 +12,7 @@ import pytest
 
 from heroctl_core import Applied, Client, ControlPlane, Extension, NotApplied, generate_key_file
 from heroctl_core.base.callbacks import GuardedFuture
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 

@@ -26,7 +26,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.node.opening import BackupArgumentError
 from tests.harness.polling import DEADLINE_S
-from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
+from tests.harness.servers.scripted_node import OK, ScriptedNode, build_problem_response
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from heroctl_core.errors import (
     Unreachable,
 )
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES
-from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
+from tests.harness.servers.scripted_node import OK, ScriptedNode, build_problem_response
 
 READ_ONLY = build_problem_response(503, reason="read_only")
 NO_LEADER = build_problem_response(503, reason="no_leader")

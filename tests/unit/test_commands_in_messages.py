@@ -14,7 +14,7 @@ import heroctl_cli
 import heroctl_core
 from heroctl_cli.main import COMMANDS
 from heroctl_core.base.formatting import quote_last_argument, shell_quote
-from tests.harness.printed_commands import (
+from tests.harness.operators.printed_commands import (
     extract_template_text,
     find_commands,
     find_constants,

@@ -5,8 +5,8 @@ from dataclasses import replace
 from heroctl_core import limits
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.base.codec import pack_canonical, unpack
-from heroctl_core.catalogue.backup_records import to_json
-from heroctl_core.catalogue.damage import Damage, DamageFinding, parse_damage
+from heroctl_core.catalogue.records.backup_records import to_json
+from heroctl_core.catalogue.records.damage import Damage, DamageFinding, parse_damage
 
 BIG = 10**17
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import printed_commands
+from tests.harness.operators import printed_commands
 
 ROOT = Path(__file__).parents[2]
 PAGES = [

@@ -15,7 +15,7 @@ from heroctl_core.config import model
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.values import merge_reloadable
-from heroctl_core.raft import pysyncobj_adapter
+from heroctl_core.raft.consensus import pysyncobj_adapter
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "heroctl_core"

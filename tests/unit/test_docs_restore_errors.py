@@ -27,7 +27,11 @@ CODE = [
     ROOT / "heroctl_core/raft/datadir/checks.py",
     *(
         CORE / name
-        for name in ("node/lifecycle.py", "node/offline.py", "node/generation_conflicts.py")
+        for name in (
+            "node/restores/lifecycle.py",
+            "node/restores/offline.py",
+            "node/restores/generation_conflicts.py",
+        )
     ),
     *(CORE / name for name in ("state/staging.py", "catalogue/restores.py", "raft/runtime.py")),
     CLI / "commands/restore.py",

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.config.documents import parse_values
-from tests.harness.memory_node import serve
+from tests.harness.in_memory.memory_node import serve
 
 ROOT = Path(__file__).resolve().parents[2]
 MAKE_METRICS = ROOT / "scripts" / "make_metrics.py"

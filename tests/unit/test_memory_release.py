@@ -10,14 +10,14 @@ from unittest.mock import Mock
 import pytest
 
 from heroctl_core import interpreter
-from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.records.backup_records import Run
 from heroctl_core.catalogue.watching import subjects
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.server.http import events, pool
 from heroctl_core.values.rows import Change
 from tests.harness.clock import patch_time
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def set_time(monkeypatch: pytest.MonkeyPatch, module: ModuleType, now_s: float) -> None:

@@ -10,13 +10,13 @@ from typing import cast
 import pytest
 
 from heroctl_core.limits import MIB
-from heroctl_core.node import full_disk
-from heroctl_core.node.full_disk import FullDiskHandover, choose_successor
+from heroctl_core.node.backups import full_disk
+from heroctl_core.node.backups.full_disk import FullDiskHandover, choose_successor
+from heroctl_core.node.monitoring.self_metrics import DISK_FREE_SERIES
 from heroctl_core.node.parts import NodeParts
-from heroctl_core.node.self_metrics import DISK_FREE_SERIES
 from heroctl_core.raft.interface import Member
 from heroctl_core.values.rows import MetricSeries
-from tests.harness.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode
 
 NOW_MS = 1_000_000
 A = Member("a", "a", "", voter=True, connected=True)

@@ -12,7 +12,7 @@ from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import NoLeader
 from heroctl_core.state.metrics import BLOCK_MS
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 NOW_MS = 1_790_000_000_000
 

@@ -35,7 +35,7 @@ from heroctl_core.state.extensions import CallRules, Extension, run_extension
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 from heroctl_core.state.tables import Table
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.work import count_calls
 
 Change = Callable[[Mapping[str, Any]], Any]

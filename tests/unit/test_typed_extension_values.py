@@ -29,7 +29,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.commands import CallExtension
 from heroctl_core.state.envelope import Envelope, encode
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 Bind = Callable[[TypedExtension[Any, Any]], TypedTable[Any, Any]]
 

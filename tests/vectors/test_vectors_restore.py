@@ -33,7 +33,7 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
 from heroctl_core.errors import ArchiveError
-from heroctl_core.node.offline import LocalSettings, open_restore
+from heroctl_core.node.restores.offline import LocalSettings, open_restore
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions

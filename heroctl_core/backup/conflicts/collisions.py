@@ -3,7 +3,7 @@
 Two histories in one timeline come from one data directory: a disk was rolled back to an image, or a
 machine was cloned. A collision stops all backup runs and uploads, because even a snapshot in the
 node's own directory would make `restore --latest` ambiguous. The verdict is replicated, because the
-cluster's revision soon overtakes the stored one. catalogue/collisions.py says how it ends.
+cluster's revision soon overtakes the stored one. catalogue/records/collisions.py says how it ends.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from itertools import takewhile
 from typing import Final
 
 from ...base.clock import Clock, rfc3339
-from ...catalogue.backup_records import Run, RunState
-from ...catalogue.backups import Backups, read_restored_revision
-from ...catalogue.collisions import (
+from ...catalogue.reads import call_between_entries, wait_until_current
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_records import Run, RunState
+from ...catalogue.records.backup_store import Backups, read_restored_revision
+from ...catalogue.records.collisions import (
     Collision,
     delete_ended_collision,
     read_collision,
     record_collision,
 )
-from ...catalogue.leadership import is_active_leader
-from ...catalogue.reads import call_between_entries, wait_until_current
-from ...catalogue.records_old import CHANGES
+from ...catalogue.records.declarations import CHANGES
 from ...crypto.keys import BackupKey
 from ...errors import HeroctlError, PermissionMissing, StorageError
 from ...raft.interface import Replicator

@@ -15,10 +15,10 @@ from itertools import takewhile
 from typing import Final
 
 from ...base.clock import Clock
-from ...catalogue.backups import Backups
-from ...catalogue.leadership import is_active_leader
-from ...catalogue.record_types import MissedWrites
-from ...catalogue.records_old import MISSED_WRITES
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import MISSED_WRITES
+from ...catalogue.records.record_types import MissedWrites
 from ...crypto.keys import BackupKey
 from ...errors import PermissionMissing, StorageError
 from ...raft.interface import Replicator

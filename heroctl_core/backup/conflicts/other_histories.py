@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ...catalogue.backup_records import LOCAL_PREFIX
-from ...catalogue.backups import Backups
-from ...catalogue.collisions import read_collision
-from ...catalogue.records_old import CONFLICT, MISSED_WRITES
+from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.collisions import read_collision
+from ...catalogue.records.declarations import CONFLICT, MISSED_WRITES
 from ...raft.interface import Replicator
 
 TIMELINES_CONFLICT: Final = "timelines of this cluster conflict"

@@ -15,19 +15,19 @@ from typing import Final
 
 from ... import limits
 from ...base.clock import Clock
-from ...catalogue.backup_records import Run, RunState
-from ...catalogue.backups import Backups
-from ...catalogue.collisions import read_collision
-from ...catalogue.earlier_cluster import (
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_records import Run, RunState
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.collisions import read_collision
+from ...catalogue.records.declarations import CONFLICT, MISSED_WRITES, ORIGIN, REPLACES
+from ...catalogue.records.earlier_cluster import (
     EarlierCluster,
     has_original_history,
     read_earlier_cluster,
     record_earlier_cluster,
 )
-from ...catalogue.leadership import is_active_leader
-from ...catalogue.missed_writes import request_missed_write_check, settle_missed_writes
-from ...catalogue.record_types import RestoreOrigin
-from ...catalogue.records_old import CONFLICT, MISSED_WRITES, ORIGIN, REPLACES
+from ...catalogue.records.missed_writes import request_missed_write_check, settle_missed_writes
+from ...catalogue.records.record_types import RestoreOrigin
 from ...errors import StorageDenied
 from ...raft.interface import Replicator
 from ...values.timeline_ids import format_timeline_id, shorten_id

@@ -8,8 +8,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final
 
-from ...catalogue.backup_records import LOCAL_PREFIX
-from ...catalogue.record_types import ConflictRecord
+from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...catalogue.records.record_types import ConflictRecord
 from ...crypto.keys import BackupKey
 from ...errors import Damaged, HeroctlError, PermissionMissing, StorageDenied, StorageUnavailable
 from ...raft.interface import Replicator

@@ -18,11 +18,11 @@ from ...base.cancellation import raise_if_cancelled
 from ...base.clock import Clock
 from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ...catalogue.backups import Backups
-from ...catalogue.collisions import read_collision
-from ...catalogue.damage import DamageFinding
 from ...catalogue.reads import call_between_entries, wait_until_current
-from ...catalogue.records_old import DELETING, FLUSH
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.collisions import read_collision
+from ...catalogue.records.damage import DamageFinding
+from ...catalogue.records.declarations import DELETING, FLUSH
 from ...errors import (
     HeroctlError,
     NotApplied,

@@ -14,7 +14,7 @@ from itertools import takewhile
 from typing import Final
 
 from ...base.clock import DAY_MS
-from ...catalogue.backup_records import Archive, CopyState, Run, RunState, UploadedChanges
+from ...catalogue.records.backup_records import Archive, CopyState, Run, RunState, UploadedChanges
 from ..runs.scheduling import retry_after_ms
 
 # The requester shown for snapshots that continuous backup starts.

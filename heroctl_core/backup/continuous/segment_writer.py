@@ -21,11 +21,11 @@ from typing import Final, TypeVar
 from ... import limits
 from ...base.clock import Clock
 from ...base.listing_progress import count_responses
-from ...catalogue.backup_records import Run, RunState, UploadedChanges
-from ...catalogue.backups import Backups
-from ...catalogue.leadership import is_active_leader
-from ...catalogue.record_types import FlushRequest
-from ...catalogue.records_old import CHANGES, FLUSH
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_records import Run, RunState, UploadedChanges
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import CHANGES, FLUSH
+from ...catalogue.records.record_types import FlushRequest
 from ...catalogue.rotation import KeyringSource
 from ...errors import FileFault, UsageError, WrongKey
 from ...raft.interface import RaftStatus, Replicator

@@ -7,9 +7,9 @@ import threading
 from typing import Final
 
 from ...base.clock import DAY_MS, Clock
-from ...catalogue.backup_records import UploadedChanges
-from ...catalogue.backups import Backups, change_damage
-from ...catalogue.leadership import is_active_leader
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_records import UploadedChanges
+from ...catalogue.records.backup_store import Backups, change_damage
 from ...errors import HeroctlError, ObjectMissing, StorageDenied
 from ...raft.interface import Replicator
 from ..conflicts.collisions import CHECK_INTERVAL_S, CollisionCheck

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from ...catalogue.backup_records import CopyState, UploadedChanges
-from ...catalogue.backups import Backups, change_damage, read_damage
-from ...catalogue.records_old import DESTINATIONS
+from ...catalogue.records.backup_records import CopyState, UploadedChanges
+from ...catalogue.records.backup_store import Backups, change_damage, read_damage
+from ...catalogue.records.declarations import DESTINATIONS
 from ...config.model import Config, Storage
 from ...raft.interface import RaftStatus
 from ...values.timeline_ids import format_timeline_id

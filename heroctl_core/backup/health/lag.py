@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
-from ...catalogue.backup_records import Archive, UploadedChanges
+from ...catalogue.records.backup_records import Archive, UploadedChanges
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
 if TYPE_CHECKING:

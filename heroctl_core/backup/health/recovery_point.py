@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...base.clock import is_future_dated
 from ...base.formatting import format_age
-from ...catalogue.backup_records import Archive, CopyState
+from ...catalogue.records.backup_records import Archive, CopyState
 from ...config.model import Storage
 from .restore_test_history import is_write_only
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from ...base.clock import DAY_MS
-from ...catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
-from ...catalogue.backups import Backups, list_damage
-from ...catalogue.damage import Damage, DamageFinding
+from ...catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
+from ...catalogue.records.backup_store import Backups, list_damage
+from ...catalogue.records.damage import Damage, DamageFinding
 from ...config.model import Backup, Storage
 from ...raft.interface import RaftStatus
 from .lag import DestinationLag, LagSummary, compute_recovery_point

@@ -14,7 +14,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Protocol
 
-from ...catalogue.damage import Damage, DamageFinding, Finder
+from ...catalogue.records.damage import Damage, DamageFinding, Finder
 from ..naming.names import (
     SegmentName,
     SkipMarker,

@@ -22,8 +22,8 @@ from ...base.deprecation import DeprecatedAlias
 from ...base.files import wrap_os_errors
 from ...base.formatting import format_count
 from ...base.user import find_temp_dir
-from ...catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
-from ...catalogue.backups import Backups
+from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
+from ...catalogue.records.backup_store import Backups
 from ...config import model
 from ...config.destinations import format_recover_command
 from ...crypto.keys import BackupKey

@@ -19,7 +19,8 @@ from functools import partial
 from hashlib import sha256
 from typing import Final
 
-from ...catalogue.backup_records import (
+from ...catalogue.reads import wait_until_current
+from ...catalogue.records.backup_records import (
     DESTINATION_CHANGE,
     Archive,
     CopyState,
@@ -27,11 +28,8 @@ from ...catalogue.backup_records import (
     RunState,
     UploadedChanges,
 )
-from ...catalogue.backups import Backups
-from ...catalogue.missed_writes import request_missed_write_check
-from ...catalogue.reads import wait_until_current
-from ...catalogue.record_types import DestinationUrls
-from ...catalogue.records_old import (
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import (
     CHANGES,
     COLLISIONS,
     DAMAGE,
@@ -43,6 +41,8 @@ from ...catalogue.records_old import (
     RESTORE_TESTS,
     RETENTION,
 )
+from ...catalogue.records.missed_writes import request_missed_write_check
+from ...catalogue.records.record_types import DestinationUrls
 from ...config.destinations import format_destination
 from ...config.model import Storage
 from ...config.s3_providers import resolve_endpoint

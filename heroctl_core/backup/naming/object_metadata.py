@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from ...base.clock import rfc3339
-from ...catalogue.backup_records import Archive
+from ...catalogue.records.backup_records import Archive
 from ...errors import ArchiveError
 from ...snapshot.archive import Outline, outline
 from .names import build_archive_name, parse_archive_name, strip_version

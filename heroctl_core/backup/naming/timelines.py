@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final
 
-from ...catalogue.record_types import ReplacedTimelines
+from ...catalogue.records.record_types import ReplacedTimelines
 from ...values.timeline_ids import Lineage, format_timeline_id, list_ancestry, shorten_id
 
 # After a forced bootstrap, the old partition may keep writing until it notices.

@@ -14,7 +14,7 @@ from dataclasses import astuple, replace
 from typing import Final
 
 from ...base.clock import DAY_MS, is_future_dated
-from ...catalogue.record_types import PolicyAge
+from ...catalogue.records.record_types import PolicyAge
 from ...config.retention_policy import RetentionPolicy
 
 _LATE_RUN_MS: Final = 2 * 3_600_000  # Jitter and daylight saving time stretch an interval.

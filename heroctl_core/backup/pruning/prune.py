@@ -17,10 +17,16 @@ from ...base.clock import DAY_MS, is_future_dated, rfc3339
 from ...base.deprecation import DeprecatedAlias
 from ...base.formatting import format_count
 from ...catalogue.access_control.authorization import LEADER, Actor
-from ...catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Pruned, RetentionHold, Run
-from ...catalogue.backups import Backups
-from ...catalogue.record_types import PolicyAge
-from ...catalogue.records_old import (
+from ...catalogue.records.backup_records import (
+    LOCAL_PREFIX,
+    Archive,
+    CopyState,
+    Pruned,
+    RetentionHold,
+    Run,
+)
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import (
     ARCHIVES,
     HOLD,
     MISSED_WRITES,
@@ -29,6 +35,7 @@ from ...catalogue.records_old import (
     RETENTION,
     RUNS,
 )
+from ...catalogue.records.record_types import PolicyAge
 from ...config.retention_policy import RetentionPolicy
 from ...crypto.keys import BackupKey
 from ...errors import ObjectMissing, PermissionMissing, StorageDenied

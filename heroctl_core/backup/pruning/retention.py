@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from ...base.clock import CLOCK_SKEW_MS, DAY_MS, is_future_dated, rfc3339
 from ...base.deprecation import DeprecatedAlias
 from ...base.formatting import format_count
-from ...catalogue.backup_records import RestoreTest, RetentionHold, Run
+from ...catalogue.records.backup_records import RestoreTest, RetentionHold, Run
 from ...config.model import Keep
 from ...config.retention_policy import RetentionPolicy
 from ..health.restore_test_history import RestoreTestFailure, find_failures

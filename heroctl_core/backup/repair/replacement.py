@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Final
 
 from ...base.files import wrap_os_errors
-from ...catalogue.backup_records import Archive, Copy, CopyState, replace_archive_copy
-from ...catalogue.backups import Backups
-from ...catalogue.damage import DamageFinding
+from ...catalogue.records.backup_records import Archive, Copy, CopyState, replace_archive_copy
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.damage import DamageFinding
 from ...errors import Interrupted, ObjectMissing, PermissionMissing, StorageDenied, StorageError
 from ...snapshot.archive import outline
 from ..continuous.spool import SpoolReader

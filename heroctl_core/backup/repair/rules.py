@@ -8,8 +8,8 @@ from enum import Enum, auto
 from typing import Final
 
 from ...base.clock import DAY_MS, is_future_dated
-from ...catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Run, RunState
-from ...catalogue.damage import DamageFinding
+from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, CopyState, Run, RunState
+from ...catalogue.records.damage import DamageFinding
 from ...config.retention_policy import RetentionPolicy
 from ..inventory.destination_contents import is_copy_stored
 from ..naming.names import parse_archive_name

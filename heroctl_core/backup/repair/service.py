@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from ...base.clock import Clock
-from ...catalogue.backup_records import (
+from ...catalogue.reads import wait_until_current
+from ...catalogue.records.backup_records import (
     LOCAL_PREFIX,
     CopyState,
     Run,
@@ -23,10 +24,9 @@ from ...catalogue.backup_records import (
     filter_copies,
     list_active_locations,
 )
-from ...catalogue.backups import Backups, change_damage, read_damage
-from ...catalogue.damage import DamageFinding
-from ...catalogue.reads import wait_until_current
-from ...catalogue.records_old import DELETING
+from ...catalogue.records.backup_store import Backups, change_damage, read_damage
+from ...catalogue.records.damage import DamageFinding
+from ...catalogue.records.declarations import DELETING
 from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
 from ...errors import FileFault, PermissionMissing, StorageError

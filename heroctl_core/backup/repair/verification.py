@@ -14,11 +14,11 @@ from typing import Final
 
 from ... import limits
 from ...base.clock import DAY_MS, is_future_dated
-from ...catalogue.backup_records import CopyState
-from ...catalogue.backups import Backups
-from ...catalogue.damage import DamageFinding
-from ...catalogue.record_types import PassProgress
-from ...catalogue.records_old import CHANGES, PASS_PROGRESS
+from ...catalogue.records.backup_records import CopyState
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.damage import DamageFinding
+from ...catalogue.records.declarations import CHANGES, PASS_PROGRESS
+from ...catalogue.records.record_types import PassProgress
 from ...errors import FileFault, ObjectMissing, StorageError, StorageUnavailable
 from ...values.timeline_ids import format_timeline_id
 from ..inventory.catalog import Location

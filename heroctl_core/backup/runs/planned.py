@@ -13,11 +13,11 @@ from ...base.deprecation import DeprecatedAlias
 from ...base.schedule import Schedule
 from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ...catalogue.backup_records import Archive, Copy, Run, RunState, to_json
-from ...catalogue.backups import Backups
-from ...catalogue.collisions import read_collision
 from ...catalogue.reads import check_type, wait_until_current
-from ...catalogue.records_old import RUNS
+from ...catalogue.records.backup_records import Archive, Copy, Run, RunState, to_json
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.collisions import read_collision
+from ...catalogue.records.declarations import RUNS
 from ...catalogue.writes import parse_request_id, scope_request_id
 from ...config.model import Backup
 from ...errors import Busy, CommandRejected, Conflict, RecoveryError, UsageError

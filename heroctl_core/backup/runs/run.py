@@ -24,7 +24,7 @@ from ...base.clock import Clock
 from ...base.files import wrap_os_errors
 from ...base.user import find_temp_dir
 from ...catalogue.access_control.authorization import LEADER
-from ...catalogue.backup_records import (
+from ...catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -32,7 +32,7 @@ from ...catalogue.backup_records import (
     RunState,
     replace_archive_copy,
 )
-from ...catalogue.backups import Backups
+from ...catalogue.records.backup_store import Backups
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,

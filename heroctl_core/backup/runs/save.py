@@ -26,7 +26,7 @@ from ...catalogue.access_control.authorization import (
     check_permission,
 )
 from ...catalogue.reads import call_between_entries, require_complete_state
-from ...catalogue.records_old import REPLACES
+from ...catalogue.records.declarations import REPLACES
 from ...catalogue.writes import CommandWriter
 from ...config.retention_policy import RetentionPolicy
 from ...crypto.keys import BackupKey

@@ -17,9 +17,9 @@ from typing import Final
 
 from ...base.schedule import Schedule
 from ...base.threads import create_library_thread
-from ...catalogue.backup_records import Copy, CopyState, Run, RunState, replace_archive_copy
-from ...catalogue.backups import Backups, read_restored_revision
-from ...catalogue.leadership import is_active_leader
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_records import Copy, CopyState, Run, RunState, replace_archive_copy
+from ...catalogue.records.backup_store import Backups, read_restored_revision
 from ...errors import CommandRejected, HeroctlError, NotApplied
 from ...raft.interface import RaftStatus, Replicator
 from ...state.rows import BACKUPS

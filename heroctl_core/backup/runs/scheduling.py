@@ -18,7 +18,7 @@ from typing import Final
 
 from ...base.clock import is_future_dated
 from ...base.schedule import Schedule, jitter_ms
-from ...catalogue.backup_records import (
+from ...catalogue.records.backup_records import (
     LOCAL_PREFIX,
     Archive,
     Copy,

@@ -16,8 +16,8 @@ from typing import Final
 
 from ...base.clock import Clock
 from ...base.files import wrap_os_errors
-from ...catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
-from ...catalogue.backups import Backups
+from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
+from ...catalogue.records.backup_store import Backups
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,

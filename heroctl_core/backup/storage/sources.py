@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ...base.files import wrap_os_errors
-from ...catalogue.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_records import LOCAL_PREFIX
 from ...config import model
 from ...config.destinations import RECOVER_HINT
 from ...config.s3_providers import check_bucket

@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, Final, TypeVar, cast
 from ...base.formatting import shell_quote
 from ...base.listing_progress import describe_listing, record_response, track_listing
 from ...base.thread_pool import DaemonThreadPool
-from ...catalogue.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_records import LOCAL_PREFIX
 from ...errors import StorageUnavailable
 from .base import BackupStorage, ListedObject, ObjectHead, ProgressCallback, no_progress
 

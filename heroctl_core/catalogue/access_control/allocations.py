@@ -20,9 +20,9 @@ from ...values.allocation import (
     parse_order,
 )
 from ...values.job_secrets import is_shared_with_job
-from ..milestones import find_milestone
 from ..reads import Fields
-from ..records_old import RESTORED, UPGRADED
+from ..records.declarations import RESTORED, UPGRADED
+from ..records.milestones import find_milestone
 from .authorization import Actor
 
 if TYPE_CHECKING:

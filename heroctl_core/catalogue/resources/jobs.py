@@ -13,9 +13,9 @@ from ...values.rows import Job as Job
 from ...values.rows import Written
 from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
-from ..milestones import find_milestone
 from ..reads import LOCAL, Fields
-from ..records_old import RESTORED
+from ..records.declarations import RESTORED
+from ..records.milestones import find_milestone
 from ..values import (
     check_name,
     check_new_name,

@@ -234,7 +234,7 @@ class ClientCoordination:
         Raises:
             UsageError: `work` is not a coroutine function, or no event loop is running.
         """
-        from ...catalogue.declarations import AdaptedFunction
+        from ...catalogue.coordination.declared_work import AdaptedFunction
 
         _require_coroutine_function(work)
         loop = _get_running_loop(f"election {name}")
@@ -263,7 +263,7 @@ class ClientCoordination:
             Invalid: The name, the schedule or an option is not valid.
             UsageError: The function is not a coroutine function, or no event loop is running.
         """
-        from ...catalogue.declarations import AdaptedFunction
+        from ...catalogue.coordination.declared_work import AdaptedFunction
         from ...locks.work import adapt_arguments
         from ..async_run import AsyncActiveRun
 

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.files import AtomicFile, wrap_os_errors
-from ...catalogue import backup_records as records
-from ...catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
-from ...catalogue.backup_results import (
+from ...catalogue.records import backup_records as records
+from ...catalogue.records.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
+from ...catalogue.records.backup_results import (
     BackupResult,
     BackupStatus,
     parse_backup_result,

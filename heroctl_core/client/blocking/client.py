@@ -16,13 +16,13 @@ from ...base.deadlines import check_timeout
 from ...base.hidden_names import UNLISTED, HidesNames
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
+from ..blocking.calls import ClientTransport as BlockingTransport
 from ..credentials import ClientCredentials
 from ..dialing import NodeAddress
 from ..discovery import resolve_settings
 from ..retry import REQUEST_TIMEOUT_S
 from .backend import get_connection_owner
 from .calls import ClientTransport
-from .calls import ClientTransport as BlockingTransport
 from .coordination import ClientCoordination
 from .endpoints import EndpointMixin
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ...base.properties import atomic_cached_property
-from ...catalogue.coordination_old import CoordinationMixin
+from ...catalogue.coordination.api import CoordinationMixin
 
 if TYPE_CHECKING:
     from ..remote_locks import RemoteLocks, RemoteTasks

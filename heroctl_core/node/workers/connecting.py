@@ -23,14 +23,14 @@ from ...config.model import Config
 from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
-from ..key_files import find_missing_key
+from ..keys.files import find_missing_key
 from ..opening import (
     MemberArguments,
     apply_recover_argument,
     apply_state_limit_argument,
     resolve_config,
 )
-from ..restore_hooks import RestoreHooks
+from ..restores.restore_hooks import RestoreHooks
 from .callers import choose_request, find_omitted
 from .request import (
     check_no_module_is_hidden,

@@ -17,7 +17,7 @@ from ...config.arguments import load_alert_function, normalize_alerts, normalize
 from ...crypto.keys import BackupKey, generate_key_file, load_key_file
 from ...crypto.sealed import decrypt_with_key, encrypt_with_key
 from ...errors import ConfigError, NodeFault
-from ..key_cache import choose_offline_backup_key
+from ..keys.cache import choose_offline_backup_key
 from .run_directory import NodeRequest, RunDirectory, compute_digest
 
 _LABEL: Final = "heroctl worker arguments v1"

@@ -15,7 +15,7 @@ from ...base.formatting import format_count
 from ...errors import LogFault, StateDefect
 from ...state.machine import StateMachine
 from ...state.outcome import Stamp
-from ..apply_failure import explain_apply_failure
+from ..consensus.apply_failure import explain_apply_failure
 from ..dumps.writer import load_dump
 from ..log.entries import (
     INDEX,

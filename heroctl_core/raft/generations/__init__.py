@@ -21,8 +21,8 @@ In a restore (`recovery`):
 
 In a running node (`node`):
 
-- `node/confirmation.py` runs that check of the destinations, and acts on its result.
-- `node/generation_conflicts.py` passes the operator's decisions to the engine.
+- `node/restores/confirmation.py` runs that check of the destinations, and acts on its result.
+- `node/restores/generation_conflicts.py` passes the operator's decisions to the engine.
 
 Among stored backups (`backup`):
 
@@ -31,7 +31,7 @@ Among stored backups (`backup`):
 
 In the replicated state (`catalogue`):
 
-- `catalogue/leadership.py` delays backups until the generation is confirmed.
-- `catalogue/collisions.py` and `catalogue/missed_writes.py` record
+- `catalogue/records/active_leader.py` delays backups until the generation is confirmed.
+- `catalogue/records/collisions.py` and `catalogue/records/missed_writes.py` record
   the conflicts that `backup` has found, and say when they end.
 """

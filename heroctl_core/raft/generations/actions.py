@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from ...errors import Damaged, WrongKey
 from ...interpreter import is_process_shared
 from ...version import __version__
+from ..consensus.node import RaftNode
 from ..datadir.directory import DataDirectory
 from ..datadir.header import parse_header
 from ..log.unloading import ReadPostponed, iter_loaded_entries
@@ -25,7 +26,6 @@ from ..members.membership import CERTIFICATE_PREFIX, EMPTY, Candidate
 from ..members.reachability import Reachability
 from ..network.authentication import Greeting
 from ..network.handshake import Hello, PeerClassification, Relation
-from ..node import RaftNode
 from . import markers, messages, rules, standalone
 from .lock_pause import LockPause
 from .messages import summarize_abandoned_commands

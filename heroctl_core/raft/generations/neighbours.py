@@ -13,10 +13,10 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from ...state.extensions import Extension
+from ..consensus.node import RaftNode
 from ..datadir.header import Header
 from ..members.membership import Candidate
 from ..network.handshake import ITSELF, Hello, PeerClassification, Relation
-from ..node import RaftNode
 from .rules import PeerObservation
 
 _REMEMBERED_S: Final = 60.0

@@ -13,13 +13,13 @@ from ...base.clock import Clock
 from ...errors import HeroctlError, RecoveryError
 from ...state.extensions import Extension
 from ...state.machine import StateMachine
+from ..consensus.elections import Timing
+from ..consensus.node import RaftNode
 from ..datadir.directory import DataDirectory
 from ..dumps.store import DiskDumpStore
-from ..elections import Timing
 from ..interface import AdminOperation
 from ..log.entry_log import RaftLog
 from ..network.transport import Transport
-from ..node import RaftNode
 from .messages import HAS_QUORUM_HINT
 
 # A shutdown waits at most this many election timeouts for in-flight work.

@@ -1,7 +1,7 @@
 """The log's file operations, one method each, so that tests can inject faults into any.
 
-This module knows nothing about segments or frames. `tests/harness/crash_disk.py` implements the
-same interface with simulated power failures.
+This module knows nothing about segments or frames. `tests/harness/injectors/crash_disk.py`
+implements the same interface with simulated power failures.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ order. The first byte of its data is the kind, and the rest is the payload:
 - REGULAR: the leader's timestamp and a batch of encoded commands (state/envelope.py).
 - NO_OP: none. A leader appends it when its term begins.
 - MEMBERSHIP: the whole configuration (raft/members/membership.py).
-- CHECK: none. The members compare their states at this index (raft/divergence.py).
+- CHECK: none. The members compare their states at this index (raft/health/divergence.py).
 
 Prefer the log's `first_index`, `last_index`, `last_term` and `term_at` to indexing an entry.
 """

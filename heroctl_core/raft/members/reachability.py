@@ -18,8 +18,8 @@ from ..network.handshake import Hello
 from .membership import find_unlisted_members
 
 if TYPE_CHECKING:
+    from ..consensus.node import RaftNode
     from ..generations.neighbours import RaftSettings
-    from ..node import RaftNode
 
 # Longer than a restart takes.
 _GRACE_S: Final = 3.0

@@ -10,7 +10,7 @@ from ..interface import Member, PeerKeys
 from ..network.silence import compute_silence_timeout_s
 
 if TYPE_CHECKING:
-    from ..node import RaftNode
+    from ..consensus.node import RaftNode
 
 
 def get_live_members(node: RaftNode) -> frozenset[str]:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from ...base.clock import Clock
+from ..consensus.node import RaftNode
 from ..generations.actions import GenerationActions
-from ..node import RaftNode
 from .authentication import Greeting
 from .handshake import ITSELF, Hello, PeerClassification, Relation
 

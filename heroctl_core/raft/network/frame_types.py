@@ -1,28 +1,28 @@
 """The types of the frames between members, and the messages that have no type of their own.
 
-A frame is a list: its type, then the fields that are given here. raft/inbound.py checks the fields
-and calls the handler. The values are part of the protocol, so they never change.
+A frame is a list: its type, then the fields that are given here. raft/consensus/inbound.py checks
+the fields and calls the handler. The values are part of the protocol, so they never change.
 
 A node disconnects a peer that sends a type that it does not know. These later messages therefore
 travel disguised as older ones, which the releases before them ignore or treat as harmless:
 
-- A latency report is the ADMIN_RESPONSE to request LATENCY_REPORT_NUMBER (raft/latency.py).
+- A latency report is the ADMIN_RESPONSE to request LATENCY_REPORT_NUMBER (raft/health/latency.py).
 - An exception in an extension call is the ADMIN_RESPONSE to request CALL_FAILURE_NUMBER
-  (raft/leader_calls.py).
+  (raft/requests/leader_calls.py).
 - The rejection of a forwarded write is the ADMIN_RESPONSE to request FORWARDED_WRITE_NUMBER
-  (raft/inbound.py).
+  (raft/consensus/inbound.py).
 - A follower's notice that a large frame is still arriving is STALE_TERM with the leader's own
-  term (raft/partial_frames.py).
+  term (raft/health/partial_frames.py).
 - A commit notice is APPEND_ENTRIES with the sequence number COMMIT_NOTICE_SEQ
-  (raft/replication.py).
+  (raft/consensus/replication.py).
 - `heroctl cluster sync-time` is the ADMIN_REQUEST to list the members, with SYNC_TIME as its member
   (raft/interface.py).
 - A lock waiter's long poll and its withdrawal are markers among the lease ids of RENEW_LEASES. The
-  offer to park waiters is a marker among those of the response (raft/waiter_ids.py).
+  offer to park waiters is a marker among those of the response (raft/leases/waiter_ids.py).
 - The notice that a response to RENEW_LEASES continues in another frame is an empty lease id
-  (raft/admin_requests.py).
+  (raft/requests/admin_requests.py).
 - The time for which a leader has listened for heartbeats is the age of a node with an empty name
-  (raft/admin_requests.py).
+  (raft/requests/admin_requests.py).
 
 They must stay, because released nodes send and expect them. Do not add to this list. The next new
 message gets its own frame type, which a node announces in its hello (raft/network/handshake.py),
@@ -37,7 +37,7 @@ GREETING: Final = "greet"  # greeting
 HELLO: Final = "hello"  # encoded hello, proof
 HANDSHAKE_REFUSED: Final = "refused"  # reason. PROPOSALS_REFUSED has this type, and no field.
 
-# -- Elections (raft/votes.py)
+# -- Elections (raft/consensus/votes.py)
 
 PRE_VOTE: Final = "pv"  # proposed term, last log term, last log index, nonce
 PRE_VOTE_RESPONSE: Final = "pva"  # term, nonce, granted

@@ -74,7 +74,7 @@ class Hello:
     release: str = __version__
     seals: bool = True  # The node encrypts its frames when there is no TLS.
     extensions: tuple[tuple[str, int], ...] = ()  # (name, version) of registered extensions.
-    embedded: bool = False  # The node shares its process with a service; see raft/stalls.py.
+    embedded: bool = False  # The node shares its process with a service; see raft/health/stalls.py.
     proven_keys: tuple[str, ...] = ()  # The newer keys that it proved. The receiver sets this.
     lock_pause_ms: int | None = None  # What remains, if known; see generations/lock_pause.py.
     installed_key_id: str = ""  # A newer key that it claims to have. The receiver sets this.

@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any, Final
 from ...base import codec
 from ...base.clock import Clock
 from ...base.portable import FAILED, READABLE, WRITABLE, TcpInfo, create_poller, set_silence_timeout
-from ..calls import Wakeup
 from ..datadir.header import validate_hello_header
+from ..requests.calls import Wakeup
 from . import frame_types
 from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
 from .authentication import NONCE_BYTES, Greeting, PeerHandshake, find_greeting_refusal

@@ -16,11 +16,11 @@ from typing import Final
 from ...backup.runs.save import unwrap_keyring, write_view
 from ...base.clock import Clock, rfc3339
 from ...base.files import select_expired_safety_copies, wrap_os_errors
-from ...catalogue.records_old import FORMER_SIZE
+from ...catalogue.records.declarations import FORMER_SIZE
 from ...crypto.keys import BackupKey
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, CommandRejected, FileFault, HeroctlError, RecoveryError
-from ...raft.apply_failure import describe_error
+from ...raft.consensus.apply_failure import describe_error
 from ...snapshot.manifest import ManifestHeader
 from ...state.audit import RESTORE, Audit, is_restore
 from ...state.machine import DumpState, View

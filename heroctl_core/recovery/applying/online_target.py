@@ -24,10 +24,10 @@ from ...base.files import wrap_os_errors
 from ...base.secret_files import read_secret
 from ...base.token_text import extract_token
 from ...catalogue.access_control.authorization import LEADER, Actor
-from ...catalogue.backup_records import Check
 from ...catalogue.catalogue import Catalogue
-from ...catalogue.milestones import read_milestone
-from ...catalogue.records_old import RESTORED, UPGRADED
+from ...catalogue.records.backup_records import Check
+from ...catalogue.records.declarations import RESTORED, UPGRADED
+from ...catalogue.records.milestones import read_milestone
 from ...catalogue.writes import unwrap_outcome
 from ...client.blocking.client import Client
 from ...config.model import NamedCluster

@@ -20,7 +20,7 @@ from ...base.formatting import shell_quote
 from ...catalogue.resources.jobs import has_managed_jobs
 from ...crypto.keys import BackupKey, list_key_ids
 from ...errors import RecoveryError, WrongKey
-from ...raft.apply_failure import describe_error
+from ...raft.consensus.apply_failure import describe_error
 from ...snapshot.archive import ArchiveReader
 from ...state.extensions import SHARED_CONFIG, is_extension
 from ...state.invariants import find_violations

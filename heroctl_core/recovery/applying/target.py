@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from ...catalogue.backup_records import Check
+from ...catalogue.records.backup_records import Check
 from ...crypto.keys import BackupKey
 from ...raft.datadir.checks import Receipt
 from ...state.audit import Audit

@@ -14,7 +14,7 @@ from typing import Final
 
 from ...base.clock import rfc3339
 from ...base.files import wrap_os_errors, write_atomic
-from ...catalogue.backup_records import Check, RestoreTest, to_json
+from ...catalogue.records.backup_records import Check, RestoreTest, to_json
 from ...responses.backups import EvidenceJson
 
 MAX_STORED_REPORTS: Final = 100

@@ -1,7 +1,7 @@
 """Decide from the destinations' contents whether a restored node may confirm its timeline.
 
 Each rule is one function, and `find_objection` applies them in order. This module does no I/O.
-`node/confirmation.py` runs the check, and says why it is needed.
+`node/restores/confirmation.py` runs the check, and says why it is needed.
 """
 
 from __future__ import annotations

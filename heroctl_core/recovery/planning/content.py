@@ -13,7 +13,7 @@ from typing import Final
 
 from ...base.codec import pack, unpack
 from ...base.json_text import is_same_json, replace_non_json_values
-from ...catalogue.records_old import PAUSED, RESTORED
+from ...catalogue.records.declarations import PAUSED, RESTORED
 from ...crypto.keys import BackupKey
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, Damaged, StateDefect

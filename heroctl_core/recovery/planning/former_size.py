@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ...catalogue.record_types import FormerSize
-from ...catalogue.records_old import FORMER_SIZE
+from ...catalogue.records.declarations import FORMER_SIZE
+from ...catalogue.records.record_types import FormerSize
 from ...config.shared import open_shared_config
 from ...errors import ArchiveError, ConfigError
 from ...state.extensions import SHARED_CONFIG

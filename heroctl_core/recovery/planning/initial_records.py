@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from ...base.clock import rfc3339
 from ...base.codec import unpack
-from ...catalogue.backup_records import RetentionHold
-from ...catalogue.record_types import KeyCopy, MissedWrites, RestoreOrigin
-from ...catalogue.records_old import HOLD, KEY_COPIES, MISSED_WRITES, ORIGIN, REHEARSAL
+from ...catalogue.records.backup_records import RetentionHold
+from ...catalogue.records.declarations import HOLD, KEY_COPIES, MISSED_WRITES, ORIGIN, REHEARSAL
+from ...catalogue.records.record_types import KeyCopy, MissedWrites, RestoreOrigin
 from ...state.machine import View
 from ...state.rows import BACKUPS
 from ...values.timeline_ids import shorten_id

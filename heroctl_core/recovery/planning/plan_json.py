@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ...base.clock import rfc3339
 from ...base.formatting import format_count, format_count_with_names, format_row_counts
-from ...catalogue.backup_records import Check
+from ...catalogue.records.backup_records import Check
 from ...raft.datadir.checks import Receipt
 from ...responses.restores import LossJson, MadeOfJson, PlanJson, RestoreReportJson
 from ...snapshot.manifest import ManifestHeader

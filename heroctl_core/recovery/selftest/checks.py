@@ -14,7 +14,7 @@ from typing import Final
 
 from ...base.codec import unpack
 from ...base.formatting import format_count
-from ...catalogue.backup_records import Check
+from ...catalogue.records.backup_records import Check
 from ...crypto.keys import BackupKey
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, WrongKey

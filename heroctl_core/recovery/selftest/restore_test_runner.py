@@ -32,9 +32,9 @@ from ...base.clock import DAY_MS, Clock, is_future_dated
 from ...base.files import wrap_os_errors
 from ...base.formatting import format_count
 from ...base.schedule import Schedule
-from ...catalogue.backup_records import Archive, Check, RestoreTest, Run, Verdict
-from ...catalogue.backups import Backups
-from ...catalogue.records_old import RESTORE_TESTS
+from ...catalogue.records.backup_records import Archive, Check, RestoreTest, Run, Verdict
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import RESTORE_TESTS
 from ...errors import (
     ConfigError,
     HeroctlError,

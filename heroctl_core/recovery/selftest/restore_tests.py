@@ -14,9 +14,9 @@ from ...base.schedule import Schedule
 from ...base.service import Service
 from ...base.threads import create_library_thread
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ...catalogue.backup_records import RestoreTest
-from ...catalogue.backups import Backups
-from ...catalogue.records_old import RESTORE_TESTS
+from ...catalogue.records.backup_records import RestoreTest
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import RESTORE_TESTS
 from ...config.model import Backup
 from ...errors import Busy, HeroctlError
 from ...raft.interface import Replicator

@@ -12,10 +12,10 @@ from typing import Final
 
 from ...backup.runs.scheduler import UNREACHABLE_AFTER_S
 from ...base.clock import DAY_MS
-from ...catalogue.backup_records import RestoreTest, Verdict
-from ...catalogue.backups import Backups
-from ...catalogue.record_types import StartedTest
-from ...catalogue.records_old import RESTORE_TESTS, STARTED_TEST
+from ...catalogue.records.backup_records import RestoreTest, Verdict
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import RESTORE_TESTS, STARTED_TEST
+from ...catalogue.records.record_types import StartedTest
 from ...errors import CommandRejected
 from ...raft.interface import RaftStatus, Replicator
 

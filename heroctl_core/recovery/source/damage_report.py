@@ -9,7 +9,7 @@ from ...backup.health.damage_recorder import DamageRecorder
 from ...backup.inventory.catalog import Catalog
 from ...backup.inventory.coverage import ReadResults, assess
 from ...backup.inventory.findings import ExpectedContents, Judgement
-from ...catalogue.damage import DamageFinding
+from ...catalogue.records.damage import DamageFinding
 from ...errors import ArchiveError, HeroctlError
 from ...values.timeline_ids import format_timeline_id
 from .downloads import Downloader, Reporter

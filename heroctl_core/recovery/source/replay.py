@@ -186,7 +186,7 @@ class Replay:
         if not (offset_ms and self._by_wall_clock):
             return segment
         # Only the segment's end has a wall-clock time. Audit log time approaches the wall clock at
-        # double speed from behind, and at half speed from ahead: see raft/clocks.py.
+        # double speed from behind, and at half speed from ahead: see raft/health/clocks.py.
         speed = 2.0 if offset_ms > 0 else 0.5
         steps = tuple(
             step._replace(time_ms=segment.real_ms - int((segment.time_ms - step.time_ms) / speed))

@@ -13,9 +13,9 @@ from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.message import QUIET_MS
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
-from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.alerts import make_acknowledgements
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 NOW_MS = 1_790_000_000_000
 FULL = (1, 10**12)

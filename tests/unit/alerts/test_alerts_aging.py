@@ -12,7 +12,7 @@ from test_alerts_tasks import task
 from heroctl_core.alerts.observer import CATCH_UP_S
 from heroctl_core.alerts.task_rules import find_overdue_tasks
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -21,7 +21,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records_old import RESTORE_TESTS
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 
 STARTED_MS = NOW_MS + 90 * DAY_MS
 CATCH_UP_MS = int(CATCH_UP_S * 1000)

@@ -21,9 +21,9 @@ from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import ChannelError
-from heroctl_core.node.alerts import open_channel
+from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.values.alerts import Alert, Severity
-from tests.harness.webhook_receiver import run_webhook_receiver
+from tests.harness.servers.webhook_receiver import run_webhook_receiver
 
 OVERDUE = Alert(
     "backup_overdue", "", Severity.CRITICAL, "no snapshot for <49> hours\r\nBcc: x", "look"

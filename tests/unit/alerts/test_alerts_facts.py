@@ -12,7 +12,8 @@ from heroctl_core.alerts.facts import HOUR_MS, AlertFacts
 from heroctl_core.alerts.observer import Observer
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -20,11 +21,10 @@ from heroctl_core.catalogue.backup_records import (
     RestoreTest,
     Verdict,
 )
-from heroctl_core.catalogue.backups import change_damage
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.collisions import Collision, record_collision
-from heroctl_core.catalogue.damage import DamageFinding
-from heroctl_core.catalogue.records_old import MEMBERS, RESTORE_TESTS, RETENTION
+from heroctl_core.catalogue.records.backup_store import change_damage
+from heroctl_core.catalogue.records.collisions import Collision, record_collision
+from heroctl_core.catalogue.records.damage import DamageFinding
+from heroctl_core.catalogue.records.declarations import MEMBERS, RESTORE_TESTS, RETENTION
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
@@ -32,7 +32,7 @@ from heroctl_core.raft.interface import Member, Mode, RaftStatus
 from heroctl_core.state.backups import REHEARSAL
 from heroctl_core.values.job_status import JobStatus
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 NOW_MS = 1_790_000_000_000
 PLAN = Backup(

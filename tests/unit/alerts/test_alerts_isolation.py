@@ -16,7 +16,7 @@ from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import ProblemsBySubject
-from tests.harness.old_rows import store
+from tests.harness.samples.old_rows import store
 
 
 def test_unreadable_rows_raise_alerts_of_their_own(tmp_path: Path) -> None:

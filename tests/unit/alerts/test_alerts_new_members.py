@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from heroctl_core.node.new_members import find_replacements
+from heroctl_core.node.monitoring.new_members import find_replacements
 
 
 @pytest.mark.parametrize(

@@ -17,9 +17,9 @@ from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Notifier
 from heroctl_core.errors import ChannelError
 from heroctl_core.raft.interface import Member, RaftStatus
 from heroctl_core.values.alerts import Alert, Severity
-from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.alerts import make_acknowledgements
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 NOW_MS = 1_790_000_000_000
 SHARED = Alert("backup_overdue", "", Severity.CRITICAL, "no backup", "make one")

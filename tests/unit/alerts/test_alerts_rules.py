@@ -12,7 +12,7 @@ from heroctl_core.alerts.backup_rules import LAG_LIMIT_S
 from heroctl_core.alerts.facts import HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 from heroctl_core.alerts.rules import RULES, evaluate_rules
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -21,7 +21,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.collisions import Collision
+from heroctl_core.catalogue.records.collisions import Collision
 from heroctl_core.limits import BACKUP_RECORDS
 from heroctl_core.values.alerts import Severity
 

@@ -22,13 +22,13 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
-from heroctl_core.node.alerts import open_channel
+from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.state.backups import PAUSED, REHEARSAL
-from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
+from tests.harness.in_memory.alerts import make_acknowledgements
+from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.polling import wait
-from tests.harness.replicator import InMemoryReplicator
-from tests.harness.webhook_receiver import WebhookReceiver, run_webhook_receiver
+from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
 
 FACTS = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node="n1", diverged="n2 had another state")
 

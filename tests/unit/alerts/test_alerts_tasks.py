@@ -11,7 +11,7 @@ from test_alerts_facts import Watched
 from test_alerts_rules import CALM, NOW_MS, names
 
 from heroctl_core.alerts.task_rules import LATE_MS, UNHELD_S
-from heroctl_core.catalogue.tasks import Task
+from heroctl_core.catalogue.coordination.tasks import Task
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.tasks.records import TaskRun, TaskRunState

@@ -13,11 +13,11 @@ from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.runs.upload import SnapshotUploader
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.catalogue.backup_records import Archive, Copy
+from heroctl_core.catalogue.records.backup_records import Archive, Copy
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from tests.harness.clock import ManualClock
-from tests.harness.memory_node import CLUSTER, KEY, MemoryNode
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_node import CLUSTER, KEY, MemoryNode
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 DAY_MS = 24 * 3600 * 1000
 

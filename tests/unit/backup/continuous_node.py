@@ -20,7 +20,7 @@ from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from heroctl_core.state.events import TABLES_NOT_JOURNALED
 from heroctl_core.state.machine import View
-from tests.harness.memory_node import KEY
+from tests.harness.in_memory.memory_node import KEY
 
 EVERY_S = 10
 

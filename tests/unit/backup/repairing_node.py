@@ -14,12 +14,12 @@ from heroctl_core.backup.repair.reading import ObjectReader
 from heroctl_core.backup.repair.rules import REQUESTED_BY
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
-from heroctl_core.catalogue.backups import change_damage, read_damage
-from heroctl_core.catalogue.damage import DamageFinding
+from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
+from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import BackupKey
-from tests.harness.damage import overwrite
-from tests.harness.memory_node import CLUSTER, KEY
+from tests.harness.in_memory.memory_node import CLUSTER, KEY
+from tests.harness.injectors.damage import overwrite
 
 HOUR_S = 3600
 DAY_S = 86_400

@@ -10,16 +10,16 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
-from heroctl_core.catalogue.backups import Backups
 from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Run, RunState
+from heroctl_core.catalogue.records.backup_store import Backups
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import Outline
 from heroctl_core.snapshot.manifest import Manifest, ManifestHeader
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 NOW_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
 OURS, THEIRS = "00" * 16, "b2" * 16  # OURS is the in-memory replicator's id.

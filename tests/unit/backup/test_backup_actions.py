@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from heroctl_core import AsyncClient, Client
-from heroctl_core.catalogue.backup_records import RestoreTest, RunState, Verdict
-from heroctl_core.catalogue.records_old import RESTORE_TESTS
+from heroctl_core.catalogue.records.backup_records import RestoreTest, RunState, Verdict
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.catalogue.time_limits import limit_calls
 from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import (
@@ -28,7 +28,7 @@ from heroctl_core.errors import (
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
 from tests.harness.blocking_adapter import BlockingAdapter
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 
 @pytest.fixture

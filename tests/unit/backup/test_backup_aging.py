@@ -14,9 +14,9 @@ from heroctl_core import limits
 from heroctl_core.backup.inventory import destination_contents
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import CopyState
-from heroctl_core.catalogue.backups import change_damage
-from tests.harness.memory_storage import MemoryStorage
+from heroctl_core.catalogue.records.backup_records import CopyState
+from heroctl_core.catalogue.records.backup_store import change_damage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 class AgingShop(Shop):

@@ -12,12 +12,12 @@ from heroctl_core.backup.conflicts.collisions import CHECK_INTERVAL_S
 from heroctl_core.backup.conflicts.other_histories import describe_other_history
 from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
-from heroctl_core.catalogue.backup_records import Run, RunState
-from heroctl_core.catalogue.records_old import COLLISIONS
+from heroctl_core.catalogue.records.backup_records import Run, RunState
+from heroctl_core.catalogue.records.declarations import COLLISIONS
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
-from tests.harness.memory_node import CLUSTER
+from tests.harness.in_memory.memory_node import CLUSTER
 
 KINDS = pytest.mark.parametrize("kind", ["snapshot", "segment"])
 

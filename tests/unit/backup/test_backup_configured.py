@@ -16,15 +16,15 @@ from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.backup.storage.watchdog import Watchdog
 from heroctl_core.base.schedule import jitter_ms
-from heroctl_core.catalogue.backup_records import Run, RunState
+from heroctl_core.catalogue.records.backup_records import Run, RunState
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Cluster, Config
-from heroctl_core.node.backup_threads import open_scheduler
-from heroctl_core.node.destinations import open_stored_backups
+from heroctl_core.node.backups.destinations import open_stored_backups
+from heroctl_core.node.backups.threads import open_scheduler
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.state.backups import RESTORED
 from tests.harness.clock import ManualClock
-from tests.harness.memory_node import CLUSTER, KEY, MemoryNode
+from tests.harness.in_memory.memory_node import CLUSTER, KEY, MemoryNode
 from tests.harness.polling import wait
 
 HOUR_MS = 3_600_000

@@ -17,7 +17,7 @@ from continuous_node import (
 
 from heroctl_core.backup.naming.names import build_segment_name, parse_segment_name
 from heroctl_core.catalogue.access_control.authorization import LEADER
-from heroctl_core.catalogue.backup_records import UploadedChanges
+from heroctl_core.catalogue.records.backup_records import UploadedChanges
 from heroctl_core.config import model
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
@@ -26,7 +26,7 @@ from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state import journal
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
-from tests.harness.memory_node import KEY
+from tests.harness.in_memory.memory_node import KEY
 from tests.harness.polling import DEADLINE_S, wait
 
 

@@ -19,10 +19,10 @@ from continuous_node import (
 from heroctl_core import limits
 from heroctl_core.backup.conflicts.collisions import CHECK_INTERVAL_S
 from heroctl_core.backup.continuous import service, spool
-from heroctl_core.catalogue.backup_records import RunState
-from heroctl_core.catalogue.records_old import FLUSH
+from heroctl_core.catalogue.records.backup_records import RunState
+from heroctl_core.catalogue.records.declarations import FLUSH
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 @pytest.fixture

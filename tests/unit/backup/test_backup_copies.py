@@ -11,7 +11,7 @@ from heroctl_core.backup.inventory.destination_contents import (
     merge_rewrapped_records,
 )
 from heroctl_core.backup.naming.names import build_archive_name
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
 
 NEAR = Storage("s3", "near")

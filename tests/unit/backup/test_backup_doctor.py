@@ -33,9 +33,9 @@ from heroctl_core.config.load import load
 from heroctl_core.config.model import AlertChannel, Backup, Config, Node, Raft, Secret, Storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import NotApplied, StorageDenied, StorageUnavailable
-from heroctl_core.node.doctor import examine_backup_setup
+from heroctl_core.node.backups.doctor import examine_backup_setup
 from tests.harness.clock import ManualClock
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 DENIED = StorageDenied("memory: cannot delete x: 403; the right s3:DeleteObject may be missing")
 

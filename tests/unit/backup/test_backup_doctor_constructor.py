@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core import OPERATOR, Doctor
 from tests.harness.clock import ManualClock
-from tests.harness.memory_node import KEY, MemoryNode
+from tests.harness.in_memory.memory_node import KEY, MemoryNode
 
 
 def test_released_arguments_give_the_same_results_and_warn(tmp_path: Path) -> None:

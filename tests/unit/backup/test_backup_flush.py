@@ -18,10 +18,10 @@ from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.storage.watchdog import Watchdog
 from heroctl_core.base import listing_progress
-from heroctl_core.catalogue.backup_records import CopyState, replace_archive_copy
-from heroctl_core.catalogue.backups import change_damage, read_damage
-from heroctl_core.catalogue.collisions import Collision, record_collision
-from heroctl_core.catalogue.records_old import DELETING
+from heroctl_core.catalogue.records.backup_records import CopyState, replace_archive_copy
+from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
+from heroctl_core.catalogue.records.collisions import Collision, record_collision
+from heroctl_core.catalogue.records.declarations import DELETING
 from heroctl_core.errors import StorageDenied, StorageUnavailable, UsageError
 from heroctl_core.values.backups import ClusterPosition
 

@@ -12,12 +12,12 @@ from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.pruning.retention import get_policy_in_force
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import RetentionHold
-from heroctl_core.catalogue.records_old import HOLD
+from heroctl_core.catalogue.records.backup_records import RetentionHold
+from heroctl_core.catalogue.records.declarations import HOLD
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.change_segment import SegmentHeader
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 MONTHLY = RetentionPolicy(5, 3, Keep(monthly=3))
 RESTORED_DAYS_AGO = 6.5

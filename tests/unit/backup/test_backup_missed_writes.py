@@ -11,15 +11,18 @@ from heroctl_core.backup.conflicts.missed_writes import MissedWriteCheck, check_
 from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
 from heroctl_core.backup.pruning.prune import Retention
-from heroctl_core.catalogue.missed_writes import request_missed_write_check, settle_missed_writes
-from heroctl_core.catalogue.record_types import MissedWrites
-from heroctl_core.catalogue.records_old import MISSED_WRITES
+from heroctl_core.catalogue.records.declarations import MISSED_WRITES
+from heroctl_core.catalogue.records.missed_writes import (
+    request_missed_write_check,
+    settle_missed_writes,
+)
+from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.recovery.source.stored_ends import read_stored_ends
 from heroctl_core.snapshot.change_segment import SegmentHeader
-from tests.harness.memory_node import CLUSTER, KEY
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_node import CLUSTER, KEY
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 OLD_ID = "ab" * 16
 

@@ -15,15 +15,15 @@ from heroctl_core.backup.storage.base import BackupStorage, ObjectHead
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.base.codec import pack
-from heroctl_core.catalogue.backup_records import Copy, CopyState, replace_archive_copy
+from heroctl_core.catalogue.records.backup_records import Copy, CopyState, replace_archive_copy
 from heroctl_core.config import model
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import PutBackupRecord
-from tests.harness.memory_storage import MemoryStorage
-from tests.harness.minio_server import run_minio
-from tests.harness.old_rows import store
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.samples.old_rows import store
+from tests.harness.servers.minio_server import run_minio
+from tests.harness.servers.s3_server import S3Server, s3_server
 
 
 @pytest.fixture

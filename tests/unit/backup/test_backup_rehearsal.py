@@ -8,7 +8,7 @@ from continuous_node import ContinuousNode, put, store_first_backup
 from shop_backups import Shop, names_at
 
 from heroctl_core.state.backups import REHEARSAL
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None:

@@ -18,16 +18,16 @@ from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.repair import verification
 from heroctl_core.backup.runs.run import rewrap_object
 from heroctl_core.backup.stored_archives import StoredBackups
-from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.catalogue.collisions import Collision, record_collision
-from heroctl_core.catalogue.record_types import MissedWrites
-from heroctl_core.catalogue.records_old import CONFLICT, MISSED_WRITES, RESTORE_TESTS
+from heroctl_core.catalogue.records.backup_records import Check, RestoreTest, Verdict
+from heroctl_core.catalogue.records.collisions import Collision, record_collision
+from heroctl_core.catalogue.records.declarations import CONFLICT, MISSED_WRITES, RESTORE_TESTS
+from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.recovery.source.repository import BackupRepository
-from tests.harness.bucket import VersionedStorage
-from tests.harness.memory_node import CLUSTER, KEY
+from tests.harness.in_memory.bucket import VersionedStorage
+from tests.harness.in_memory.memory_node import CLUSTER, KEY
 
 NEW_KEY = BackupKey(bytes(range(1, 33)))
 

@@ -18,7 +18,7 @@ from heroctl_core.backup.repair.rules import (
     decide_repair,
 )
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.retention_policy import RetentionPolicy
 
 CLUSTER_ID = "a1" * 16

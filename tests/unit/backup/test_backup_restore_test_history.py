@@ -16,12 +16,18 @@ from heroctl_core.backup.health.restore_test_history import (
     is_repeat_due,
 )
 from heroctl_core.backup.naming.object_metadata import build_archive_record
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
-from heroctl_core.catalogue.records_old import RESTORE_TESTS
+from heroctl_core.catalogue.records.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    RestoreTest,
+    Verdict,
+)
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 BOTH = ["far", "near"]
 READABLE = Copy(CopyState.OK, 0, verified_ms=0)

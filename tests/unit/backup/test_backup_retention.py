@@ -13,7 +13,7 @@ from heroctl_core.backup.pruning.retention import (
     plan_versions,
 )
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
+from heroctl_core.catalogue.records.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import ConfigError

@@ -25,7 +25,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, StorageDenied, StorageUnavailable, WrongKey
 from heroctl_core.snapshot.archive import Section, open_archive, outline, write_archive
 from heroctl_core.snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
     from conftest import Killed

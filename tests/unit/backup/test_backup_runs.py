@@ -14,7 +14,7 @@ from backed_up import DAY_MS, BackedUp
 from heroctl_core.backup.runs.scheduler import DestinationTasks, RunPlanner, Scheduler
 from heroctl_core.base.codec import unpack
 from heroctl_core.base.schedule import Schedule, jitter_ms
-from heroctl_core.catalogue.backup_records import RunState
+from heroctl_core.catalogue.records.backup_records import RunState
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.recovery.planning.content import read_content
@@ -22,7 +22,7 @@ from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.commands import PutSecret
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
-from tests.harness.memory_node import KEY
+from tests.harness.in_memory.memory_node import KEY
 
 
 def test_failure_counters_start_at_zero(node: BackedUp) -> None:

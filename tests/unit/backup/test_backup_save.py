@@ -11,7 +11,7 @@ import pytest
 from heroctl_core.backup.runs import save
 from heroctl_core.errors import NotApplied
 from heroctl_core.state.extensions import Extension
-from tests.harness.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode
 
 
 def test_failing_before_save_hook_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

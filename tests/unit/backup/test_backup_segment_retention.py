@@ -16,11 +16,11 @@ from heroctl_core.backup.pruning.segment_retention import (
 )
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.backup_records import RetentionHold
+from heroctl_core.catalogue.records.backup_records import RetentionHold
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.values.timeline_ids import format_timeline_id
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 def segment_name(days_ago: float, cluster_id: str = OURS, generation: int = 1) -> str:

@@ -12,7 +12,7 @@ from heroctl_core.backup.storage.sources import ObjectLocation, fetch, resolve_l
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import Damaged, UsageError
 from heroctl_core.snapshot.archive import outline
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 FAR = Storage("s3", "far", bucket="backups", prefix="prod/", endpoint_url="https://s3.example.org")
 NEAR = Storage("local", "near", path=Path("/srv/backups"))

@@ -19,10 +19,10 @@ from heroctl_core.backup.storage import watchdog
 from heroctl_core.backup.storage.base import ObjectHead
 from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.backup.stored_archives import StoredBackups
-from heroctl_core.catalogue.backup_records import CopyState, Pruned
+from heroctl_core.catalogue.records.backup_records import CopyState, Pruned
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import HeroctlError, ObjectMissing, UsageError
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 def test_silent_destination_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,16 +23,16 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.naming.ownership import TimelineCheck
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.storage.base import BackupStorage
-from heroctl_core.catalogue.earlier_cluster import read_earlier_cluster
-from heroctl_core.catalogue.records_old import CONFLICT, ORIGIN
+from heroctl_core.catalogue.records.declarations import CONFLICT, ORIGIN
+from heroctl_core.catalogue.records.earlier_cluster import read_earlier_cluster
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import PermissionMissing, StorageUnavailable
 from heroctl_core.raft.interface import Generation
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.values.timeline_ids import format_timeline_id
-from tests.harness.changing_cluster import ChangingCluster
-from tests.harness.memory_node import CLUSTER, KEY
+from tests.harness.in_memory.changing_cluster import ChangingCluster
+from tests.harness.in_memory.memory_node import CLUSTER, KEY
 
 OTHER_ID = "fe" * 16
 DAY_S = 86_400

@@ -11,7 +11,7 @@ from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.scheduler import UNREACHABLE_AFTER_S
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -21,7 +21,7 @@ from heroctl_core.catalogue.backup_records import (
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 DOWN = StorageUnavailable("far: no answer")
 

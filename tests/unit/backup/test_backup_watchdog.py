@@ -19,9 +19,9 @@ from heroctl_core.errors import StorageUnavailable
 from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
-from tests.harness.bucket import Bucket
-from tests.harness.changing_cluster import KEY, ChangingCluster
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.bucket import Bucket
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 class StallingStorage(MemoryStorage):

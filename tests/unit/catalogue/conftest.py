@@ -10,7 +10,7 @@ from heroctl_core.state.extensions import CallStamp, Changes, Extension, Refusal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.table_view import TableView
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.values.allocation import KEEP, Allocation, JobVersion, SecretStamp
 from heroctl_core.values.job_spec import parse_job_spec
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 RUN = Rule("node", "n1", ("run",))
 SETTINGS = Rule("setting", "*", ("*",))

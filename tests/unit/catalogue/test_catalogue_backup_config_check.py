@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records_old import CONFIG_DIGESTS
-from heroctl_core.node.backups_old import BackupConfigCheck
-from tests.harness.replicator import InMemoryReplicator
+from heroctl_core.catalogue.records.declarations import CONFIG_DIGESTS
+from heroctl_core.node.backups.services import BackupConfigCheck
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def test_differing_backup_config_produces_a_warning(

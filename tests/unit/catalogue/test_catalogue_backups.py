@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.catalogue.access_control.authorization import Actor
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -18,8 +19,7 @@ from heroctl_core.catalogue.backup_records import (
     parse_run,
     to_json,
 )
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records_old import RESTORE_TESTS
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.errors import CommandRejected
 
 RUN = Run(scheduled_ms=5, started_ms=6, node="n1", member="m1")

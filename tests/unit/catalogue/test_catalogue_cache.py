@@ -15,7 +15,7 @@ from heroctl_core.catalogue.watching.registry import Watches
 from heroctl_core.errors import NodeFault, NotApplied, UsageError
 from heroctl_core.state import events
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 @pytest.fixture(autouse=True)

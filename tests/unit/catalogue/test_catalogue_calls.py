@@ -39,9 +39,9 @@ from heroctl_core.state.envelope import decode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected
 from tests.harness.clock import ManualClock
+from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.polling import DEADLINE_S
-from tests.harness.replicator import InMemoryReplicator
-from tests.harness.simulated_machine import load_dump
+from tests.harness.simulation.machine import load_dump
 
 BIG = {str(number): bytes(100_000) for number in range(3)}
 

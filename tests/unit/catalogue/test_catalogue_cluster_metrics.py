@@ -11,7 +11,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.state.backups import PAUSED
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def test_leader_records_one_sample_per_minute_in_one_write(

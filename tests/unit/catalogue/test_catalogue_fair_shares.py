@@ -14,7 +14,7 @@ from heroctl_core.errors import CommandRejected, Overloaded
 from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.outcome import Outcome, Rejected
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def token_actor(name: str, series: str) -> Actor:

@@ -13,7 +13,7 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected, Denied, TooLarge
 from heroctl_core.state.commands import PutJobStatus, PutSetting, Transaction
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 Write = Callable[[Catalogue], object]
 MANAGED = {"run_by": "heroctl", "image": "shop/web:1"}

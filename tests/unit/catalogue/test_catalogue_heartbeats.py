@@ -11,7 +11,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.errors import CommandRejected, NoLeader, OutcomeUnknown
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 SILENCE_S = 60
 

@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 
 from heroctl_core import Actor, Client, ControlPlane, Extension, HeroctlError, Policy, Rule, limits
-from heroctl_core.catalogue.backup_records import Run
+from heroctl_core.catalogue.records.backup_records import Run
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.invariants import find_violations
-from tests.harness.hostile_values import HOSTILE, iter_paths, replace_at
+from tests.harness.fuzzers.hostile_values import HOSTILE, iter_paths, replace_at
 from tests.harness.node_kinds import open_node
 
 ADMINISTRATOR = Actor("admin", (Policy("all", (Rule("*", "*", ("*",)),)),))
@@ -173,7 +173,9 @@ def test_no_payload_depth_overflows_the_stack_of_the_engine(
 
     This `apply` reads the revision, and the leader logs its payload as release 0.7.0 does.
     """
-    monkeypatch.setattr("heroctl_core.raft.leader_calls.needs_replacement", lambda _: False)
+    monkeypatch.setattr(
+        "heroctl_core.raft.requests.leader_calls.needs_replacement", lambda _: False
+    )
     parser = Extension(
         "json", lambda _rows, payload, stamp: {str(stamp.revision): bytes(len(json.loads(payload)))}
     )

@@ -9,10 +9,10 @@ import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.self_metrics import NodeMetricsRecorder
+from heroctl_core.node.monitoring.self_metrics import NodeMetricsRecorder
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def commit_histogram(*counts: int) -> CommitTimes:

@@ -8,10 +8,10 @@ from typing import Any, get_type_hints, is_typeddict
 import pytest
 
 from heroctl_core.base.codec import unpack
-from heroctl_core.catalogue import records_old
 from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records_old import Record, RecordFamily
+from heroctl_core.catalogue.records import declarations
+from heroctl_core.catalogue.records.declarations import Record, RecordFamily
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.rows import BACKUPS
 from tests.harness.checkouts import ROOT
@@ -22,8 +22,10 @@ RELEASED = json.loads((ROOT / "tests/vectors/backup-records-0.7.0.json").read_te
 
 def find_declarations(name: str) -> list[Record[Any]]:
     key = name.partition("/")[2]
-    declared = [each for each in vars(records_old).values() if isinstance(each, Record)]
-    declared += [each[key] for each in vars(records_old).values() if isinstance(each, RecordFamily)]
+    declared = [each for each in vars(declarations).values() if isinstance(each, Record)]
+    declared += [
+        each[key] for each in vars(declarations).values() if isinstance(each, RecordFamily)
+    ]
     return [record for record in declared if record.name == name]
 
 

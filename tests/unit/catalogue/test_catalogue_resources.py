@@ -21,7 +21,7 @@ from heroctl_core.errors import CommandRejected, Damaged, NotApplied, UsageError
 from heroctl_core.state.metrics import BLOCK_MS
 from heroctl_core.state.outcome import Applied
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 class Colour(StrEnum):

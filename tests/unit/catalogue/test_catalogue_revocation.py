@@ -12,7 +12,7 @@ from heroctl_core import Actor, Conflict, Denied, NotApplied, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.state.audit import Audit
 from heroctl_core.state.envelope import SCHEMA, required_schema
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def test_replace_needs_the_permissions_of_the_token(catalogue: Catalogue) -> None:

@@ -15,7 +15,7 @@ from heroctl_core.state.commands import Command, PutSecret
 from heroctl_core.state.outcome import Outcome
 from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
 from tests.harness.clock import ManualClock
-from tests.harness.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode
 
 
 class RotatingNode(MemoryNode):

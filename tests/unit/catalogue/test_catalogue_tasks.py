@@ -21,7 +21,7 @@ from heroctl_core.state.outcome import Outcome
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 HOURLY = TaskPlan(Schedule("0 * * * *"))
 

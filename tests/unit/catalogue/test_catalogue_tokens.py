@@ -17,7 +17,7 @@ from heroctl_core.catalogue.reads import LOCAL
 from heroctl_core.errors import CommandRejected, ReadOnly
 from heroctl_core.state.machine import StateMachine
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def test_token_authenticates_with_its_current_policies(catalogue: Catalogue) -> None:

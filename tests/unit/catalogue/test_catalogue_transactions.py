@@ -9,7 +9,7 @@ from heroctl_core.catalogue.access_control.authorization import Actor, Policy, R
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import Written
 from heroctl_core.errors import CommandRejected, OutcomeUnknown
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def actor(*rules: Rule) -> Actor:

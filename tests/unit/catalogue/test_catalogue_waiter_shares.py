@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue import lock_shares
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
+from heroctl_core.catalogue.coordination import lock_shares
 from tests.harness.clock import ManualClock, patch_time
 
 

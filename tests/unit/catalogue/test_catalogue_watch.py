@@ -26,7 +26,7 @@ from heroctl_core.errors import (
     WatchEnded,
 )
 from heroctl_core.state import events
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 @pytest.fixture(autouse=True)

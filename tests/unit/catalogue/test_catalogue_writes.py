@@ -22,7 +22,7 @@ from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import REQUEST_ID_BYTES, decode, new_request_id, request_stamp_ms
 from heroctl_core.state.outcome import Applied, Rejected
 from tests.harness.clock import ManualClock
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def test_read_only_node_serves_only_stale_reads(

@@ -18,8 +18,8 @@ import pytest
 
 from heroctl_cli.documents import checks
 from heroctl_cli.main import run
-from tests.harness.memory_node import ServedNode, serve
-from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.simulation.agents import SimulatedFleet, open_fleet
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from heroctl_core.catalogue.access_control.authorization import Rule
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_role_can_be_put_read_and_deleted_unless_in_use(served: ServedNode, cli: Any) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_existing_token_is_replaced_only_on_request(cli: Any, served: ServedNode) -> None:

@@ -13,8 +13,8 @@ from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import RULES
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import ChannelError
-from tests.harness.alerts import make_acknowledgements
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.alerts import make_acknowledgements
+from tests.harness.in_memory.memory_node import ServedNode
 
 Cli = Callable[..., Any]
 

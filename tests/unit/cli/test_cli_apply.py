@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_cli.documents import applying, reading
 from heroctl_core import limits
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "catalogue"
 JOB = "kind: job\nname: {}\nspec: {{image: web:1, replicas: 3}}\n"

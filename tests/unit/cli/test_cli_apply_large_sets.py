@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.documents import records
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 @pytest.fixture(autouse=True)

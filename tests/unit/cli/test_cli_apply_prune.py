@@ -13,7 +13,7 @@ from test_cli_apply import JOB, changes
 from heroctl_cli.documents import applying, reading, records
 from heroctl_core import limits
 from heroctl_core.errors import CommandRejected
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_prune_rejects_a_selector_as_set_name(cli: Callable[..., Any], served: ServedNode) -> None:

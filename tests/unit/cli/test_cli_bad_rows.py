@@ -8,8 +8,8 @@ from typing import Any
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.commands import PutJob, PutSecret, PutSetting, PutTask
 from heroctl_core.tasks.records import TaskRecord
-from tests.harness.memory_node import ServedNode
-from tests.harness.old_rows import store
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.old_rows import store
 
 Cli = Callable[..., Any]
 

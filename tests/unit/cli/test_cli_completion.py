@@ -14,7 +14,7 @@ from click.shell_completion import ShellComplete
 
 from heroctl_cli.main import heroctl
 from heroctl_core.state.permissions import ACTIONS
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 @pytest.fixture

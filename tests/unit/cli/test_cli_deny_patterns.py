@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core.values.deny_patterns import find_pattern_mistake, list_pattern_warnings
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 RULES = [
     {"resource": "job", "name": "a, b", "actions": ["read"]},

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 JOB = "kind: job\nname: {}\nspec: {{image: web:1}}\n"
 

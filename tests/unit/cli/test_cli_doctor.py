@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.records_old import KEY_COPIES
-from tests.harness.memory_node import KEY, ServedNode
+from heroctl_core.catalogue.records.declarations import KEY_COPIES
+from tests.harness.in_memory.memory_node import KEY, ServedNode
 
 
 def test_doctor_checks_the_running_nodes_configuration(

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.main import run
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 pytestmark = pytest.mark.process
 

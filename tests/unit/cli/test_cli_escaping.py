@@ -13,7 +13,7 @@ import pytest
 from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.state.commands import PutJob
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_long_cell_is_not_truncated_in_a_pipe(cli: Callable[..., Any], served: ServedNode) -> None:

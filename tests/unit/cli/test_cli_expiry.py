@@ -29,7 +29,7 @@ from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import TlsCredentials, TlsFiles
 from heroctl_core.values.alerts import Alert
 from tests.harness.clock import ManualClock
-from tests.harness.memory_node import MemoryNode, serve
+from tests.harness.in_memory.memory_node import MemoryNode, serve
 
 if TYPE_CHECKING:
     from tests.unit.cli.conftest import Cli

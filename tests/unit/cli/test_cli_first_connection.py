@@ -11,7 +11,7 @@ import pytest
 from heroctl_core import Client
 from heroctl_core.errors import UsageError
 from heroctl_core.toolkit import discovery
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 Cli = Callable[..., Any]
 Write = Callable[..., Path]

@@ -12,7 +12,7 @@ from heroctl_core.catalogue import rotation
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.config.documents import parse_values
 from heroctl_core.errors import CommandRejected, UsageError
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_job_can_be_reverted_to_a_former_version(cli: Any, served: ServedNode) -> None:

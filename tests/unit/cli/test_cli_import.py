@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 SECRET = "s3cr3tXq9"
 ENV = f"""\

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.importing.compose_service import RUNS_ONCE
-from tests.harness import compose_project
+from tests.harness.samples import compose_project
 
 SECRET = "s3cr3tXq9"
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.harness.node_kinds import real_node_only
-from tests.harness.simulated_agents import VOLUMES, SimulatedFleet
+from tests.harness.simulation.agents import VOLUMES, SimulatedFleet
 from tests.unit.cli.conftest import Cli
 
 

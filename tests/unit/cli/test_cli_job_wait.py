@@ -14,7 +14,7 @@ import pytest
 from heroctl_cli.cluster import heartbeats
 from heroctl_cli.commands import job_progress
 from heroctl_core import Context, Node
-from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+from tests.harness.simulation.agents import SimulatedFleet, open_fleet
 from tests.unit.cli.conftest import Cli, Done
 
 

@@ -30,8 +30,8 @@ from heroctl_core.crypto.keys import (
 )
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import NotApplied, Unreachable, WrongKey
-from heroctl_core.node.key_cache import read_key_cache, write_key_cache
-from heroctl_core.node.probing import identify_member
+from heroctl_core.node.keys.cache import read_key_cache, write_key_cache
+from heroctl_core.node.restores.probing import identify_member
 from heroctl_core.state.secrets import KEYRING_KEY
 from tests.harness.polling import wait
 from tests.harness.site import Site, find_loopback_addresses

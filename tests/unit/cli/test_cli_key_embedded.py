@@ -25,7 +25,7 @@ from heroctl_core.crypto.keys import (
     parse_key,
 )
 from heroctl_core.errors import Busy, UsageError, WrongKey
-from heroctl_core.node.key_cache import read_key_cache
+from heroctl_core.node.keys.cache import read_key_cache
 from tests.harness.polling import wait
 from tests.unit.cli.test_cli_key_change import KIT, NEW, OLD, write_key
 

@@ -16,7 +16,7 @@ from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import Busy, NoKey, NotApplied, UsageError, WrongKey
-from heroctl_core.node.key_cache import write_key_cache
+from heroctl_core.node.keys.cache import write_key_cache
 from tests.unit.cli.test_cli_key_change import KIT, NEW, OLD, write_key
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_cli.terminal import output, streams
 from heroctl_cli.terminal.tables import TableLayout
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])

@@ -16,7 +16,7 @@ import pytest
 from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.locks.lock import Lock
 from heroctl_core.locks.session import LockSession
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
 
 

@@ -18,8 +18,8 @@ from heroctl_core.backup.storage.watchdog import Watchdog
 from heroctl_core.base.listing_progress import count_listed_objects, track_listing
 from heroctl_core.errors import ObjectMissing, Unreachable
 from heroctl_core.recovery.source.request import RecoveryRequest
-from tests.harness.memory_node import ServedNode
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 @pytest.fixture(autouse=True)

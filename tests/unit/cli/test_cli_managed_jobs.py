@@ -10,7 +10,7 @@ from heroctl_core import Client, Invalid
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.state.commands import PutJob
 from tests.harness.node_kinds import real_node_only
-from tests.harness.simulated_agents import VOLUMES, SimulatedFleet
+from tests.harness.simulation.agents import VOLUMES, SimulatedFleet
 from tests.unit.cli.conftest import Cli
 
 

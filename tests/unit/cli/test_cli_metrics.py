@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_metrics_are_put_listed_and_read(cli: Callable[..., Any], served: ServedNode) -> None:

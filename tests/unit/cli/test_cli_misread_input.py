@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_dash_reads_the_setting_from_stdin(served: ServedNode, cli: Any) -> None:

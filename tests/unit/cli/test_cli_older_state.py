@@ -18,7 +18,7 @@ from heroctl_core import Client, RecoveryRequest
 from heroctl_core.config.model import Backup, Config, Storage
 from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.recovery.source.discovery import find_new_destinations
-from tests.harness.changing_cluster import KEY
+from tests.harness.in_memory.changing_cluster import KEY
 
 UNLISTED = "far: 503: it may have newer changes"
 END = "stored changes end at revision 5"

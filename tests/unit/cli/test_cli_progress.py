@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.terminal import progress
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def run_on_terminal(*words: object) -> str:

@@ -22,7 +22,7 @@ from heroctl_core.config.model import Backup, Config, Raft, Tls
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
 from heroctl_core.raft.datadir.directory import DataDirectory
-from tests.harness.link_proxy import LinkProxy
+from tests.harness.injectors.link_proxy import LinkProxy
 from tests.harness.polling import wait
 from tests.harness.site import Machine, Site, find_loopback_addresses
 

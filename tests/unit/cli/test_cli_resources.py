@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.config.documents import parse_values
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 JOB = "name: web\nlabels: {team: shop}\nspec: {image: web:2, replicas: 3}\n"
 DOCUMENTS = {

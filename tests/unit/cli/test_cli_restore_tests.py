@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.catalogue.records_old import RESTORE_TESTS
+from heroctl_core.catalogue.records.backup_records import Check, RestoreTest, Verdict
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import Unreachable
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 
 def test_report_is_written_to_a_new_file_and_exit_code_is_the_verdict(

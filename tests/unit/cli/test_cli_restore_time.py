@@ -19,7 +19,7 @@ from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import lock_dir
 from heroctl_core.config import model
 from heroctl_core.snapshot.archive import outline
-from tests.harness.changing_cluster import ChangingCluster
+from tests.harness.in_memory.changing_cluster import ChangingCluster
 
 KEY = b64encode(b"k" * 32)
 

@@ -16,7 +16,7 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
-from tests.harness.memory_node import KEY, ServedNode
+from tests.harness.in_memory.memory_node import KEY, ServedNode
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_file_is_stored_byte_for_byte_and_metadata_is_kept(

@@ -17,7 +17,7 @@ from heroctl_core.base.redaction import redact
 from heroctl_core.catalogue.access_control.tokens import derive_accessor, format_token
 from heroctl_core.config.model import Log
 from heroctl_core.crypto.keys import load_key_file
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 SECRET = "Zq7made-up"
 TOKEN = format_token(derive_accessor("ci"), b"f\xae\xe6" * 10)  # These bytes are "Zq7m" in base64.

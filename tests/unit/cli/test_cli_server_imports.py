@@ -74,7 +74,7 @@ def list_loaded_modules(directory: Path, exit_hook: str, *, has_api: bool = True
 
 def test_raft_starts_before_http_backups_alerts_and_schedules_are_loaded(tmp_path: Path) -> None:
     loaded = list_loaded_modules(tmp_path, EXIT_WHEN_RAFT_STARTS)
-    assert "heroctl_core.raft.node" in loaded
+    assert "heroctl_core.raft.consensus.node" in loaded
     assert not loaded.intersection(NOT_NEEDED_BY_RAFT)
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_value_is_parsed_as_json_or_stored_as_text(served: ServedNode, cli: Any) -> None:

@@ -27,10 +27,10 @@ from heroctl_core.config.destinations import format_destination, parse_destinati
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NoKey
-from heroctl_core.node.offline import DataDirStage, classify_data_dir
+from heroctl_core.node.restores.offline import DataDirStage, classify_data_dir
 from heroctl_core.raft.network import probe
 from tests.harness.polling import wait
-from tests.harness.s3_server import S3Server, s3_server
+from tests.harness.servers.s3_server import S3Server, s3_server
 from tests.harness.site import Machine, Site, find_loopback_addresses
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from heroctl_core.errors import Damaged
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.commands import PutSecret
 from heroctl_core.state.extensions import SHARED_CONFIG
-from tests.harness.memory_node import KEY, ServedNode
+from tests.harness.in_memory.memory_node import KEY, ServedNode
 
 THREE_LINES = re.compile(
     r"snapshot saved: \d+\.\d (B|kB|MB|GB)\n"

@@ -18,7 +18,7 @@ from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.raft.interface import Mode
 from heroctl_core.server.metrics import render_exposition
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
 from tests.harness.site import Site, find_loopback_addresses
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_times_are_shown_or_called_unknown(

@@ -29,7 +29,7 @@ from heroctl_core.backup.naming.names import (
 )
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.runs.planned import Planned
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.records.backup_records import (
     Copy,
     CopyState,
     Pruned,
@@ -39,7 +39,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records_old import HOLD, RESTORE_TESTS
+from heroctl_core.catalogue.records.declarations import HOLD, RESTORE_TESTS
 from heroctl_core.client import retry
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
@@ -47,7 +47,7 @@ from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 Cli = Callable[..., Any]
 DAY_MS = 86_400_000

@@ -26,7 +26,7 @@ from heroctl_core.locks.session import LockSession
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.tasks.runner import TaskRunner, Work
 from heroctl_core.tasks.scheduling import build_plan
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 Cli = Callable[..., Any]
 Begin = Callable[[Work], Election]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import Denied, Rule
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_replace_revokes_the_secret_and_keeps_the_rest(served: ServedNode, cli: Any) -> None:

@@ -14,7 +14,7 @@ from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.files import write_atomic
 from heroctl_core.config.model import Config
 from heroctl_core.snapshot.archive import outline
-from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 COMMANDS = [("backup", "timeline"), ("snapshot", "list")]
 

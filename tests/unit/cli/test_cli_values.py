@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from dotenv import dotenv_values
 
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 HEROCTL = [sys.executable, "-m", "heroctl_cli"]

@@ -16,8 +16,8 @@ from heroctl_cli.values.templates import ValueTemplate
 from heroctl_core.errors import CommandRejected, Denied, HeroctlError
 from heroctl_core.toolkit.variables import fetch_value_documents, watch_changed_names
 from tests.harness.clock import patch_time
-from tests.harness.memory_node import ServedNode
-from tests.harness.scripted_node import ScriptedNode
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.servers.scripted_node import ScriptedNode
 
 
 def allow(name: str, effect: str = "allow", resource: str = "setting") -> dict[str, Any]:

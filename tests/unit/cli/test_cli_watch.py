@@ -14,7 +14,7 @@ from heroctl_core.catalogue.watching.registry import Watches
 from heroctl_core.catalogue.watching.watch import Watch
 from heroctl_core.errors import EpochChanged, HeroctlError, NodeFault, NoLeader, RightsChanged
 from heroctl_core.state import events
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import DEADLINE_S
 
 

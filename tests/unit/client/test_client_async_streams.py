@@ -11,7 +11,7 @@ import pytest
 from heroctl_core import AsyncClient, OutcomeUnknown, Unreachable
 from heroctl_core.client.aio import endpoints
 from heroctl_core.limits import MIB
-from tests.harness.memory_node import serve
+from tests.harness.in_memory.memory_node import serve
 
 
 class CountingSource:

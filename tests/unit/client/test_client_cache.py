@@ -18,7 +18,7 @@ from heroctl_core.client import cache_source
 from heroctl_core.server.http import watching
 from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.state import events
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 LONG_S = 10.0

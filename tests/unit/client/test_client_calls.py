@@ -22,9 +22,9 @@ from heroctl_core.client.aio import calls
 from heroctl_core.client.blocking import calls as blocking
 from heroctl_core.client.blocking.backend import RequestSlots, SocketStream
 from heroctl_core.client.dialing import NodeAddress
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import DEADLINE_S
-from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
+from tests.harness.servers.scripted_node import OK, ScriptedNode, build_problem_response
 
 STREAM = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
 

@@ -36,9 +36,9 @@ from heroctl_core.client.blocking import coalescing as blocking_coalescing
 from heroctl_core.client.blocking.backend import RequestSlots
 from heroctl_core.client.dialing import NodeAddress
 from heroctl_core.config.model import Limits
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.injectors.relay import LOSE, RENAME, Relay
 from tests.harness.polling import wait
-from tests.harness.relay import LOSE, RENAME, Relay
 
 Call = Callable[[Any], Any]
 DEADLINE_S = 30

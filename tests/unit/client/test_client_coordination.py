@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ActiveRun, AsyncClient, Client, Lock, UsageError
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 WAIT_S = 20
 

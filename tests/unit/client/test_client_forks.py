@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import Client
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process
@@ -186,7 +186,7 @@ def test_lock_works_in_a_child_that_gevent_patches_after_the_fork(served: Served
 
 def test_node_works_if_gevent_patches_after_the_imports(tmp_path: Path) -> None:
     program = """
-import signal, sys, heroctl_core.catalogue.call_queue, heroctl_core.raft.reply
+import signal, sys, heroctl_core.catalogue.extensions.call_queue, heroctl_core.raft.requests.reply
 from gevent import monkey; monkey.patch_all()
 signal.alarm(60)
 extension = heroctl_core.Extension("a", lambda *_: {})

@@ -31,10 +31,10 @@ from heroctl_core.client.dialing import NodeAddress
 from heroctl_core.client.retry import RetryState
 from heroctl_core.server.http.connection import ApiConnection
 from tests.harness.blocking_adapter import BlockingAdapter
-from tests.harness.held_link import Flow, HeldLink
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.injectors.held_link import Flow, HeldLink
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
+from tests.harness.servers.scripted_node import OK, ScriptedNode, build_problem_response
 
 SHORT_S = 0.01
 NEVER_S = 10 * DEADLINE_S

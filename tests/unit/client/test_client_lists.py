@@ -15,9 +15,9 @@ from heroctl_core.client.blocking import connection
 from heroctl_core.client.dialing import NodeAddress
 from heroctl_core.client.response_parser import ResponseParser
 from heroctl_core.client.wire import build_call
-from tests.harness.held_link import HeldLink
-from tests.harness.memory_node import ServedNode, serve
-from tests.harness.scripted_node import ScriptedNode
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.injectors.held_link import HeldLink
+from tests.harness.servers.scripted_node import ScriptedNode
 
 ROWS = 20
 

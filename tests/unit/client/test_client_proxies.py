@@ -19,8 +19,8 @@ from heroctl_core.client.dialing import ClientTls, NodeAddress, convert_connect_
 from heroctl_core.errors import Overloaded, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES
 from heroctl_core.server.routes import ROUTES
-from tests.harness.memory_node import ServedNode, serve
-from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.servers.scripted_node import OK, ScriptedNode, build_problem_response
 
 MakeServer = Callable[..., ScriptedNode]
 

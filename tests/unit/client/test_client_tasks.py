@@ -36,7 +36,7 @@ from heroctl_core.base.portable import seconds_since_boot
 from heroctl_core.client.remote_locks import RemoteTasks
 from heroctl_core.locks import election
 from heroctl_core.tasks import runner, scheduling
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 WAIT_S = 30

@@ -15,8 +15,8 @@ from heroctl_core import AsyncClient, Client
 from heroctl_core.client.credentials import ClientCredentials
 from heroctl_core.client.dialing import NodeAddress
 from heroctl_core.client.discovery import resolve_settings
-from tests.harness.memory_node import ServedNode, serve
-from tests.harness.scripted_node import ScriptedNode
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.servers.scripted_node import ScriptedNode
 
 EVERYTHING = {"resource": "*", "name": "*", "actions": ["*"]}
 

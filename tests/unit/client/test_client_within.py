@@ -62,7 +62,7 @@ TRANSFERS: list[Callable[[Any], object]] = [
 ]
 OTHER_TIMEOUTS = (
     "cache.follower.INITIAL_LOAD_TIMEOUT_S",
-    "catalogue.locks._GRACE_S",
+    "catalogue.coordination.locks._GRACE_S",
     "catalogue.members._TIMEOUT_S",
     "catalogue.reads._GRACE_S",
     "catalogue.writes._GRACE_S",

@@ -11,7 +11,7 @@ from heroctl_cli.console import web
 from heroctl_core import Client
 from heroctl_core.base.clock import DAY_MS, SystemClock
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 
 @pytest.fixture(autouse=True)

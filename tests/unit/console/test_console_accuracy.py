@@ -21,11 +21,11 @@ from heroctl_cli.console.restoring import RestorePreviewCache
 from heroctl_cli.main import run
 from heroctl_core import Client
 from heroctl_core.alerts.rules import RULES, AlertProblem
-from heroctl_core.catalogue.backup_records import CopyState
+from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.server.status import Status
-from tests.harness.backup_history import seed_backups, seed_restore_tests
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
 
 NOW_MS = 1_790_000_000_000
 READ_SHOP = {"resource": "*", "name": "shop-*", "actions": ["read", "list"]}

@@ -18,10 +18,15 @@ from heroctl_cli.main import run
 from heroctl_core.errors import Conflict
 from heroctl_core.toolkit.clock import SystemClock
 from heroctl_core.toolkit.values import is_same_json
-from tests.harness.backup_history import seed_backups
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.console_rows import SPEC, seed_failed_rollout, seed_failed_task, take_lock
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.backup_history import seed_backups
+from tests.harness.samples.console_rows import (
+    SPEC,
+    seed_failed_rollout,
+    seed_failed_task,
+    take_lock,
+)
 
 SETTING = "/settings/shop%2Flimits"
 

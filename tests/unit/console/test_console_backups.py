@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from heroctl_cli.console.restoring import RestorePreviewCache, build_restore_preview
-from heroctl_core.catalogue.backup_records import CopyState, RunState
+from heroctl_core.catalogue.records.backup_records import CopyState, RunState
 from heroctl_core.errors import RecoveryError
-from tests.harness.backup_history import seed_backups, seed_restore_tests
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
 
 NOW_MS = 1_790_000_000_000
 PLAN: dict[str, Any] = {

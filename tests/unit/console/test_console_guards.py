@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_cli.console.guards import ConsoleSession
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 HOSTILE_NAME = '<img src=x onerror=alert(1)> "it\'s" & שלום'  # This is a valid resource name.
 NOBODY = 65_534  # This user has no files or permissions.

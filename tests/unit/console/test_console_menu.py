@@ -8,7 +8,7 @@ from heroctl_cli.console import web
 from heroctl_cli.console.layout import build_sidebar
 from heroctl_core import Client
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 @pytest.mark.parametrize(

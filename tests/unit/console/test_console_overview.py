@@ -12,10 +12,10 @@ from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts, BackupFacts
 from heroctl_core.base.clock import DAY_MS, SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
-from heroctl_core.catalogue.backup_records import CopyState, Verdict
-from tests.harness.backup_history import seed_backups, seed_metrics, seed_restore_tests
+from heroctl_core.catalogue.records.backup_records import CopyState, Verdict
 from tests.harness.console_browser import ConsoleBrowser, ConsoleResponse
-from tests.harness.memory_node import CLUSTER, MemoryNode, ServedNode
+from tests.harness.in_memory.memory_node import CLUSTER, MemoryNode, ServedNode
+from tests.harness.samples.backup_history import seed_backups, seed_metrics, seed_restore_tests
 
 
 def assert_page_contains(page: ConsoleResponse, *phrases: str) -> None:

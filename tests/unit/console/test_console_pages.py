@@ -11,9 +11,9 @@ from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.toolkit.jobs import JobStatus, OutputRequest
-from tests.harness.backup_history import seed_backups
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.backup_history import seed_backups
 
 ANA = Actor("ana", operator=True)
 CI = Actor("payments-ci", operator=True)

@@ -15,7 +15,7 @@ from heroctl_core.crypto.derived_ca import export_ca_certificate, parse_derived_
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.pki import create_ca, issue_certificate
 from heroctl_core.errors import ConfigError
-from heroctl_core.node.keys_old import read_credentials
+from heroctl_core.node.keys.loading import read_credentials
 from heroctl_core.raft.network.credentials import TlsCredentials
 from tests.harness.tls import connect_strictly
 

@@ -10,8 +10,8 @@ import pytest
 from heroctl_core.crypto.key_state import KeyStage, KeyState
 from heroctl_core.crypto.keys import BackupKey, combine_keys
 from heroctl_core.errors import WrongKey
-from heroctl_core.node.key_cache import choose_offline_backup_key, load_key_state, write_key_cache
-from heroctl_core.node.keys_old import NodeKeys
+from heroctl_core.node.keys.cache import choose_offline_backup_key, load_key_state, write_key_cache
+from heroctl_core.node.keys.loading import NodeKeys
 
 OLD = BackupKey(b"o" * 32)
 NEW = BackupKey(b"n" * 32)

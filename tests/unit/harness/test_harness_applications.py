@@ -6,8 +6,8 @@ from heroctl_core.base import codec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Stamp
-from tests.harness.simulated_machine import AppliedCommands, WatchedMachine
-from tests.harness.weakened import NonDeduplicatingMachine
+from tests.harness.simulation.machine import AppliedCommands, WatchedMachine
+from tests.harness.simulation.weakened import NonDeduplicatingMachine
 
 ONE = bytes([1]) * 16
 TWO = bytes([2]) * 16

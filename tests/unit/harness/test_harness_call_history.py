@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.harness.call_history import CallHistory, make_unknown_write
-from tests.harness.linearizability import Kind, Operation
+from tests.harness.stress.call_history import CallHistory, make_unknown_write
+from tests.harness.stress.linearizability import Kind, Operation
 
 
 def put(value: int, at: float, revision: int) -> Operation:

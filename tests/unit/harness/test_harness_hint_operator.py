@@ -12,8 +12,14 @@ from subprocess import CompletedProcess
 import pytest
 
 from heroctl_core.alerts.rules import RULES
-from tests.harness.hint_operator import Operator
-from tests.harness.hints import ManualStep, PrintedCommand, PrintedOptions, Step, parse_steps
+from tests.harness.operators.hint_operator import Operator
+from tests.harness.operators.hints import (
+    ManualStep,
+    PrintedCommand,
+    PrintedOptions,
+    Step,
+    parse_steps,
+)
 
 # To extend the operator to an area, delete its line and add tests/e2e/test_e2e_hints_AREA.py.
 ALERTS_OF_OTHER_AREAS = {
@@ -98,8 +104,8 @@ class WarningTerminal:
 def test_warning_whose_text_changes_is_followed_at_most_once(
     monkeypatch: pytest.MonkeyPatch, advice: str, patience_s: float, commands: list[str]
 ) -> None:
-    monkeypatch.setattr("tests.harness.hint_operator._POLL_S", 0)
-    monkeypatch.setattr("tests.harness.hint_operator._PATIENCE_S", patience_s)
+    monkeypatch.setattr("tests.harness.operators.hint_operator._POLL_S", 0)
+    monkeypatch.setattr("tests.harness.operators.hint_operator._PATIENCE_S", patience_s)
     operator = Operator(WarningTerminal(advice))
     operator.resolve_status()
     assert operator.commands == commands

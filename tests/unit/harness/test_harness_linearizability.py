@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.harness.example_counts import scale_examples
-from tests.harness.linearizability import Kind, Operation, State, is_linearizable
+from tests.harness.stress.linearizability import Kind, Operation, State, is_linearizable
 
 READ, PUT, CREATE, DELETE = Kind
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.link_proxy import LinkProxy, find_dialing_node
+from tests.harness.injectors.link_proxy import LinkProxy, find_dialing_node
 
 DEADLINE_S = 10.0
 

@@ -9,7 +9,7 @@ from itertools import permutations
 
 import pytest
 
-from tests.harness.serializability import (
+from tests.harness.stress.serializability import (
     ABSENT,
     Outcome,
     Read,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.simulated_host import CLOCK_READ_S, VirtualClock
+from tests.harness.simulation.host import CLOCK_READ_S, VirtualClock
 
 
 def clock_of(world: Any) -> VirtualClock:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from tests.harness.simulated_network import RELIABLE, Network
+from tests.harness.simulation.network import RELIABLE, Network
 
 
 def arriving(network: Network, until_s: float) -> list[object]:

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.harness.polling import DEADLINE_S
-from tests.harness.simulated_threads import simulate_threads
+from tests.harness.simulation.threads import simulate_threads
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 from heroctl_core.errors import Damaged
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.raft.log.scan import _SegmentScanner
-from tests.harness import torture
+from tests.harness.stress import torture
 
 pytestmark = pytest.mark.process
 

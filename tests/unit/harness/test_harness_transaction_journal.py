@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.serializability import Anomaly, Outcome, Read, RowVersion, Transaction
-from tests.harness.transaction_journal import JournalWriter, TransactionJournal
-from tests.harness.transaction_load import CALLER_KINDS, TransactionReport
+from tests.harness.stress.serializability import Anomaly, Outcome, Read, RowVersion, Transaction
+from tests.harness.stress.transaction_journal import JournalWriter, TransactionJournal
+from tests.harness.stress.transaction_load import CALLER_KINDS, TransactionReport
 
 SENT = Transaction("t1", {"x": 0}, ["x"], 1.0)
 COMMITTED = replace(SENT, ended_s=2.0, outcome=Outcome.COMMITTED, revision=5)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.harness.write_record import Write, find_lost_writes, find_wrong_jobs
+from tests.harness.stress.write_record import Write, find_lost_writes, find_wrong_jobs
 
 WRITES = [
     Write("a", 1, 5, 10.0),

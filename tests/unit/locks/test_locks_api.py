@@ -27,7 +27,7 @@ from heroctl_core import (
 from heroctl_core.client.blocking.calls import ClientTransport
 from heroctl_core.locks import session
 from heroctl_core.locks.acquisition import Acquisition, LocalWaiter, LockRequest
-from heroctl_core.raft import lock_queues
+from heroctl_core.raft.leases import lock_queues
 from tests.harness.node_kinds import open_node, real_node_only
 from tests.harness.polling import wait
 

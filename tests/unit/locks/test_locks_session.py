@@ -19,7 +19,7 @@ from heroctl_core.locks.election import Election
 from heroctl_core.locks.lock import Lock
 from heroctl_core.locks.session import LockSession
 from heroctl_core.raft.interface import Renewal, Waiter
-from heroctl_core.raft.waiter_ids import LockTurn
+from heroctl_core.raft.leases.waiter_ids import LockTurn
 from tests.harness.clock import ManualClock
 from tests.harness.polling import DEADLINE_S, wait
 

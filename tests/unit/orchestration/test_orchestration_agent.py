@@ -15,9 +15,9 @@ import pytest
 
 from heroctl_core import Busy, ControlPlane, FileFault, NoLeader
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration import replica, steps
-from heroctl_core.orchestration.agent_old import Agent
-from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.agent import replica, steps
+from heroctl_core.orchestration.agent.service import Agent
+from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.values.allocation import (
     ALLOCATIONS_PREFIX,

@@ -18,17 +18,17 @@ import pytest
 
 from heroctl_core import FileFault, Invalid
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration import containers
-from heroctl_core.orchestration.containers import ContainerDriver
-from heroctl_core.orchestration.drivers_old import (
+from heroctl_core.orchestration.agent.health import run_check
+from heroctl_core.orchestration.agent.ports import PortPool, find_address_warning
+from heroctl_core.orchestration.drivers import containers
+from heroctl_core.orchestration.drivers.containers import ContainerDriver
+from heroctl_core.orchestration.drivers.interface import (
     LOG_LIMIT_BYTES,
     DriverError,
     InstanceConfig,
     PullInProgress,
 )
-from heroctl_core.orchestration.health import run_check
-from heroctl_core.orchestration.ports import PortPool, find_address_warning
-from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait
@@ -287,7 +287,7 @@ def test_failed_listing_is_not_repeated_after_its_timeout(
 def test_check_judges_the_response(
     path: str | None, response: bytes, problem: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("heroctl_core.orchestration.health._CLOSE_WAIT_S", 60)
+    monkeypatch.setattr("heroctl_core.orchestration.agent.health._CLOSE_WAIT_S", 60)
 
     def respond() -> None:
         with server.accept()[0] as connection:
@@ -333,7 +333,7 @@ def test_name_on_loopback_is_a_mistake(host: str, address: str, is_mistake: bool
 
 
 def test_check_of_an_endless_response_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("heroctl_core.orchestration.health.CHECK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("heroctl_core.orchestration.agent.health.CHECK_TIMEOUT_S", 0.1)
     finished = threading.Event()
 
     def respond() -> None:

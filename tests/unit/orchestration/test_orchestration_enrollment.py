@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core import Denied, Invalid
 from heroctl_core.orchestration.enrollment import enroll_machine
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 
 @pytest.fixture

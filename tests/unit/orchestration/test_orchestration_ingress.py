@@ -10,13 +10,19 @@ import pytest
 
 from heroctl_core import Client, ControlPlane, Damaged, HeroctlError
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration.ingress_formats import Listeners, build_sites
-from heroctl_core.orchestration.ingress_old import IngressWriter
-from heroctl_core.orchestration.ingress_table import RoutingTable
+from heroctl_core.orchestration.ingress.formats import Listeners, build_sites
+from heroctl_core.orchestration.ingress.table import RoutingTable
+from heroctl_core.orchestration.ingress.writer import IngressWriter
 from heroctl_core.state.commands import PutNodeState
 from heroctl_core.values.allocation import KEEP
-from tests.harness.ingress_rows import VERSION, put_allocation, put_claim, put_report, put_route
 from tests.harness.node_kinds import open_node, real_node_only
+from tests.harness.samples.ingress_rows import (
+    VERSION,
+    put_allocation,
+    put_claim,
+    put_report,
+    put_route,
+)
 
 
 class Setup:

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core import HeroctlError
-from heroctl_core.orchestration.ingress_formats import Site
-from heroctl_core.orchestration.ingress_loader import MixedAnswers, RouteLoader
-from heroctl_core.orchestration.ingress_table import (
+from heroctl_core.orchestration.ingress.formats import Site
+from heroctl_core.orchestration.ingress.loader import MixedAnswers, RouteLoader
+from heroctl_core.orchestration.ingress.table import (
     History,
     LoadedRoutes,
     MachineEntry,

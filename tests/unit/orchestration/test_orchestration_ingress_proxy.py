@@ -12,11 +12,12 @@ import pytest
 
 from heroctl_core import HeroctlError
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.orchestration import IngressWriter, Listeners, ingress_proxy
-from heroctl_core.orchestration.ingress_formats import Site
-from heroctl_core.orchestration.ingress_loader import MixedAnswers
-from heroctl_core.orchestration.ingress_proxy import LocalProxy
-from tests.harness.memory_node import ServedNode, serve
+from heroctl_core.orchestration import IngressWriter, Listeners
+from heroctl_core.orchestration.ingress import proxy as ingress_proxy
+from heroctl_core.orchestration.ingress.formats import Site
+from heroctl_core.orchestration.ingress.loader import MixedAnswers
+from heroctl_core.orchestration.ingress.proxy import LocalProxy
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 SITES = [Site("shop.test", tls=False, paths=[("", [])])]
 OLD = "0" * 16

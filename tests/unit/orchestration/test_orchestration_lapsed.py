@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.orchestration import replica as replica_module
-from heroctl_core.orchestration.drivers_old import Instance, InstanceConfig
-from heroctl_core.orchestration.orders import Order
-from heroctl_core.orchestration.readiness import ReadinessStore
-from heroctl_core.orchestration.replica import Replica
+from heroctl_core.orchestration.agent import replica as replica_module
+from heroctl_core.orchestration.agent.orders import Order
+from heroctl_core.orchestration.agent.readiness import ReadinessStore
+from heroctl_core.orchestration.agent.replica import Replica
+from heroctl_core.orchestration.agent.steps import select_retiring
+from heroctl_core.orchestration.drivers.interface import Instance, InstanceConfig
 from heroctl_core.orchestration.report import ReplicaReport
-from heroctl_core.orchestration.steps import select_retiring
 from heroctl_core.values.allocation import Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 

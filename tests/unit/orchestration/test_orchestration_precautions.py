@@ -14,7 +14,7 @@ from heroctl_core.recovery.planning.objects import ObjectSelector
 from heroctl_core.values.allocation import DRAINS_PREFIX, RIVAL_NAME, RUNNING_PREFIX
 from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
 from tests.harness.node_kinds import real_node_only
-from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+from tests.harness.simulation.agents import SimulatedFleet, open_fleet
 
 
 @pytest.fixture

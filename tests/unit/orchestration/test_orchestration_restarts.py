@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.orchestration import replica as replica_module
-from heroctl_core.orchestration.drivers_old import Instance, InstanceConfig
-from heroctl_core.orchestration.machines import Machine
-from heroctl_core.orchestration.orders import Order
-from heroctl_core.orchestration.plan import Observation
-from heroctl_core.orchestration.progress import describe_progress
-from heroctl_core.orchestration.replica import Replica
+from heroctl_core.orchestration.agent import replica as replica_module
+from heroctl_core.orchestration.agent.orders import Order
+from heroctl_core.orchestration.agent.replica import Replica
+from heroctl_core.orchestration.agent.steps import Action, Step
+from heroctl_core.orchestration.drivers.interface import Instance, InstanceConfig
 from heroctl_core.orchestration.report import MachineReport
-from heroctl_core.orchestration.steps import Action, Step
+from heroctl_core.orchestration.scheduler.machines import Machine
+from heroctl_core.orchestration.scheduler.plan import Observation
+from heroctl_core.orchestration.scheduler.progress import describe_progress
 from heroctl_core.values.allocation import Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from heroctl_core.values.job_status import JobStatus

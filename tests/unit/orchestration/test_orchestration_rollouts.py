@@ -16,7 +16,7 @@ from heroctl_core.values.allocation import DRAINS_PREFIX
 from heroctl_core.values.job_status import JobStatus
 from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
 from tests.harness.node_kinds import real_node_only
-from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+from tests.harness.simulation.agents import SimulatedFleet, open_fleet
 
 pytestmark = pytest.mark.slow
 

@@ -12,14 +12,14 @@ import pytest
 from heroctl_core import Client, Job
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import evaluate_rules
-from heroctl_core.orchestration.reconciler import JobReconciler
-from heroctl_core.orchestration.scheduler_old import Scheduler
+from heroctl_core.orchestration.scheduler.reconciler import JobReconciler
+from heroctl_core.orchestration.scheduler.service import Scheduler
 from heroctl_core.testing import LocalCluster
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX
 from heroctl_core.values.job_status import JobStatus
 from tests.harness.node_kinds import real_node_only
 from tests.harness.polling import wait
-from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+from tests.harness.simulation.agents import SimulatedFleet, open_fleet
 
 BEFORE_RESYNC_S = 25  # A change that only the periodic resync notices would take 30 s.
 

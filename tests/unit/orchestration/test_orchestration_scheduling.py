@@ -19,7 +19,7 @@ from heroctl_core.state.rows import BACKUPS
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.node_kinds import real_node_only
-from tests.harness.simulated_agents import VOLUMES, SimulatedFleet, open_fleet
+from tests.harness.simulation.agents import VOLUMES, SimulatedFleet, open_fleet
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from heroctl_core import Node
+from heroctl_core.orchestration.agent.session import Session
 from heroctl_core.orchestration.report import MachineReport
-from heroctl_core.orchestration.session import Session
 
 
 def claim(session: Session, now_s: float, owner: str | None, beat_s: int = 1, **keys: bool) -> bool:

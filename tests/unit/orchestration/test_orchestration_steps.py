@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.orchestration.drivers_old import Instance, InstanceConfig
-from heroctl_core.orchestration.health import Health, record_check
-from heroctl_core.orchestration.orders import Order
-from heroctl_core.orchestration.steps import compute_backoff_s, plan_steps, select_retiring
+from heroctl_core.orchestration.agent.health import Health, record_check
+from heroctl_core.orchestration.agent.orders import Order
+from heroctl_core.orchestration.agent.steps import compute_backoff_s, plan_steps, select_retiring
+from heroctl_core.orchestration.drivers.interface import Instance, InstanceConfig
 from heroctl_core.values.allocation import Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 

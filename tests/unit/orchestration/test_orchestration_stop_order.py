@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.orchestration import launcher
-from heroctl_core.orchestration.drivers_old import InstanceConfig
-from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.drivers import launcher
+from heroctl_core.orchestration.drivers.interface import InstanceConfig
+from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent import futures
 from unittest.mock import Mock
 
-from heroctl_core.orchestration.supervisor import Supervisor
+from heroctl_core.orchestration.agent.supervisor import Supervisor
 from tests.harness.polling import DEADLINE_S
 
 

@@ -14,11 +14,11 @@ from heroctl_core.errors import (
     ReadOnly,
     RecoveryError,
 )
-from heroctl_core.raft.admin_requests import decode_response, encode_response
 from heroctl_core.raft.interface import AdminOperation, Member
 from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX, Candidate, MemberSpec
+from heroctl_core.raft.requests.admin_requests import decode_response, encode_response
 from heroctl_core.version import __version__
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 
 def remove(bench: RaftBench, through: str, member: str) -> HeroctlError | None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.raft.broadcasts import ASK_ALL_DELAY_S, COMMIT_NOTICE_DELAY_S
-from tests.harness.raft_bench import RaftBench, to_wire_form
+from heroctl_core.raft.consensus.broadcasts import ASK_ALL_DELAY_S, COMMIT_NOTICE_DELAY_S
+from tests.harness.in_memory.raft_bench import RaftBench, to_wire_form
 
 
 def start_idle_cluster(letters: str = "abc") -> RaftBench:

@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core.base import forks
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.calls import EngineCallQueue
+from heroctl_core.raft.requests.calls import EngineCallQueue
 
 
 def test_call_returns_or_raises_when_the_engine_runs_it() -> None:

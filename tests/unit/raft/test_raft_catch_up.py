@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.raft import catch_up
+from heroctl_core.raft.consensus import catch_up
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 
 def miss_writes(monkeypatch: pytest.MonkeyPatch, *, writes: int, rows: int) -> RaftBench:

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from heroctl_core.raft.clocks import estimate_real_time_ms
+from heroctl_core.raft.health.clocks import estimate_real_time_ms
 from heroctl_core.raft.network.handshake import PROTOCOL
 from tests.harness.clock import ManualClock
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 HOUR_MS = 3600 * 1000
 YEAR_MS = 365 * 24 * HOUR_MS

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.raft import compaction
+from heroctl_core.raft.consensus import compaction
 from heroctl_core.state.outcome import Outcome, Stamp
-from tests.harness.raft_bench import RaftBench, members
-from tests.harness.simulated_disk import SimulatedDumps
+from tests.harness.in_memory.raft_bench import RaftBench, members
+from tests.harness.simulation.disk import SimulatedDumps
 
 
 def test_snapshot_on_a_full_disk_is_retried_after_a_delay(

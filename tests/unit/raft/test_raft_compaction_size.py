@@ -11,14 +11,12 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.base.codec import pack
-from heroctl_core.raft import compaction
+from heroctl_core.raft.consensus import compaction
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.log.entry_log import RaftLog
-from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
-from tests.harness import simulated_disk
-from tests.harness.crash_disk import CrashDisk
-from tests.harness.raft_bench import (
+from tests.harness.in_memory.raft_bench import (
     RaftBench,
     SentFrame,
     append_entries,
@@ -26,6 +24,8 @@ from tests.harness.raft_bench import (
     members,
     to_wire_form,
 )
+from tests.harness.injectors.crash_disk import CrashDisk
+from tests.harness.simulation import disk as simulated_disk
 
 ROWS = 40
 VALUE_BYTES = 2000

@@ -8,11 +8,11 @@ import pytest
 
 from heroctl_core.base import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
-from heroctl_core.raft.admin_requests import encode_rejection
+from heroctl_core.raft.health.status import StatusSample, _collect_node_status
 from heroctl_core.raft.interface import has_schema
 from heroctl_core.raft.members.compatibility import find_compatibility_error
 from heroctl_core.raft.network.frame_types import FORWARDED_WRITE_NUMBER
-from heroctl_core.raft.status import StatusSample, _collect_node_status
+from heroctl_core.raft.requests.admin_requests import encode_rejection
 from heroctl_core.recovery.applying.online_target import build_staging_commands
 from heroctl_core.state import command_kinds, compatibility, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
@@ -30,7 +30,7 @@ from heroctl_core.state.commands import (
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.exact_calls import encode_skipped_call
 from heroctl_core.state.outcome import Applied
-from tests.harness.raft_bench import RaftBench, job, members
+from tests.harness.in_memory.raft_bench import RaftBench, job, members
 
 REQUEST_ID = bytes(range(16))
 NEW = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", DeleteMetrics("cpu", {})))

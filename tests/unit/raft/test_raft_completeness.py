@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.raft import core_callbacks
+from heroctl_core.raft.consensus import core_callbacks
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.members.membership import Candidate
-from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.envelope import SCHEMA
-from tests.harness.raft_bench import RaftBench, append_entries, members
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, members
 
 WRITES = 5
 

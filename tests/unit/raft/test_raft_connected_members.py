@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.raft.interface import AdminOperation
-from tests.harness.raft_bench import RaftBench
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.raft_bench import RaftBench
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 
 def connected(bench: RaftBench, letter: str) -> set[str]:

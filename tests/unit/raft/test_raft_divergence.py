@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft import divergence
+from heroctl_core.raft.consensus.node import RaftNode
+from heroctl_core.raft.health import divergence
 from heroctl_core.raft.log.entries import CHECK
-from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.commands import DeleteJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 SOON_S = 1.0
 

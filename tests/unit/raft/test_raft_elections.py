@@ -7,10 +7,10 @@ import random
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown, ReadOnly
-from heroctl_core.raft.elections import Elections
-from heroctl_core.raft.votes import is_log_up_to_date, may_participate
+from heroctl_core.raft.consensus.elections import Elections
+from heroctl_core.raft.consensus.votes import is_log_up_to_date, may_participate
 from tests.harness.clock import ManualClock
-from tests.harness.raft_bench import RaftBench, append_entries, entries, members
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, entries, members
 
 
 def start_elections() -> tuple[Elections, ManualClock]:

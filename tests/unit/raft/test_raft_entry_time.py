@@ -7,12 +7,12 @@ from concurrent.futures import Future
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.raft.clocks import EntryClock, StateTime
+from heroctl_core.raft.health.clocks import EntryClock, StateTime
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Outcome
 from tests.harness.clock import ManualClock
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 HOUR_MS = 3600 * 1000
 SLACK_MS = limits.LEADER_TIME_SLACK_MS

@@ -10,7 +10,7 @@ from heroctl_core import limits
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Outcome, Rejected
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 
 def leader(bench: RaftBench) -> str:

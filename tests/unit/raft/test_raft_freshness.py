@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 
-from heroctl_core.raft.reads import Freshness
-from heroctl_core.raft.status import compute_staleness_s
-from tests.harness.raft_bench import RaftBench, append_entries
+from heroctl_core.raft.health.status import compute_staleness_s
+from heroctl_core.raft.requests.reads import Freshness
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries
 
 
 def test_age_is_infinite_before_any_leader_contact() -> None:

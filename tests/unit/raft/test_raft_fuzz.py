@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.hostile_inputs import PeerInputFuzzer
+from tests.harness.fuzzers.hostile_inputs import PeerInputFuzzer
 
 ROOT = Path(__file__).parents[3]
 PICKLING = {"pickle", "cPickle", "_pickle", "dill", "marshal", "shelve", "copyreg"}
@@ -20,7 +20,7 @@ NO_PICKLE = """
 import pickle, _pickle, sys
 def never(*_, **__):
     raise SystemExit("something was unpickled")
-import heroctl_core.raft.pysyncobj_adapter
+import heroctl_core.raft.consensus.pysyncobj_adapter
 import pysyncobj.pickle
 for module in (pickle, _pickle, pysyncobj.pickle):
     for name in ("load", "loads", "Unpickler", "_load", "_loads", "_Unpickler"):
@@ -32,7 +32,7 @@ for module in list(sys.modules.values()):
             if getattr(value, "__name__", "") == "loads":
                 setattr(module, name, never)
 sys.path.insert(0, sys.argv[1])
-from tests.harness.simulator import World
+from tests.harness.simulation.simulator import World
 world = World(seed=4, voters=3)
 world.run(6.0)
 applied = max(node.core.applied_index for node in world.nodes)

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import WrongKey
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations.actions import GenerationActions
@@ -18,8 +19,7 @@ from heroctl_core.raft.interface import AdminOperation, Generation
 from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX, Configuration, MemberSpec
 from heroctl_core.raft.network.authentication import Greeting
 from heroctl_core.raft.network.handshake import classify_peer
-from heroctl_core.raft.node import RaftNode
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 PARENT = Configuration({f"{n}" * 32: MemberSpec(f"n{n}", f"n{n}:1", voter=True) for n in (1, 2, 3)})
 HEADER = Header(

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 
 import pytest
 
-from heroctl_core.raft.leadership import (
+from heroctl_core.raft.consensus.leadership import (
     CALLERS_AWAITED_MAX,
     CALLERS_WAIT_S,
     COMMIT_WAIT_S,
@@ -15,7 +15,7 @@ from heroctl_core.raft.leadership import (
     GroupCommit,
 )
 from heroctl_core.state.outcome import Outcome
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 MOST = 512
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core import limits
-from heroctl_core.raft.guard import (
+from heroctl_core.raft.consensus.guard import (
     AppendEntries,
     AppendResponse,
     AppendVerdict,

@@ -9,16 +9,20 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.errors import Conflict
-from heroctl_core.raft.handoffs import HANDOFF_S
 from heroctl_core.raft.interface import Renewal, Waiter
-from heroctl_core.raft.lease_manager import find_holder
-from heroctl_core.raft.waiter_ids import compute_lease_prefix, make_turn_request, make_waiter_id
+from heroctl_core.raft.leases.handoffs import HANDOFF_S
+from heroctl_core.raft.leases.manager import find_holder
+from heroctl_core.raft.leases.waiter_ids import (
+    compute_lease_prefix,
+    make_turn_request,
+    make_waiter_id,
+)
 from heroctl_core.state.commands import Command, PutJob
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
 from heroctl_core.state.outcome import Applied, Outcome
-from tests.harness.raft_bench import RaftBench
-from tests.harness.simulated_lock_queue import HANDOFF, list_lock_commands
+from tests.harness.in_memory.raft_bench import RaftBench
+from tests.harness.simulation.lock_queue import HANDOFF, list_lock_commands
 
 LOCK = "invoices"
 

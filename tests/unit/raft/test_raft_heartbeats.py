@@ -9,7 +9,7 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.raft.interface import AdminOperation, NodeHeartbeats
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 
 def send_heartbeat(bench: RaftBench, through: str, name: str = "") -> NodeHeartbeats:

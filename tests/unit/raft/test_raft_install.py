@@ -11,8 +11,8 @@ from heroctl_core.raft.dumps.install import DumpReceiver, DumpSender, Installabl
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.state.machine import StateMachine
 from tests.harness.clock import ManualClock
-from tests.harness.raft_bench import members
-from tests.harness.simulated_disk import DumpDisk, SimulatedDumps
+from tests.harness.in_memory.raft_bench import members
+from tests.harness.simulation.disk import DumpDisk, SimulatedDumps
 
 
 class Ends:

@@ -13,7 +13,7 @@ from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.node.keys_old import derive_proof_key
+from heroctl_core.node.keys.loading import derive_proof_key
 from heroctl_core.raft.members.membership import (
     Candidate,
     Configuration,
@@ -22,7 +22,7 @@ from heroctl_core.raft.members.membership import (
 )
 from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials
-from tests.harness.handshakes import open_end, shake_hands
+from tests.harness.in_memory.handshakes import open_end, shake_hands
 
 OLD = BackupKey(b"o" * 32)
 NEW = BackupKey(b"n" * 32)

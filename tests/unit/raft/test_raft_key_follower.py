@@ -15,13 +15,13 @@ from heroctl_core.config import model
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, combine_keys
 from heroctl_core.crypto.pem import list_derived_key_ids
-from heroctl_core.node.key_cache import load_key_state, read_key_cache, write_key_cache
-from heroctl_core.node.key_follower import KeyFollower
-from heroctl_core.node.keys_old import NodeKeys
+from heroctl_core.node.keys.cache import load_key_state, read_key_cache, write_key_cache
+from heroctl_core.node.keys.follower import KeyFollower
+from heroctl_core.node.keys.loading import NodeKeys
 from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.health.status import StatusSample
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.network.credentials import PeerCredentials
-from heroctl_core.raft.status import StatusSample
 from heroctl_core.state.machine import StateMachine
 
 FIRST = BackupKey(b"f" * 32)

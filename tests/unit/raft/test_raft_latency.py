@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.base.portable import TcpInfo
-from heroctl_core.raft import latency
-from heroctl_core.raft.elections import Timing
+from heroctl_core.raft.consensus.elections import Timing
+from heroctl_core.raft.health import latency
 from heroctl_core.raft.interface import SlowParts
 from heroctl_core.raft.network.frame_types import LATENCY_REPORT_NUMBER
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 NEAR = TcpInfo(rtt_s=0.001, ack_age_s=0.1, is_stalled=False)
 FAR = NEAR._replace(rtt_s=0.4)

@@ -11,18 +11,18 @@ import pytest
 
 from heroctl_core import CallStamp, Extension, NotApplied, Reply, TableView, limits
 from heroctl_core.base import codec
-from heroctl_core.raft import leader_calls
 from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.members.membership import EMPTY, Candidate
 from heroctl_core.raft.network.frame_types import CALL_FAILURE_NUMBER
+from heroctl_core.raft.requests import leader_calls
 from heroctl_core.state.commands import CallExtension, Command, CommitEffects, StageChanges
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode, replace_command
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.outcome import Applied, FailedOnLeader, Outcome, Rejected, Stale
 from heroctl_core.state.rows import LOCKS
 from heroctl_core.state.staged_changes import STAGED_CHANGES
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 NOW_MS = 1_700_000_000_000
 LARGE_ROWS = 6  # Each is one part, and they need more than one iteration.

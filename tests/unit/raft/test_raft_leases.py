@@ -6,9 +6,9 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.raft.interface import Waiter
-from heroctl_core.raft.leases_old import LeaseTracker
-from heroctl_core.raft.lock_queues import TURN_S, Claim, LockWaitQueues
-from heroctl_core.raft.waiter_ids import compute_lease_prefix, make_waiter_id
+from heroctl_core.raft.leases.lock_queues import TURN_S, Claim, LockWaitQueues
+from heroctl_core.raft.leases.renewals import LeaseTracker
+from heroctl_core.raft.leases.waiter_ids import compute_lease_prefix, make_waiter_id
 
 A = b"a" * 16
 B = b"b" * 16

@@ -18,7 +18,7 @@ from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.markers import confirm_generation
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.network.handshake import classify_peer, parse_hello
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 YEAR_MS = 365 * 86_400_000
 

@@ -15,7 +15,7 @@ from heroctl_core.state.envelope import OLDEST_SCHEMA, SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock
 from heroctl_core.state.outcome import Applied, Outcome
 from heroctl_core.state.rows import LOCKS
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 NOW_MS = 1_700_000_000_000
 ONE = b"1" * 16

@@ -14,7 +14,7 @@ from heroctl_core.errors import LogFault, LogFull, UsageError
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
-from tests.harness.crash_disk import CrashDisk, PowerCut
+from tests.harness.injectors.crash_disk import CrashDisk, PowerCut
 
 SEGMENT = 16 * 1024
 NO_SPACE = OSError(errno.ENOSPC, "No space left on device")

@@ -13,16 +13,16 @@ import pytest
 
 from heroctl_core.base.codec import pack
 from heroctl_core.errors import Damaged, FileLost
-from heroctl_core.raft import compaction, core_callbacks
+from heroctl_core.raft.consensus import compaction, core_callbacks
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.datadir import stored_state
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.log import unloading
 from heroctl_core.raft.log.entries import MEMBERSHIP, REGULAR
 from heroctl_core.raft.log.entry_log import Entry, RaftLog
-from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
-from tests.harness.raft_bench import RaftBench, append_entries, members
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, members
 
 NOW_MS = 1_700_000_000_000
 WRITES = 60

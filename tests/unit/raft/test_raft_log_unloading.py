@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import Damaged, FileLost
-from heroctl_core.raft import replication
-from heroctl_core.raft.guard import AppendEntries, find_format_error
+from heroctl_core.raft.consensus import replication
+from heroctl_core.raft.consensus.guard import AppendEntries, find_format_error
 from heroctl_core.raft.log.entry_log import DumpRef, Entry, RaftLog
 from heroctl_core.raft.log.replay import ANCHOR_DATA
 from heroctl_core.raft.log.unloading import MIN_UNLOADED_BYTES
-from tests.harness.crash_disk import CrashDisk, PowerCut
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
+from tests.harness.injectors.crash_disk import CrashDisk, PowerCut
 
 
 def count_bytes_in_memory(log: RaftLog) -> int:

@@ -17,7 +17,7 @@ from heroctl_core.raft.members.membership import (
     from_value,
     plan_next_membership_change,
 )
-from tests.harness.raft_bench import members
+from tests.harness.in_memory.raft_bench import members
 
 
 @pytest.mark.parametrize(

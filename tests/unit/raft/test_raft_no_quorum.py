@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from heroctl_core.errors import ReadOnly
-from heroctl_core.raft.elections import FIRST_QUORUM_S
+from heroctl_core.raft.consensus.elections import FIRST_QUORUM_S
 from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.state.outcome import Applied
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 
 def refusal(bench: RaftBench, cut: str = "") -> ReadOnly:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import RecoveryError
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations import markers, operator_decisions
@@ -19,8 +20,7 @@ from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.handshake import classify_peer
-from heroctl_core.raft.node import RaftNode
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 FIRST = Generation(1, "first")
 HEADER = Header(

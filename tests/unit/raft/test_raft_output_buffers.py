@@ -8,8 +8,8 @@ from typing import Any
 
 from heroctl_core import limits
 from heroctl_core.errors import HeroctlError, Overloaded
-from heroctl_core.raft.admin_requests import decode_response, encode_response
-from heroctl_core.raft.output_buffers import OutputBuffers
+from heroctl_core.raft.requests.admin_requests import decode_response, encode_response
+from heroctl_core.raft.requests.output_buffers import OutputBuffers
 
 
 def send(buffers: OutputBuffers, *request: object, now_s: float = 0) -> Any:

@@ -7,11 +7,16 @@ from concurrent.futures import Future
 import pytest
 
 from heroctl_core.raft.interface import TURN_WAIT_S, Renewal, Waiter
-from heroctl_core.raft.lock_queues import PARKING_SESSIONS_MIN, TURN_S, WAITER_TIMEOUT_S
-from heroctl_core.raft.waiter_ids import PARK_OFFER, PARK_S, make_turn_request, make_waiter_id
+from heroctl_core.raft.leases.lock_queues import PARKING_SESSIONS_MIN, TURN_S, WAITER_TIMEOUT_S
+from heroctl_core.raft.leases.waiter_ids import (
+    PARK_OFFER,
+    PARK_S,
+    make_turn_request,
+    make_waiter_id,
+)
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 LEASE = b"1" * 16
 

@@ -10,7 +10,7 @@ from transport_ends import TAG, Make, Raw, framed, hello, make, run
 
 from heroctl_core import limits
 from heroctl_core.raft.members.membership import Candidate
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 __all__ = ["make"]
 

@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.raft.generations.neighbours import PeerTracker, RaftSettings
 from heroctl_core.raft.network.handshake import Hello, PeerClassification, Relation
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 PEER = PeerClassification(Relation.PEER)
 REFUSED = PeerClassification(Relation.REFUSED, "it belongs to cluster 'x'")

@@ -7,7 +7,7 @@ import pytest
 from heroctl_core.base import codec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
-from tests.harness.simulator import World
+from tests.harness.simulation.simulator import World
 
 
 def test_unknown_command_never_enters_the_log() -> None:

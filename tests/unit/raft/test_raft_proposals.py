@@ -10,14 +10,14 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.errors import NodeFault, NoLeader, OutcomeUnknown, Overloaded, ReadOnly
+from heroctl_core.raft.consensus.leadership import COMMIT_WAIT_S, UNAPPLIED_ENTRIES_MAX
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S
-from heroctl_core.raft.leadership import COMMIT_WAIT_S, UNAPPLIED_ENTRIES_MAX
 from heroctl_core.raft.log.entries import REGULAR
-from heroctl_core.raft.proposals import ENTRY_COMMANDS_MAX, Proposals
+from heroctl_core.raft.requests.proposals import ENTRY_COMMANDS_MAX, Proposals
 from heroctl_core.state.outcome import Applied, Outcome
 from tests.harness.clock import ManualClock
+from tests.harness.in_memory.raft_bench import RaftBench, job
 from tests.harness.polling import DEADLINE_S
-from tests.harness.raft_bench import RaftBench, job
 
 
 def make_queue() -> tuple[Proposals, ManualClock]:

@@ -6,9 +6,9 @@ from concurrent.futures import Future
 
 from heroctl_core.errors import NodeFault, NoLeader, ReadOnly
 from heroctl_core.raft.interface import READ_TIMEOUT_S
-from heroctl_core.raft.reads import Reads
+from heroctl_core.raft.requests.reads import Reads
 from tests.harness.clock import ManualClock
-from tests.harness.raft_bench import RaftBench, SentFrame, members
+from tests.harness.in_memory.raft_bench import RaftBench, SentFrame, members
 
 
 def reads(number: int = 100) -> Reads:

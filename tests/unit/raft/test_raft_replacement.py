@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from heroctl_core.raft.elections import Timing
+from heroctl_core.raft.consensus.elections import Timing
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.members.membership import Candidate
-from heroctl_core.raft.node import RaftNode
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 MISSING_S = Timing(1.0).missing_s
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.raft import replication
-from heroctl_core.raft.leadership import COMMIT_WAIT_S
-from tests.harness.raft_bench import RaftBench, append_entries, entries, members
+from heroctl_core.raft.consensus import replication
+from heroctl_core.raft.consensus.leadership import COMMIT_WAIT_S
+from tests.harness.in_memory.raft_bench import RaftBench, append_entries, entries, members
 
 
 def take_append_entries(bench: RaftBench, target: str) -> list[list[Any]]:

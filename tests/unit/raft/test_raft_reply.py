@@ -8,7 +8,7 @@ from concurrent.futures import InvalidStateError, ThreadPoolExecutor
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown
-from heroctl_core.raft.reply import BlockingReply, CallerQueue
+from heroctl_core.raft.requests.reply import BlockingReply, CallerQueue
 from heroctl_core.state.outcome import Applied, Outcome, Rejected
 
 LONG_S = 10.0

@@ -7,12 +7,12 @@ from concurrent.futures import Future
 
 import pytest
 
+from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.generations import opening
 from heroctl_core.raft.generations.opening import transfer_leadership_and_drain
-from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.outcome import Applied
 from tests.harness.clock import patch_time
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 
 def call(function: Callable[[], bool]) -> Future[bool]:

@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_core.base.portable import get_tcp_info
 from heroctl_core.raft.members.membership import Candidate
-from tests.harness.raft_bench import RaftBench
+from tests.harness.in_memory.raft_bench import RaftBench
 
 
 def start_cluster(*, is_embedded: bool, ack_age_s: float = 0.0) -> RaftBench:

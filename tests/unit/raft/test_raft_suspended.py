@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.errors import ReadOnly
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
-from tests.harness.simulator import World
+from tests.harness.simulation.simulator import World
 
 
 def test_contested_node_does_not_suggest_a_forced_bootstrap() -> None:

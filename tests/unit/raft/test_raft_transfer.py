@@ -9,7 +9,7 @@ import pytest
 from heroctl_core.errors import NotApplied, NotFound, RecoveryError
 from heroctl_core.raft.interface import AdminOperation, Member
 from heroctl_core.state.outcome import Applied, Outcome
-from tests.harness.raft_bench import RaftBench, members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 
 
 def transfer(bench: RaftBench, letter: str, to: str = "") -> Future[tuple[Member, ...]]:

@@ -14,8 +14,8 @@ from heroctl_core.state.commands import Command, PutIngress, PutJob, PutNodeStat
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.state.validation import check_command_size
-from tests.harness.hostile_values import make_nested
-from tests.harness.raft_bench import RaftBench
+from tests.harness.fuzzers.hostile_values import make_nested
+from tests.harness.in_memory.raft_bench import RaftBench
 
 REQUEST_ID = b"r" * 16
 COMMAND_BYTES_MAX = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES

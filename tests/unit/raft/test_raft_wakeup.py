@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from heroctl_core.raft.calls import Wakeup
+from heroctl_core.raft.requests.calls import Wakeup
 
 
 def test_repeated_sets_end_one_wait() -> None:

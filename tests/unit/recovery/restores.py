@@ -7,8 +7,8 @@ from pathlib import Path
 
 from stopped_nodes import T0
 
-from heroctl_core.node import offline
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.recovery.planning.plan import RestorePlan
 from heroctl_core.recovery.planning.plan_json import RestoreReport

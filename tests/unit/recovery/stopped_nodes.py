@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from heroctl_core.base.codec import pack, pack_canonical, unpack
-from heroctl_core.catalogue.records_old import FORMER_SIZE, HOLD, MISSED_WRITES, ORIGIN
+from heroctl_core.catalogue.records.declarations import FORMER_SIZE, HOLD, MISSED_WRITES, ORIGIN
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.log.entry_log import RaftLog

@@ -14,7 +14,7 @@ from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from heroctl_core.base.codec import pack
 from heroctl_core.errors import NodeFault, OutcomeUnknown, RecoveryError, StateDefect
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.recovery.applying import execution
 from heroctl_core.recovery.applying import restore as preparation
@@ -22,7 +22,7 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.commands import DeleteJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.rules import RULES
-from tests.harness.simulator import World
+from tests.harness.simulation.simulator import World
 
 PUT_JOB = encode(Envelope(b"h" * 16, T0 + 100, "root", "test", job("half", 1)))
 UNKNOWN_COMMAND = pack([99, 1, bytes(16), 1, "a", "b", []])

@@ -9,7 +9,7 @@ from pathlib import Path
 from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot
 
 from heroctl_core.client.local_socket import get_login_name
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions

@@ -8,7 +8,7 @@ from html.parser import HTMLParser
 
 import pytest
 
-from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
+from heroctl_core.catalogue.records.backup_records import Check, RestoreTest, Verdict
 from heroctl_core.recovery.planning.audit_report import (
     RENDERERS,
     Evidence,

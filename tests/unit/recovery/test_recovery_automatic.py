@@ -31,7 +31,7 @@ from heroctl_core.recovery.planning.confirmation_rules import (
     DestinationListing,
     has_destination_quorum,
 )
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 KEY = BackupKey(bytes(32))
 SIGN = SignOfLife("abc-g1-r", ("a:1", "b:1"), 1_000_000)

@@ -15,7 +15,7 @@ from heroctl_core.recovery.source.chain import (
     apply_segments,
 )
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
-from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 
 def names_of(files: Mapping[str, bytes]) -> dict[str, SegmentName]:

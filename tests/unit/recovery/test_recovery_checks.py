@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.catalogue.backup_records import Check
+from heroctl_core.catalogue.records.backup_records import Check
 from heroctl_core.errors import FileFault
 from heroctl_core.recovery.selftest.checks import verify_restored_state
 from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.state.acl_commands import DeleteToken, PutToken
-from tests.harness import prepared_backups
-from tests.harness.prepared_backups import (
+from tests.harness.samples import prepared_backups
+from tests.harness.samples.prepared_backups import (
     KEY,
     KEYRING,
     SAVED_MS,

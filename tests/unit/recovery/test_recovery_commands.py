@@ -21,7 +21,7 @@ from heroctl_core.backup.runs.save import unwrap_keyring, write_view
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.machine import StateMachine
-from tests.harness.prepared_backups import (
+from tests.harness.samples.prepared_backups import (
     DEFECTS_BY_CHECK,
     build_small_state,
     write_prepared_backup,

@@ -16,7 +16,7 @@ from stopped_nodes import CLUSTER, StoppedNode, life_after_the_snapshot, rows
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import CommandRejected
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.recovery.applying.online_target import RunningClusterTarget
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan import RestorePlan

@@ -12,7 +12,7 @@ from stopped_nodes import KEY, T0, StoppedNode, opened_secret, token
 from heroctl_cli.backups.restores import print_report
 from heroctl_cli.console.restoring import build_restore_preview
 from heroctl_core.backup.runs.save import unwrap_keyring
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.state.acl_commands import Bootstrap, DeleteToken, PutPolicy

@@ -19,7 +19,7 @@ from heroctl_core.errors import (
     RecoveryError,
     UsageError,
 )
-from heroctl_core.node.snapshots import restore
+from heroctl_core.node.restores.snapshots import restore
 from heroctl_core.recovery.applying import restore as preparing
 from heroctl_core.recovery.applying.execution import PreparedRestore
 from heroctl_core.recovery.applying.restore import prepare_restore

@@ -17,7 +17,7 @@ from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, RecoveryError
 from heroctl_core.interpreter import suspend_gc
-from heroctl_core.node import engine_calls, probing
+from heroctl_core.node.restores import engine_calls, probing
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions

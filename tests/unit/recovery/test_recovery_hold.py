@@ -11,7 +11,7 @@ from stopped_nodes import StoppedNode
 
 from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core import restore as restore_directory
-from heroctl_core.catalogue.records_old import HOLD
+from heroctl_core.catalogue.records.declarations import HOLD
 from heroctl_core.config.model import Backup, Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.archive import outline

@@ -23,8 +23,8 @@ from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.verification import verify_destinations
 from heroctl_core.state.commands import PutNode
-from tests.harness.bucket import Bucket, get_timeline_id, restore
-from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 
 class Site:

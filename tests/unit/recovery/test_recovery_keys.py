@@ -14,8 +14,8 @@ from heroctl_core.config.model import Backup, Config, Node, Raft, Secrets
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import NoKey, WrongKey
-from heroctl_core.node import offline
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
 

@@ -15,7 +15,7 @@ from restores import probe_no_peers
 from stopped_nodes import CLUSTER, T0, StoppedNode, copy_node, life_after_the_snapshot, rows
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.applying.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions

@@ -38,8 +38,8 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.state.staging import ABANDONED_MS
 from tests.harness.clock import ManualClock
+from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.polling import wait
-from tests.harness.replicator import InMemoryReplicator
 
 ROOT = Actor("root", operator=True, source="test")
 

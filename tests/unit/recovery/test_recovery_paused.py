@@ -10,8 +10,8 @@ from stopped_nodes import KEY, StoppedNode
 
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import RecoveryError
-from heroctl_core.node import offline
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 
 pytestmark = pytest.mark.process

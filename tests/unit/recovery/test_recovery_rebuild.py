@@ -24,8 +24,8 @@ from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
 from heroctl_core.state.commands import CallExtension
-from tests.harness.changing_cluster import KEY, LINEAGE, ChangingCluster
-from tests.harness.memory_storage import MemoryStorage
+from tests.harness.in_memory.changing_cluster import KEY, LINEAGE, ChangingCluster
+from tests.harness.in_memory.memory_storage import MemoryStorage
 
 
 class Site:

@@ -22,8 +22,8 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
-from heroctl_core.node import offline
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.state.commands import PutSecret

@@ -15,7 +15,7 @@ from heroctl_core import restore as restore_directory
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import RecoveryError, UsageError
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.backups import REHEARSAL
 from heroctl_core.state.rows import BACKUPS

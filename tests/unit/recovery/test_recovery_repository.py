@@ -30,8 +30,8 @@ from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode
 from heroctl_core.values.backups import ClusterPosition
-from tests.harness.bucket import Bucket, get_timeline_id, restore
-from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 HOUR_MS = 3_600_000
 

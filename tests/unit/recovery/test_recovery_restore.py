@@ -25,8 +25,8 @@ from stopped_nodes import (
 
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import Damaged
-from heroctl_core.node import offline
-from heroctl_core.node.offline import LocalSettings
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.applying.execution import STEPS

@@ -12,20 +12,20 @@ from heroctl_core.backup.inventory.destination_contents import reconcile
 from heroctl_core.backup.naming.names import SkipMarker
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.naming.ownership import Owner
-from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.records.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.node.scratch_node import ScratchReplayer
+from heroctl_core.node.backups.scratch_node import ScratchReplayer
 from heroctl_core.recovery.applying.target import RestoreTestResult
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.snapshot.archive import outline
-from tests.harness.bucket import Bucket, get_timeline_id, restore
-from tests.harness.changing_cluster import KEY, ChangingCluster
 from tests.harness.clock import ManualClock
-from tests.harness.memory_storage import MemoryStorage
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 WEEK_MS = 7 * 24 * 3600 * 1000
 

@@ -9,13 +9,18 @@ import pytest
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import Actor
-from heroctl_core.catalogue.records_old import TEST_HOST
+from heroctl_core.catalogue.records.declarations import TEST_HOST
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
-from heroctl_core.node.lifecycle import Lifecycle
-from heroctl_core.node.restore_test_host import DrillHost
+from heroctl_core.node.restores.lifecycle import Lifecycle
+from heroctl_core.node.restores.restore_test_host import DrillHost
 from tests.harness.polling import wait
-from tests.harness.prepared_backups import KEY, KEY_LINE, build_small_state, write_prepared_backup
+from tests.harness.samples.prepared_backups import (
+    KEY,
+    KEY_LINE,
+    build_small_state,
+    write_prepared_backup,
+)
 
 pytestmark = pytest.mark.process
 

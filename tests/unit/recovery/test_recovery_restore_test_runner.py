@@ -15,7 +15,8 @@ from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.catalogue.backup_records import (
+from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Check,
     Copy,
@@ -24,7 +25,6 @@ from heroctl_core.catalogue.backup_records import (
     Run,
     Verdict,
 )
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import HeroctlError, NodeFault, StorageUnavailable, WrongKey
 from heroctl_core.recovery.applying.target import RestoreTestResult
@@ -36,8 +36,8 @@ from heroctl_core.recovery.selftest.restore_test_runner import (
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.outcome import Outcome
 from tests.harness.clock import ManualClock
-from tests.harness.memory_storage import MemoryStorage
-from tests.harness.replicator import InMemoryReplicator
+from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.in_memory.replicator import InMemoryReplicator
 
 DAY_MS = 24 * 3600 * 1000
 FOURTH = 1_796_097_600_000  # 2026-12-01T04:00:00Z

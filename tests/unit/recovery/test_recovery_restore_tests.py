@@ -13,15 +13,15 @@ from typing import cast
 import pytest
 
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Backup, NamedCluster, RestoreTest, Storage
 from heroctl_core.errors import OutcomeUnknown
-from heroctl_core.node import backup_threads
+from heroctl_core.node.backups import threads as backup_threads
 from heroctl_core.recovery.applying.online_target import StagingCluster
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
-from tests.harness.memory_node import MemoryNode
-from tests.harness.prepared_backups import KEY, build_small_state, write_prepared_backup
+from tests.harness.in_memory.memory_node import MemoryNode
+from tests.harness.samples.prepared_backups import KEY, build_small_state, write_prepared_backup
 
 
 def test_close_ends_a_restore_test_that_is_still_starting(tmp_path: Path) -> None:

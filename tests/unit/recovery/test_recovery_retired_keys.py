@@ -15,8 +15,8 @@ from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.state.commands import PutNode
-from tests.harness.bucket import Bucket
-from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.bucket import Bucket
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 KIT = combine_keys(BackupKey(b"n" * 32), [KEY])
 
@@ -33,7 +33,7 @@ class History:
         self.snapshot = self.store("new", KIT)
 
     def store(self, row: str, key: BackupKey, *, is_segment: bool = False) -> str:
-        self._patch.setattr("tests.harness.changing_cluster.KEY", key)
+        self._patch.setattr("tests.harness.in_memory.changing_cluster.KEY", key)
         self._cluster.key = key
         if not is_segment:
             self._cluster.time_ms += 1000

@@ -28,8 +28,8 @@ from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.recovery.source.shortfalls import Shortfall, refuse_older_state
 from heroctl_core.state.commands import PutNode
-from tests.harness.bucket import Bucket, VersionedStorage, get_timeline_id, restore
-from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.in_memory.bucket import Bucket, VersionedStorage, get_timeline_id, restore
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 HOUR_MS = 3_600_000
 ERRORS = [StorageDenied("far: in Glacier", hint="thaw it"), StorageUnavailable("far: 503")]

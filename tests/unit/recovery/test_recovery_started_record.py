@@ -11,10 +11,10 @@ import pytest
 
 from heroctl_core.backup.runs.scheduling import RETEST_MS
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue import backup_records
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Verdict
-from heroctl_core.catalogue.record_types import StartedTest
-from heroctl_core.catalogue.records_old import RESTORE_TESTS, STARTED_TEST
+from heroctl_core.catalogue.records import backup_records
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Verdict
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS, STARTED_TEST
+from heroctl_core.catalogue.records.record_types import StartedTest
 from heroctl_core.config.model import Backup, RestoreTest, Storage
 from heroctl_core.errors import CommandRejected, NodeFault
 from heroctl_core.raft.interface import Member
@@ -22,7 +22,7 @@ from heroctl_core.recovery.selftest import restore_tests
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
 from heroctl_core.recovery.selftest.started_record import StartedTestRecord, is_interrupted
-from tests.harness.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode
 from tests.harness.polling import DEADLINE_S
 
 OTHER = Member("other-id", "other", "", voter=True, connected=True, heard_s=0.0)

@@ -17,7 +17,7 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Cluster
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import RecoveryError
-from heroctl_core.node import offline
+from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.applying.restore import find_replaced_generation
 from heroctl_core.recovery.facts import RestoreOptions, TargetFacts

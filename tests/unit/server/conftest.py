@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.config.model import Limits
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 
 @pytest.fixture

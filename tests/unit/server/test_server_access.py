@@ -10,7 +10,7 @@ from test_server_api import WEB, raw
 
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.http import auth
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from heroctl_core.config.model import Limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.server.http.admission import FairQueue
 from tests.harness.clock import ManualClock, patch_time
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
 
 LEASE = "0" * 32

@@ -13,14 +13,20 @@ from test_server_api import raw
 
 from heroctl_core.alerts.notifier import Delivery
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
-from heroctl_core.catalogue.records_old import RESTORE_TESTS
+from heroctl_core.catalogue.records.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    RestoreTest,
+    Verdict,
+)
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.server.metrics import FAMILIES
 from heroctl_core.server.status import Status, TlsStatus
 from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import Alert, Severity
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 DEPLOY = Path(__file__).parents[3] / "examples" / "deploy"
 OVERDUE = Alert("backup_overdue", "", Severity.CRITICAL, "no snapshot\nfor 49 hours", "look")

@@ -17,7 +17,7 @@ from heroctl_core.errors import (
     ReadOnly,
 )
 from heroctl_core.server.documents import parse_time_ms
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 WEB = {"kind": "job", "labels": {"team": "shop"}, "spec": {"image": "web:2", "replicas": 3}}
 DOCUMENTS: list[tuple[str, dict[str, Any]]] = [

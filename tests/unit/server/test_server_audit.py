@@ -12,7 +12,7 @@ from heroctl_core.catalogue.access_control.authorization import Actor, Policy, R
 from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.client import credentials
 from heroctl_core.errors import CommandRejected, UsageError
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 AUDITOR = {"resource": "operator", "name": "audit", "actions": ["read"]}
 WRITER = {"resource": "job", "name": "*", "actions": ["write"]}

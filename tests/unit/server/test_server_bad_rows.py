@@ -25,8 +25,8 @@ from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 from heroctl_core.values.tasks import Task
-from tests.harness.memory_node import ServedNode
-from tests.harness.old_rows import store
+from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.old_rows import store
 
 GOOD = unpack(TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
 BAD_TASKS = {

@@ -17,7 +17,7 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import NodeFault
 from heroctl_core.server.http import auth
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 WRITE = READ | {"actions": ["write"]}
 

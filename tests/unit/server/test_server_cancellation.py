@@ -12,7 +12,7 @@ import pytest
 
 from heroctl_core.server.http import api_server, connection
 from heroctl_core.state.table_view import TableView
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 LONG_S = 20.0
 

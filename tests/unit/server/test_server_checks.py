@@ -11,7 +11,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import HeroctlError
 from heroctl_core.server import operations
 from heroctl_core.state.machine import Row, View
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 PUTS: list[dict[str, Any]] = [
     {"kind": "node", "name": "n", "address": "10.0.0.1"},

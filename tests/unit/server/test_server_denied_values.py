@@ -1,7 +1,7 @@
 """No route and no console page shows the content of a row whose `read` is denied.
 
 The kinds, routes and pages come from the product's own tables. A new kind fails until it has a row
-in tests/harness/denied_rows.py, and a new route fails until it gets a valid request.
+in tests/harness/samples/denied_rows.py, and a new route fails until it gets a valid request.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.permissions import RESOURCES
 from tests.harness.console_browser import ConsoleBrowser
-from tests.harness.denied_rows import (
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.samples.denied_rows import (
     CRON,
     EXTENSION,
     HOLD,
@@ -41,7 +42,6 @@ from tests.harness.denied_rows import (
     raise_alerts,
     shows_marker,
 )
-from tests.harness.memory_node import ServedNode, serve
 
 RESOURCE_OF = {name: kind.resource for name, kind in KINDS.items()} | {"extension": "extension"}
 WITHOUT_ROWS = {"*", "backup", "operator", "snapshot"}

@@ -23,7 +23,7 @@ from heroctl_core.state.extensions import Extension
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import AlertProblem
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 LEASE = bytes(range(16))
 EVERYTHING = [{"resource": "*", "name": "*", "actions": ["*"]}]

@@ -13,7 +13,7 @@ from heroctl_core.client.wire import new_request_id
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.state.extensions import CallStamp, Extension, Refusal, Reply
 from heroctl_core.state.table_view import TableView
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 FLAGS = "/v1/extensions/flags"
 

@@ -19,7 +19,7 @@ from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import CallStamp, Changes, Extension
 from heroctl_core.state.table_view import TableView
 from tests.harness.default_tier import PINNED_TIME
-from tests.harness.memory_node import MemoryReport, ServedNode, serve
+from tests.harness.in_memory.memory_node import MemoryReport, ServedNode, serve
 
 DOCUMENT: Final[dict[str, Any]] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 OPERATIONS: Final = {

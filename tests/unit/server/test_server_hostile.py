@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.http.dispatcher import TracebackRedactionFilter
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 HEAD = b"PUT /v1/secrets/db HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
 

@@ -13,7 +13,7 @@ from http.client import HTTPConnection, HTTPResponse
 
 import pytest
 
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 LONG_S = 10.0
 

@@ -11,11 +11,11 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core import Client, CommandRejected
-from heroctl_core.catalogue.backup_records import RunState
+from heroctl_core.catalogue.records.backup_records import RunState
 from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from tests.harness.default_tier import PINNED_TIME
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 KEY = "8e03978e-40d5-43e8-bc93-6894a57f9324"
 YESTERDAY = f"{int(PINNED_TIME.timestamp() * 1000) - 86_400_000:012x}" + "0" * 20

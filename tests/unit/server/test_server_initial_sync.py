@@ -21,7 +21,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.server.http import initial_sync, watching
 from heroctl_core.state import events
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 LONG_S = 10.0
 READS_JOBS = {"resource": "job", "name": "*", "actions": ["read"]}

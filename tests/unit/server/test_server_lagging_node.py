@@ -8,7 +8,7 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core.state.machine import StateMachine
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 READ = {"resource": "job", "name": "web", "actions": ["read"]}
 WEB = {"spec": {"image": "web:1"}}

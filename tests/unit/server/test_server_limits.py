@@ -15,7 +15,7 @@ from heroctl_core.config.model import Limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.server.http import connection, listeners
 from heroctl_core.server.http.auth import RequestRateLimiter
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
 LONG_S = 10.0

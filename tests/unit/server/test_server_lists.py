@@ -22,7 +22,7 @@ from heroctl_core.server import pages
 from heroctl_core.server.http import lists
 from heroctl_core.server.http.connection import ApiConnection
 from heroctl_core.state.extensions import Extension
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import DEADLINE_S, wait
 
 NAMES = "bcdefghij"

@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 LEASE = "0a" * 16
 OTHER = "0b" * 16

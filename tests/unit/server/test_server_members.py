@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.errors import CommandRejected, HeroctlError, ReadOnly, RecoveryError, UsageError
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 TRANSFER = "/v1/cluster/transfer-leader"
 

@@ -17,7 +17,7 @@ from heroctl_core.base.clock import rfc3339
 from heroctl_core.errors import CommandRejected, HeroctlError
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes, Mode
 from heroctl_core.server.metrics import FAMILIES, collect_process_metrics
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 def test_metrics_are_written_and_queried(served: ServedNode) -> None:

@@ -12,7 +12,7 @@ from test_server_api import DOCUMENTS, WEB, raw
 from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.server.routes import ROUTES
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 WRITES = [route for route in ROUTES if "additionalProperties" in route.body]
 

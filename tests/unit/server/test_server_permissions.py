@@ -17,7 +17,7 @@ from heroctl_core.catalogue.access_control.authorization import Rule
 from heroctl_core.config.model import Limits
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.permissions import ACTIONS, RESOURCES
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 PAGE = (Path(__file__).parents[3] / "docs/how-to/access-control.md").read_text("utf-8")
 HTTP_PAGE = (Path(__file__).parents[3] / "docs/reference/http.md").read_text("utf-8")

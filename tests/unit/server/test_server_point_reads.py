@@ -14,7 +14,7 @@ from heroctl_core.catalogue.access_control import allocations
 from heroctl_core.errors import Denied, NoLeader, NotApplied
 from heroctl_core.server.http import barriers
 from heroctl_core.server.http.pool import EventLoopInbox
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 class ManualBarriers:

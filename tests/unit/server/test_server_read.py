@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.errors import CommandRejected
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 PUTS: dict[str, dict[str, Any]] = {
     "nodes/n": {"kind": "node", "address": "10.0.0.1"},

@@ -21,7 +21,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 
 @pytest.mark.parametrize("name", ["../x", "a/../b", "", ".", "x" * 254, "a\x00b", "/a"])

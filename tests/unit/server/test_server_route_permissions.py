@@ -13,7 +13,7 @@ from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import Transaction
 from heroctl_core.state.envelope import decode
 from heroctl_core.state.outcome import Applied, Rejected
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 TEAM = [{"resource": r, "name": "shop*", "actions": ["write"]} for r in ("job", "ingress")]
 OLD = {"host": "billing.test", "path": "/old", "job": "billing", "port": 80}

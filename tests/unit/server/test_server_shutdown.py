@@ -18,7 +18,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto import pki
 from heroctl_core.server.http import api_server
 from heroctl_core.server.http.api_server import ApiServer
-from tests.harness.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode
 
 LONG_S = 10.0
 

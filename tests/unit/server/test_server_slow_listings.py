@@ -14,7 +14,7 @@ from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.client.blocking import client as blocking_client
 from heroctl_core.errors import Unreachable
 from heroctl_core.server.http import api_server
-from tests.harness.memory_node import serve
+from tests.harness.in_memory.memory_node import serve
 from tests.harness.polling import DEADLINE_S
 
 

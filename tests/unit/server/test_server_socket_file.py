@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.client import local_socket
 from heroctl_core.server.http import api_server
 from heroctl_core.server.http.api_server import ApiServer
-from tests.harness.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode
 from tests.harness.polling import DEADLINE_S, wait
 
 

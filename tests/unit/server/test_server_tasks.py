@@ -11,7 +11,7 @@ from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 CLAIM = {
     "cron": "0 * * * *",

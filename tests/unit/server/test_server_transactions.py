@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.errors import HeroctlError
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 
 RELEASE: list[dict[str, Any]] = [
     {"action": "put", "kind": "job", "name": "web", "expect": 0, "spec": {"image": "web:2"}},

@@ -25,7 +25,7 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.responses.restores import FILE_KEY_HEADER
 from heroctl_core.server import restores
 from heroctl_core.snapshot.archive import open_archive
-from tests.harness.memory_node import KEY, ServedNode
+from tests.harness.in_memory.memory_node import KEY, ServedNode
 
 T = TypeVar("T")
 

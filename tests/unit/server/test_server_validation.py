@@ -16,8 +16,8 @@ from heroctl_core.server import schemas
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
-from tests.harness.api_examples import NAME, JsonPath, example_body, replace_at, seed, walk
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.samples.api_examples import NAME, JsonPath, example_body, replace_at, seed, walk
 
 SECRET = "hunter2"
 WRONG: list[Any] = [SECRET, "", 0, 7.5, True, False, [], [SECRET], {}, {"password": SECRET}]

@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core import Denied, TooLarge, limits
 from heroctl_core.server import documents, values
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import ServedNode, serve
 
 
 @pytest.fixture

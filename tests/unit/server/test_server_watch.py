@@ -29,7 +29,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.server.http import watching
 from heroctl_core.state import events
-from tests.harness.memory_node import ServedNode
+from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
 
 LONG_S = 10.0

@@ -33,7 +33,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import StateRows
 from heroctl_core.state.tables import Table
-from tests.harness.interleaving import interleave, interrupt_at
+from tests.harness.injectors.interleaving import interleave, interrupt_at
 from tests.harness.isolation import list_addresses, read_as_another_thread
 
 NOW_MS = 1_780_000_000_000

@@ -14,7 +14,7 @@ from heroctl_core.state.journal import compute_state_fingerprint
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stale, Stamp
 from heroctl_core.state.staged_changes import STAGED_CHANGES
-from tests.harness.simulated_machine import load_dump
+from tests.harness.simulation.machine import load_dump
 
 NOW_MS = 1_700_000_000_000
 

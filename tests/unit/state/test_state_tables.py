@@ -14,7 +14,7 @@ from heroctl_core.base.codec import shard_for_key
 from heroctl_core.state import table_view
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.tables import Table, row_digest, sum_row_digests
-from tests.harness.interleaving import interrupt_at
+from tests.harness.injectors.interleaving import interrupt_at
 
 
 def make_table(count: int) -> Table:

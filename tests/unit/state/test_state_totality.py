@@ -17,20 +17,20 @@ from heroctl_core.state.extensions import Extension, Refusal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Rejected
 from heroctl_core.state.requests import RequestTable
-from tests.harness.example_commands import (
-    EXAMPLE_BODIES,
-    apply_unchecked,
-    example_machine,
-    load_dump,
-)
 from tests.harness.example_counts import sample_cases
-from tests.harness.hostile_values import (
+from tests.harness.fuzzers.hostile_values import (
     ENCODABLE,
     HOSTILE,
     Color,
     iter_paths,
     make_nested,
     replace_at,
+)
+from tests.harness.samples.example_commands import (
+    EXAMPLE_BODIES,
+    apply_unchecked,
+    example_machine,
+    load_dump,
 )
 
 

@@ -1,0 +1,1 @@
+"""Locks, leader election and scheduled tasks."""

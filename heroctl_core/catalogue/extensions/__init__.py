@@ -1,0 +1,1 @@
+"""Extensions: the embedding service's own replicated tables."""

@@ -1,0 +1,172 @@
+"""Decide what to propose for the calls at the head of a node's queue. No thread or clock is used.
+
+A round runs its calls in order, each against the rows as its predecessors left them, and proposes
+them together. Two kinds of call are proposed with their payload instead of their effects, so that
+the leader runs them (raft/requests/leader_calls.py): a call that reads `stamp.revision`, and one
+whose changes exceed a log entry. While a member runs release 0.6.0, every node runs every call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from ...base.callbacks import GuardedFuture
+from ...errors import CommandRejected, NotApplied
+from ...state.call_effects import CallRun, encode_if_fits, refuse_reply, run_call, write_changes
+from ...state.commands import CallExtension
+from ...state.envelope import replace_command
+from ...state.extensions import CallRules, CallStamp, Extension
+from ...state.growth import estimate_changes_growth_bytes
+from ...state.machine import View
+from ...state.outcome import Outcome
+from ...state.tables import Table
+from ..writes import PreparedWrite
+
+
+@dataclass(slots=True, eq=False)
+class QueuedWrite:
+    """A call, or another write that waits behind its caller's calls.
+
+    Attributes:
+        write: The command as it was submitted.
+        call: The same command, decoded, if it is a call.
+        may_read: Whether the caller may read the extension's rows, which an exception may quote.
+        deadline_s: The monotonic time at which the write is no longer proposed.
+        is_proposed: Whether the engine has the write now.
+        was_stale: Whether an attempt missed its conditions. A resent copy of it may still commit.
+        run: The latest run of `apply`.
+        successor: The write that the same thread submitted next.
+    """
+
+    write: PreparedWrite
+    call: CallExtension | None
+    may_read: bool
+    deadline_s: float
+    future: Future[Outcome] = field(default_factory=GuardedFuture)
+    is_proposed: bool = False
+    was_stale: bool = False
+    run: CallRun | None = None
+    successor: QueuedWrite | None = None
+
+
+class Round:
+    """The writes that a node proposes together. Those that carry effects come last.
+
+    `old_members` names the members that cannot apply effects. If there are any, `view` must be
+    linearizable, because a failure is then reported without going through the log.
+    `is_upgraded` means that no member would log a payload if it were the leader.
+    `check_growth` is `CommandWriter.check_growth`.
+    """
+
+    def __init__(
+        self,
+        extensions: Mapping[str, Extension],
+        view: View,
+        *,
+        time_ms: int,
+        origin: bytes,
+        old_members: Sequence[str],
+        is_upgraded: bool,
+        compute_turn_ms: Callable[[], int],
+        check_growth: Callable[[Callable[[], int]], None],
+    ) -> None:
+        self._check_growth = check_growth
+        self._extensions = extensions
+        self._view = view
+        self._time_ms = time_ms
+        self._origin = origin
+        self._old_members = old_members
+        self._is_upgraded = is_upgraded
+        self._compute_turn_ms = compute_turn_ms
+        self._tables: dict[str, Table] = {}
+        self._has_effects = False
+        self.writes: list[tuple[QueuedWrite, PreparedWrite]] = []
+        self.fallbacks: set[str] = set()  # The extensions whose calls may run on every node.
+
+    def add(self, queued: QueuedWrite) -> bool:
+        """Run a write and add it to the round. Return False if it must wait for the next round.
+
+        Raises:
+            HeroctlError: The write cannot be proposed. This happens only to the first of a round.
+        """
+        try:
+            envelope, has_effects = self._encode(queued)
+        except (CommandRejected, NotApplied):
+            if self.writes:  # The error may be due to an earlier call that does not commit.
+                return False
+            raise
+        if self._has_effects and not has_effects:
+            return False  # Only effects can require the outcome of their predecessor.
+        self._has_effects = has_effects
+        self.writes.append((queued, queued.write._replace(envelope=envelope)))
+        return True
+
+    def _encode(self, queued: QueuedWrite) -> tuple[bytes, bool]:
+        """Return the command to propose, and whether it carries effects."""
+        submitted = queued.write.envelope
+        call = queued.call
+        if call is None:
+            return submitted, False
+        table = self._get_table(self._extensions[call.name])
+        stamp = CallStamp(self._view.revision + len(self.writes) + 1, self._time_ms, call.version)
+        rules = self._choose_rules()
+        run = queued.run = run_call(self._extensions[call.name], call, table, stamp, rules)
+        self._check_growth(partial(estimate_changes_growth_bytes, run.effects.changes, table.get))
+        if self._old_members:
+            self._check_old_members_can_run(run)
+            write_changes(table, run.effects)
+            return submitted, False
+        after = self.writes[-1][1].scoped_id if self.writes else None
+        turn_ms = self._compute_turn_ms()
+        effects = replace(run.effects, after=after, origin=self._origin, turn_ms=turn_ms)
+        envelope = encode_if_fits(submitted, effects)
+        if envelope is None:
+            effects = replace(effects, reads=[], fingerprint=run.fingerprint)
+            envelope = encode_if_fits(submitted, effects)
+        needs_revision = run.has_read_revision and run.failure is None
+        if envelope is not None and not needs_revision:
+            write_changes(table, effects)
+            return envelope, True
+        if not self._is_upgraded:
+            if run.has_reply:
+                refusal = refuse_reply(effects, needs_revision=needs_revision)
+                return replace_command(submitted, refusal), True
+            self.fallbacks.add(call.name)
+        write_changes(table, effects)
+        return replace_command(submitted, call), False
+
+    def _choose_rules(self) -> CallRules:
+        """Return the rules by which every member may have to run a call.
+
+        A call that succeeded here by newer rules could raise on all members, and stop them.
+        """
+        if self._old_members:
+            return CallRules.RELEASE_0_6
+        return CallRules.CURRENT if self._is_upgraded else CallRules.RELEASE_0_7
+
+    def _get_table(self, extension: Extension) -> Table:
+        """Return the extension's rows with the changes of this round."""
+        rows = self._view.tables[extension.section]
+        if rows.count and rows.version > extension.version:
+            raise NotApplied(
+                f"version {rows.version} of extension {extension.name} wrote its rows, "
+                f"this node has version {extension.version}",
+                hint="upgrade this program, or use another node",
+            )
+        if extension.name not in self._tables:
+            self._tables[extension.name] = Table.from_view(rows)
+        return self._tables[extension.name]
+
+    def _check_old_members_can_run(self, run: CallRun) -> None:
+        if run.failure is not None and run.effects.refusal is not None:
+            raise CommandRejected(*run.effects.refusal)
+        if run.has_reply:
+            member = min(self._old_members)
+            raise NotApplied(
+                f"extension {run.effects.name} returned a Reply, "
+                f"but node {member} runs a release without results",
+                hint=f"upgrade node {member}, or remove it from the cluster; then try again",
+            )

@@ -1,0 +1,1 @@
+"""The replicated records of backups, restores and key changes."""

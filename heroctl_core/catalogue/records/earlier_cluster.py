@@ -1,0 +1,80 @@
+"""The record of a cluster with the same name, over whose backups this one started empty.
+
+That happens when all disks are lost and the nodes restart. The record applies until an operator
+decides, with a restore or with `--accept-older`. See backup/conflicts/timeline_monitor.py for the
+detection.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from ...base.clock import rfc3339
+from ...base.formatting import shell_quote
+from .backup_store import Backups
+from .collisions import ACCEPT_COMMAND
+from .declarations import EARLIER_CLUSTER, REPLACES
+from .record_types import EarlierClusterRecord
+
+WARNING_PREFIX: Final = "this started as a new, empty cluster"
+KEEP_NEW_CLUSTER: Final = (
+    f"if you want the new cluster instead of the earlier one, end these warnings: {ACCEPT_COMMAND}"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierCluster:
+    """The name and id of the earlier cluster, and the time of its newest backup."""
+
+    name: str
+    cluster_id: str
+    stored_ms: int
+
+    def describe_backups(self) -> str:
+        """Say that the backups exist, as part of a sentence."""
+        return (
+            f"there are backups of cluster {self.name}, the newest from {rfc3339(self.stored_ms)}"
+        )
+
+    def format_restore_command(self, *, is_running: bool = True) -> str:
+        """Return the command that restores its latest state into the new cluster."""
+        if is_running:
+            return (
+                "heroctl snapshot restore --latest --online "
+                f"--confirm-cluster {shell_quote(self.cluster_id)}"
+            )
+        return f"heroctl snapshot restore --latest --confirm-cluster {shell_quote(self.cluster_id)}"
+
+    def format_warning(self, *, is_running: bool = True) -> str:
+        """Return the warning for the new cluster. It ends with the restore command."""
+        # Starting a server would store a backup of the empty cluster next to the existing ones.
+        when = "" if is_running else " before starting any node"
+        return (
+            f"{WARNING_PREFIX}, but {self.describe_backups()}. If that cluster was lost, restore "
+            f"it{when}: {self.format_restore_command(is_running=is_running)}"
+        )
+
+
+def has_original_history(backups: Backups, epoch: int) -> bool:
+    """Return whether the cluster has had neither a restore nor `--accept-older`."""
+    return epoch == 1 and REPLACES.read(backups) is None
+
+
+def read_earlier_cluster(backups: Backups, epoch: int) -> EarlierCluster | None:
+    """Return the earlier cluster, or None if there is none or an operator has decided."""
+    record = EARLIER_CLUSTER.read(backups)
+    if record is None or not has_original_history(backups, epoch):
+        return None
+    return EarlierCluster(record["name"], record["cluster_id"], record["stored_ms"])
+
+
+def record_earlier_cluster(backups: Backups, earlier: EarlierCluster | None) -> None:
+    """Replicate the record, or delete it for None."""
+    if earlier is None:
+        EARLIER_CLUSTER.delete(backups)
+    else:
+        record = EarlierClusterRecord(
+            name=earlier.name, cluster_id=earlier.cluster_id, stored_ms=earlier.stored_ms
+        )
+        EARLIER_CLUSTER.write(backups, record)

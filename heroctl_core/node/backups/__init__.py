@@ -1,0 +1,1 @@
+"""Build and check a node's backup services."""

@@ -1,0 +1,88 @@
+"""Carry out the `heroctl backup` commands inside a node, without a socket."""
+
+from __future__ import annotations
+
+import math
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from ...base.deadlines import limit_wait
+from ...catalogue.records.backup_results import (
+    parse_backup_result,
+    parse_backup_status,
+    parse_test_result,
+)
+from ...client.blocking import backup_procedures as procedures
+from ...server.backups import build_backup_status, build_restore_test_list
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from ...catalogue.access_control.authorization import Actor
+    from ...catalogue.records.backup_records import RestoreTest
+    from ...catalogue.records.backup_results import BackupResult, BackupStatus
+    from ...responses.backups import BackupRunJson, RestoreTestListJson
+    from ...responses.cluster import StatusJson
+    from ...responses.common import ListJson
+    from ...server.node_interface import ApiNode
+    from ...values.backups import ClusterPosition
+
+
+class LocalBackupCommands:
+    """One call of `cp.backups`. The node's services check the permissions of `actor`.
+
+    `check_running` raises if the node has stopped, because a wait for it would not end otherwise.
+    """
+
+    def __init__(self, node: ApiNode, actor: Actor, check_running: Callable[[], None]) -> None:
+        self._node = node
+        self._actor = actor
+        self._check_running = check_running
+        self._until_s = monotonic() + limit_wait(math.inf)
+
+    def run(self, *, accept_older: bool) -> BackupResult:
+        until_s = self._until_s
+        started = procedures.request_backup_run(self, accept_older=accept_older, until_s=until_s)
+        run = procedures.wait_for_backup_run(self, started["name"], until_s=until_s)
+        procedures.check_all_copies_stored(run)
+        return parse_backup_result(run)
+
+    def status(self) -> BackupStatus:
+        return parse_backup_status(build_backup_status(self._node, self._actor))
+
+    def flush(self) -> ClusterPosition:
+        self._check_running()
+        position = self._node.continuous_backup.flush(actor=self._actor)
+        procedures.check_all_changes_stored(self, position.behind)
+        return position
+
+    def test(self) -> RestoreTest:
+        self._check_running()
+        name = self._node.restore_tests.start(actor=self._actor)
+        result = procedures.wait_for_restore_test(
+            self, name, node="this node", until_s=self._until_s
+        )
+        procedures.check_restore_test_passed(result)
+        return parse_test_result(result)
+
+    # -- The `BackupApi` of the procedures
+
+    def start_backup(self, *, accept_older: bool = False) -> BackupRunJson:
+        self._check_running()
+        run = self._node._planned.request_run(accept_older=accept_older, actor=self._actor)
+        return run.to_json()
+
+    def list_backup_runs(self) -> ListJson[BackupRunJson]:
+        runs = self._node._planned.runs(actor=self._actor)
+        return {"kind": "backup run", "items": [run.to_json() for run in runs]}
+
+    def get_backup_run(self, name: str) -> BackupRunJson:
+        self._check_running()
+        return self._node._planned.progress(name, actor=self._actor).to_json()
+
+    def list_backup_tests(self) -> RestoreTestListJson:
+        self._check_running()
+        return build_restore_test_list(self._node, self._actor)
+
+    def get_status(self) -> StatusJson:
+        return self._node.status().to_json(self._actor)

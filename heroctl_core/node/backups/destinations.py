@@ -1,0 +1,114 @@
+"""Build the services that list and prune stored backups, with their storage adapters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from ...backup.conflicts.timeline_survey import TimelineSurveyor
+from ...backup.inventory.catalog import Location
+from ...backup.inventory.destination_contents import (
+    describe_destinations,
+    list_stored_archives,
+    merge_listings,
+)
+from ...backup.pruning.prune import Retention
+from ...backup.storage.base import BackupStorage
+from ...backup.storage.directory import DirectoryStorage
+from ...backup.storage.factory import open_segment_storage, open_storage
+from ...backup.storage.parallel import call_in_parallel
+from ...backup.storage.watchdog import Watchdog
+from ...backup.stored_archives import (
+    SnapshotListing,
+    StoredBackups,
+    split_results_and_errors,
+)
+from ...base.schedule import Schedule
+from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_store import Backups
+from ...config.model import Config
+from ...config.retention_policy import RetentionPolicy
+from ...crypto.keys import BackupKey
+from ...raft.datadir.directory import DataDirectory
+from ...raft.interface import Replicator
+
+
+def open_retention(
+    config: Config,
+    replicator: Replicator,
+    backups: Backups,
+    storage: BackupStorage,
+    surveyor: TimelineSurveyor,
+    keys: Sequence[BackupKey] = (),
+    has_moved: Callable[[], bool] = lambda: False,
+) -> Retention:
+    """Build the retention service for one destination. `keys` decrypt its archives."""
+    policy = RetentionPolicy.from_config(config.backup)
+    node = config.node.name
+    changes = {entry.name: open_segment_storage(entry) for entry in config.backup.storage}.get(
+        storage.name
+    )
+    return Retention(
+        replicator,
+        backups,
+        Watchdog.guard_each_request(storage),
+        policy,
+        cluster=config.cluster.name,
+        node=node,
+        keys=keys,
+        changes=changes and Watchdog.guard_each_request(changes),
+        destinations=[entry.name for entry in config.backup.storage],
+        check_timelines=surveyor.check_before_deleting,
+        has_moved=has_moved,
+        interval_ms=Schedule(config.backup.schedule).estimate_longest_gap_ms(),
+    )
+
+
+def open_timeline_surveyor(
+    config: Config,
+    replicator: Replicator,
+    storages: Sequence[BackupStorage],
+    keys: Sequence[BackupKey],
+) -> TimelineSurveyor:
+    """Build the service that scans `storages` for conflicting backup histories."""
+    segments = {
+        destination.name: open_segment_storage(destination) for destination in config.backup.storage
+    }
+    locations = [Location(storage, segments.get(storage.name)) for storage in storages]
+    return TimelineSurveyor(replicator, locations, config.cluster.name, keys)
+
+
+def open_local_storage(config: Config, data_dir: DataDirectory) -> BackupStorage:
+    """Return the storage for the archives that this node keeps in its data directory."""
+    return DirectoryStorage(LOCAL_PREFIX + config.node.name, data_dir.backups)
+
+
+def open_stored_backups(
+    config: Config,
+    replicator: Replicator,
+    backups: Backups,
+    data_dir: DataDirectory,
+    keys: Sequence[BackupKey] = (),
+) -> StoredBackups:
+    """Build the service for the backups at this node's destinations and on its own disk."""
+    storages = [open_local_storage(config, data_dir), *map(open_storage, config.backup.storage)]
+    surveyor = open_timeline_surveyor(config, replicator, storages, keys)
+    return StoredBackups(
+        replicator,
+        backups,
+        [
+            open_retention(config, replicator, backups, storage, surveyor, keys)
+            for storage in storages
+        ],
+        describe_destinations(config.backup.storage, is_shared=config.cluster.shared),
+    )
+
+
+def list_archives(
+    storages: Sequence[BackupStorage], note: Callable[[str], object] = lambda _: None
+) -> SnapshotListing:
+    """List the archives of all clusters at these destinations, without a running node."""
+    watchdog = Watchdog(note)
+    calls = {each.name: partial(list_stored_archives, watchdog.guard(each)) for each in storages}
+    listings, warnings = split_results_and_errors(call_in_parallel(calls))
+    return SnapshotListing(merge_listings((), listings), warnings)

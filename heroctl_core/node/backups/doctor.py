@@ -1,0 +1,362 @@
+"""Check everything that a node's backups depend on: keys, destinations, disk and schedule.
+
+The checks use the configuration, so they work without a running node. A running node also knows
+whether an operator has confirmed a copy of its key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+from ...backup.destination_doctor import (
+    Finding,
+    Level,
+    check_destination,
+    check_former_key,
+    check_keys,
+    check_schedule,
+    check_segment_storage,
+    check_space,
+    finding_from_error,
+    ok_finding,
+)
+from ...backup.naming.names import ArchiveName
+from ...backup.naming.ownership import Owner
+from ...backup.runs.rehearsal import refuse_in_rehearsal
+from ...backup.shared_directory import check_visibility
+from ...backup.storage.factory import open_segment_storage, open_storage
+from ...backup.storage.parallel import call_in_parallel
+from ...backup.storage.s3_errors import S3RetryPolicy
+from ...backup.storage.watchdog import Watchdog
+from ...base.clock import Clock, SystemClock, rfc3339
+from ...base.deprecation import warn_renamed
+from ...base.service import Service
+from ...catalogue.access_control.authorization import Actor, check_permission
+from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.declarations import KEY_COPIES
+from ...catalogue.records.record_types import KeyCopy
+from ...config.model import Backup, Config, Storage
+from ...config.s3_providers import build_lifecycle_rule
+from ...config.shared import find_overriding_blocks
+from ...crypto.keys import list_key_ids, load_key_file
+from ...crypto.recipients import Recipient
+from ...errors import HeroctlError, WrongKey
+
+if TYPE_CHECKING:
+    from ...alerts.alerts import Alerts
+    from ...backup.runs.planned import Planned
+    from ...raft.interface import Replicator
+    from ...responses.backups import BackupKeyJson
+    from ..keys.loading import NodeKeys
+    from ..monitoring.unreadable_files import UnreadableFileReporter
+
+# An operator is waiting, so retries are brief. Without any, one 503 would abort a recovery.
+INTERACTIVE_RETRY_POLICY = S3RetryPolicy(
+    idle_timeout_s=10.0, waits_s=(0.5, 1.0, 2.0), retries_unreachable=False
+)
+
+
+def examine_backup_setup(
+    config: Config,
+    clock: Clock | None = None,
+    copied: Mapping[str, str] | None = None,
+    used: Sequence[str] | None = None,
+    next_ms: int | None = None,
+    failing: Mapping[str, str] | None = None,
+    cluster_id: str | None = None,
+    channels: Sequence[str] = (),
+) -> list[Finding]:
+    """Run all backup checks and return the findings.
+
+    Only a running node can supply the arguments after `clock`.
+
+    Args:
+        config: The node's configuration.
+        clock: The clock to use, by default the system clock.
+        copied: The time at which a copy of each key was confirmed, by key id.
+        used: The ids of the keys that the node loaded at startup.
+        next_ms: The start time of the next scheduled backup.
+        failing: The latest delivery error of each failing alert channel, by name.
+        cluster_id: The id of the node's cluster.
+        channels: The names of the node's alert channels, including its program's functions.
+    """
+    clock = clock or SystemClock()
+    backup = config.backup
+    node = config.node
+    key_ids, findings = _load_key_ids(backup)
+    recipient_ids = [Recipient.parse(text).key_id for text in backup.encryption_recipients]
+    if used is not None and key_ids and key_ids[0] not in used:
+        path = backup.encryption_key_file[0]
+        text = f"{path} has key {key_ids[0]}, but the node is running with a different key"
+        action = "put the old file back, or restart the node to use the new key"
+        if not set(used).isdisjoint(key_ids):
+            action += "; after heroctl key install on every node, run heroctl key finish KIT"
+            key_ids.sort(key=lambda key_id: key_id not in used)
+        findings.append(Finding(Level.WARN, "key", text, action))
+    if key_ids or not findings:
+        findings += check_keys(
+            key_ids, [key_id for key_id in recipient_ids if key_id not in key_ids], copied
+        )
+    findings += check_schedule(backup, clock.time_ms(), next_ms)
+    if backup.enabled:
+        findings.append(_check_alert_channels_work(config, failing or {}, channels))
+    if node.data_dir.is_dir():
+        findings.append(check_space(node.data_dir, backup))
+    return findings + diagnose_backup_destinations(
+        config, [*key_ids, *recipient_ids], clock, cluster_id
+    )
+
+
+def _check_alert_channels_work(
+    config: Config, failing: Mapping[str, str], channels: Sequence[str]
+) -> Finding:
+    """Check that a working alert channel will report backup failures."""
+    if failing:
+        text = "; ".join(f"delivery to {name} failed: {error}" for name, error in failing.items())
+        return Finding(Level.WARN, "alerts", text, "fix the channel, then run heroctl alert test")
+    if names := channels or [channel.name for channel in config.alerts]:
+        return ok_finding("alerts", f"failures are reported to {', '.join(names)}")
+    place = "server.yaml"
+    if config.cluster.shared and "alerts" not in find_overriding_blocks(config):
+        place = "the output of heroctl config show --shared, run heroctl config share FILE"
+    action = (
+        f"add a channel to {place} and test it with heroctl alert test; for example "
+        "alerts: [{type: slack, name: chat, url_file: /etc/heroctl/chat.url}]"
+    )
+    if config._is_from_arguments:
+        action = (
+            "pass a channel to open() or connect() and test it with heroctl alert test; for "
+            'example alerts=[{"type": "slack", "name": "chat", "url": URL}]'
+        )
+    return Finding(Level.WARN, "alerts", "no alert channel reports backup failures", action)
+
+
+def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
+    """Return the ids of the usable key files, and a finding for each unusable one."""
+    key_ids = []
+    findings = []
+    for path in backup.encryption_key_file:
+        try:
+            key_ids += list_key_ids([load_key_file(path)])
+        except HeroctlError as error:
+            findings.append(finding_from_error("key", error))
+    return key_ids, findings
+
+
+def diagnose_backup_destinations(
+    config: Config, key_ids: Sequence[str], clock: Clock, cluster_id: str | None
+) -> list[Finding]:
+    """Check all destinations concurrently, and the local backup directory if it exists."""
+
+    def is_from_this_cluster(archive: ArchiveName) -> bool:
+        if cluster_id is None:
+            return archive.cluster == config.cluster.name
+        return Owner(config.cluster.name, cluster_id).owns(archive)
+
+    def diagnose_destination(destination: Storage) -> list[Finding]:
+        rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days)
+        advice = f"they use space until a lifecycle rule expires them, for example: {rule}"
+        storage = open_storage(destination, INTERACTIVE_RETRY_POLICY)
+        if destination.type == "local":  # A lost mount has no timeout of its own.
+            storage = Watchdog().guard(storage)
+        findings = check_destination(storage, key_ids, clock, is_from_this_cluster, advice)
+        is_healthy = all(finding.level is not Level.FAIL for finding in findings)
+        if config.backup.continuous and is_healthy and not storage.name.startswith(LOCAL_PREFIX):
+            changes = open_segment_storage(destination, INTERACTIVE_RETRY_POLICY)
+            findings.append(check_segment_storage(changes, config.backup))
+            if key_ids:
+                findings += check_former_key(
+                    storage, changes, is_from_this_cluster, key_ids, config.backup
+                )
+        return findings
+
+    local_dir = config.node.data_dir / "backups"
+    destinations = list(config.backup.storage)
+    if local_dir.is_dir():
+        destinations.insert(0, Storage("local", LOCAL_PREFIX + config.node.name, path=local_dir))
+    calls = {each.name: partial(diagnose_destination, each) for each in destinations}
+    findings: list[Finding] = []
+    for name, result in call_in_parallel(calls).items():
+        findings += result if isinstance(result, list) else [finding_from_error(name, result)]
+    return findings
+
+
+class DoctorNode(Protocol):
+    """What `Doctor` needs from a running node."""
+
+    @property
+    def config(self) -> Config: ...
+    @property
+    def backups(self) -> Backups: ...
+    @property
+    def _planned(self) -> Planned: ...
+    @property
+    def alerts(self) -> Alerts: ...
+    @property
+    def _runtime(self) -> Replicator: ...
+    @property
+    def _keys(self) -> NodeKeys: ...
+    @property
+    def _file_reporter(self) -> UnreadableFileReporter: ...
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeFacts:
+    """What only a running node knows. `examine_backup_setup` describes the fields."""
+
+    config: Config
+    next_ms: int
+    failing: Mapping[str, str]
+    cluster_id: str | None
+    members: Sequence[str]
+    channels: Sequence[str] = ()
+    file_warnings: Sequence[str] = ()
+
+
+def _observe_node(node: DoctorNode) -> _NodeFacts:
+    """Gather the facts for an examination, or raise if the node must not store probe objects."""
+    refuse_in_rehearsal(node._runtime)
+    raft = node._runtime.status()
+    deliveries = node.alerts.deliveries
+    node._file_reporter.examine()
+    return _NodeFacts(
+        config=node.config,
+        next_ms=node._planned.timetable().next_ms[0],
+        failing={name: state.problem for name, state in deliveries.items() if state.problem},
+        cluster_id=raft.cluster_id,
+        members=[member.name for member in raft.members],
+        channels=list(deliveries),
+        file_warnings=node._file_reporter.list_warnings(),
+    )
+
+
+class Doctor(Service):
+    """Backup health checks for a running node, and the record of backup key copies.
+
+    All methods are thread-safe.
+    """
+
+    def __init__(
+        self,
+        config: DoctorNode | Callable[[], Config],
+        backups: Backups | None = None,
+        key_ids: Sequence[str] = (),
+        clock: Clock | None = None,
+        next_ms: Callable[[], int] = int,
+        failing: Callable[[], Mapping[str, str]] = dict,
+        cluster_id: Callable[[], str | None] = lambda: None,
+        members: Callable[[], Sequence[str]] = tuple,
+        check_may_write: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Create the doctor of a running node with `Doctor(node, clock=clock)`.
+
+        The other arguments are deprecated. They apply only if the first argument is a function
+        that returns the configuration, and then supply what would be read from the node.
+        """
+        self._clock = clock or SystemClock()
+        if not callable(node := config):
+            self._backups = node.backups
+            self._list_key_ids: Callable[[], Sequence[str]] = node._keys.list_wrapper_ids
+            self._newest_ids = list_key_ids(node._keys.backup)[:1]
+            self._observe: Callable[[], _NodeFacts] = partial(_observe_node, node)
+            return
+        if backups is None:
+            raise TypeError("Doctor() needs a node, or a function together with backups")
+        warn_renamed("Doctor(config, backups, ...)", "ControlPlane.doctor")
+        get_config = node
+
+        def observe() -> _NodeFacts:
+            check_may_write()
+            return _NodeFacts(get_config(), next_ms(), failing(), cluster_id(), members())
+
+        self._backups = backups
+        self._list_key_ids = lambda: key_ids
+        self._observe = observe
+        self._newest_ids = []
+
+    def examine(self, *, actor: Actor) -> list[Finding]:
+        """Check the keys, schedule, alert channels, disk space and destinations.
+
+        This stores and deletes a probe object at each destination, and blocks until all are
+        checked.
+
+        Args:
+            actor: The caller, who needs `write` permission on `backup`.
+
+        Returns:
+            One finding for each check.
+
+        Raises:
+            Denied: The caller does not have permission.
+        """
+        check_permission(actor, "write", "backup", "*")
+        node = self._observe()
+        records = KEY_COPIES.read_all(self._backups).items()
+        copied = {key_id: str(record["copied_at"]) for key_id, record in records}
+        config = node.config
+        findings = examine_backup_setup(
+            config,
+            self._clock,
+            copied,
+            self._list_key_ids(),
+            node.next_ms,
+            node.failing,
+            node.cluster_id,
+            node.channels,
+        )
+        for destination in config.backup.storage:
+            if destination.type == "local":
+                storage = Watchdog().guard(open_storage(destination))
+                findings += check_visibility(self._backups, storage, config.node.name, node.members)
+        return findings + [Finding(Level.WARN, "files", text, "") for text in node.file_warnings]
+
+    def look(self, *, actor: Actor) -> list[Finding]:
+        """Call `examine`. This name is deprecated."""
+        warn_renamed("doctor.look()", "doctor.examine()")
+        return self.examine(actor=actor)
+
+    def keys(self) -> list[BackupKeyJson]:
+        """List the keys that can decrypt new backups.
+
+        Returns:
+            For each key, its `key_id` and when (`copied_at`) and by whom (`by`) a copy was last
+            confirmed. Both are None if no copy was confirmed.
+        """
+        records = {
+            key_id: KEY_COPIES[key_id].read(self._backups) for key_id in self._list_key_ids()
+        }
+        return [
+            {
+                "key_id": key_id,
+                "copied_at": record.get("copied_at") if record else None,
+                "by": record.get("by") if record else None,
+            }
+            for key_id, record in records.items()
+        ]
+
+    def confirm(self, key_id: str, *, actor: Actor) -> None:
+        """Record that an operator holds a copy of a cluster key.
+
+        This blocks until the record is committed, and can fail like any other write.
+
+        Args:
+            key_id: The id of the copied key.
+            actor: The caller, who needs `write` permission on `backup`.
+
+        Raises:
+            WrongKey: New backups do not use this key.
+            Denied: The caller does not have permission.
+        """
+        check_permission(actor, "write", "backup", "*")
+        if key_id not in (*self._list_key_ids(), *self._newest_ids):
+            needed = " or ".join(self._list_key_ids()) or "no key"
+            raise WrongKey(
+                f"new backups need key {needed}, but the copy is of key {key_id}",
+                hint="find the right copy, or copy the key file from a node",
+            )
+        record: KeyCopy = {"copied_at": rfc3339(self._clock.time_ms()), "by": actor.name}
+        KEY_COPIES[key_id].write(self._backups, record, actor)

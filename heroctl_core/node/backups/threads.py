@@ -1,0 +1,323 @@
+"""Build a node's backup scheduler, continuous backup and restore tests."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from ...backup.conflicts.collisions import CollisionCheck
+from ...backup.conflicts.missed_writes import MissedWriteCheck
+from ...backup.conflicts.timeline_monitor import Advance, TimelineMonitor
+from ...backup.continuous.segment_writer import SegmentWriter
+from ...backup.continuous.sender import SegmentSender
+from ...backup.continuous.service import ContinuousBackupService
+from ...backup.continuous.spool import Spool
+from ...backup.health.lag import DestinationLag
+from ...backup.inventory.catalog import Location, open_location
+from ...backup.inventory.destination_records import (
+    list_moved_destinations,
+    update_destination_records,
+)
+from ...backup.naming.names import build_move_marker_name
+from ...backup.repair.reading import ObjectReader
+from ...backup.repair.service import SelfRepair
+from ...backup.runs.run import BackupCounters, Runner
+from ...backup.runs.save import SnapshotSaver
+from ...backup.runs.scheduler import DestinationTasks, RunPlanner, Scheduler
+from ...backup.runs.upload import SnapshotUploader
+from ...backup.shared_directory import publish_visibility
+from ...backup.storage.base import BackupStorage
+from ...backup.storage.factory import open_segment_storage, open_storage
+from ...backup.storage.watchdog import Watchdog
+from ...base.clock import Clock, rfc3339
+from ...base.files import wrap_os_errors
+from ...base.schedule import Schedule
+from ...base.threads import create_library_thread
+from ...catalogue.records.active_leader import is_active_leader
+from ...catalogue.records.backup_records import RestoreTest, Run
+from ...catalogue.records.backup_store import Backups
+from ...catalogue.rotation import KeyringSource
+from ...config.destinations import is_among
+from ...config.model import Config, Storage
+from ...crypto.keys import BackupKey, load_key_file
+from ...errors import HeroctlError
+from ...raft.datadir.directory import DataDirectory
+from ...raft.interface import Replicator
+from ...recovery.applying.online_target import StagingCluster
+from ...recovery.applying.target import RestoreTestTarget
+from ...recovery.planning.audit_report import build_test_report, store_report
+from ...recovery.selftest.restore_test_runner import RestoreTestRunner
+from ...recovery.selftest.restore_tests import RestoreTests
+from ..keys.loading import NodeKeys
+from .destinations import open_local_storage, open_retention, open_timeline_surveyor
+from .scratch_node import ScratchNode, ScratchReplayer
+
+_UNSENT_DIR: Final = "unsent"  # The spool of change segments, in the backup directory.
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+def open_scheduler(
+    config: Config,
+    replicator: Replicator,
+    backups: Backups,
+    snapshots: SnapshotSaver,
+    keys: Sequence[BackupKey],
+    data_dir: DataDirectory,
+    clock: Clock,
+    advance: Advance,
+) -> Scheduler:
+    """Build the backup scheduler that `config` describes, without starting it."""
+    block = config.backup
+    node = config.node.name
+    closing = threading.Event()
+    tally = BackupCounters()
+    with wrap_os_errors(data_dir.backups):
+        data_dir.backups.mkdir(mode=0o700, exist_ok=True)
+    local = open_local_storage(config, data_dir)
+    locations = {entry.name: open_location(entry) for entry in block.storage}
+    storages = [location.snapshots for location in locations.values()]
+    surveyor = open_timeline_surveyor(config, replicator, [local, *storages], keys)
+    monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
+    collisions = CollisionCheck(
+        replicator, backups, [*locations.values()], config.cluster.name, keys, clock
+    )
+
+    def prepare_snapshot(run: Run) -> None:
+        collisions.check_before_run(run)
+        monitor.prepare_snapshot(run)
+
+    runner = Runner(
+        replicator,
+        backups,
+        snapshots,
+        clock,
+        tally,
+        node=node,
+        spool_dir=data_dir.spool,
+        local=local,
+        destinations=[entry.name for entry in storages],
+        prepare=prepare_snapshot,
+    )
+    schedule = Schedule(block.schedule, block.timezone)
+    update_records = partial(
+        update_destination_records, replicator, backups, block.storage, node, locations.values()
+    )
+    planner = RunPlanner(
+        replicator,
+        backups,
+        runner,
+        schedule,
+        block.jitter_s,
+        update_records,
+        # The target of restore tests would store the data of the tested cluster.
+        follows_restores=not config.drill.may_be_wiped,
+    )
+
+    def has_moved(name: str) -> bool:
+        return name in list_moved_destinations(backups, block.storage)
+
+    def build_destination_tasks(storage: BackupStorage) -> DestinationTasks:
+        location = _guard_directory(locations.get(storage.name, Location(storage)))
+        uploads = SnapshotUploader(
+            replicator,
+            backups,
+            location.snapshots,
+            keys,
+            clock,
+            tally,
+            node=node,
+            directory=data_dir.backups,
+            spool_dir=data_dir.spool,
+            collisions=collisions,
+            is_closing=closing.is_set,
+        )
+        retention = open_retention(
+            config,
+            replicator,
+            backups,
+            storage,
+            surveyor,
+            has_moved=partial(has_moved, storage.name),
+        )
+        periodic_tasks: list[Callable[[], object]] = [
+            uploads.upload_pending,
+            monitor.check_due,
+            retention.prune_due,
+        ]
+        if location.is_directory:
+            periodic_tasks.append(
+                partial(publish_visibility, replicator, backups, location.snapshots, node)
+            )
+        if storage.name in locations:
+            periodic_tasks.append(
+                MissedWriteCheck(replicator, backups, location, keys, clock).check_due
+            )
+            if not block.continuous:  # Otherwise the uploader of change segments checks.
+                periodic_tasks.append(partial(collisions.check_if_due, storage.name))
+        return DestinationTasks(storage.name, periodic_tasks, partial(has_moved, storage.name))
+
+    repaired = [Location(local), *locations.values()]
+
+    def build_repair_tasks(location: Location) -> DestinationTasks:
+        repair = SelfRepair(
+            config,
+            replicator,
+            backups,
+            clock,
+            ObjectReader(keys, data_dir.spool, closing.is_set),
+            location,
+            [other for other in repaired if other is not location],
+            key_ids=lambda: snapshots.key_ids.split(","),
+            unsent_dir=data_dir.backups / _UNSENT_DIR,
+        )
+        # A repair has its own thread, so that it delays no upload. A conflict must be known first.
+        return DestinationTasks(
+            f"{location.name} (repair)",
+            [monitor.check_due, repair.run_due],
+            partial(has_moved, location.name),
+        )
+
+    # The local backup directory is included because archives found there after a restore must be
+    # read once.
+    return Scheduler(
+        planner,
+        [*map(build_destination_tasks, (local, *storages)), *map(build_repair_tasks, repaired)],
+        closing,
+        tally,
+        monitor.request_check,
+    )
+
+
+def _guard_directory(location: Location) -> Location:
+    """Make requests to a hanging mount time out, as those to a bucket already do."""
+    if not location.is_directory:
+        return location
+    guard = partial(Watchdog.guard_each_request, timeout_s=location.timeout_s)
+    segments = location.segments and guard(location.segments)
+    return replace(location, snapshots=guard(location.snapshots), segments=segments)
+
+
+def open_continuous_backup_service(
+    config: Config,
+    replicator: Replicator,
+    backups: Backups,
+    keyring: KeyringSource,
+    keys: NodeKeys,
+    data_dir: DataDirectory,
+    clock: Clock,
+) -> ContinuousBackupService:
+    """Build the continuous backup service that `config` describes, without starting it."""
+    settings = config.backup.continuous
+    assert settings is not None
+    spool = Spool(data_dir.backups / _UNSENT_DIR)
+    locations = [open_location(entry) for entry in config.backup.storage]
+    collisions = CollisionCheck(
+        replicator, backups, locations, config.cluster.name, keys.backup, clock
+    )
+    senders = [
+        SegmentSender(replicator, backups, location.segments, spool, clock, collisions)
+        for location in locations
+        if location.segments is not None
+    ]
+    segment_writer = SegmentWriter(
+        replicator,
+        backups,
+        keyring,
+        keys.list_wrappers,
+        spool,
+        senders,
+        clock,
+        node=config.node.name,
+        every_s=settings.every_s,
+        list_moved=partial(list_moved_destinations, backups, config.backup.storage),
+    )
+    return ContinuousBackupService(segment_writer, senders)
+
+
+def mark_former_destinations(
+    replicator: Replicator, previous: Config, current: Sequence[Storage]
+) -> None:
+    """Store a move marker in the background at each destination that the leader stops using.
+
+    A recovery from there would otherwise take its last backup for the latest state. The marker is
+    empty and does not name the new destination, because the old one may no longer be trusted.
+    """
+    if not current or not is_active_leader(replicator):
+        return
+    status = replicator.status()
+    name = build_move_marker_name(
+        previous.cluster.name,
+        status.cluster_id,
+        status.lineage[-1].number,
+        replicator.machine.revision,
+        replicator.clock_ms(),
+    )
+
+    def mark(storage: Storage) -> None:
+        if is_among(storage, current):  # This resolves paths, so it can hang on a lost mount.
+            return
+        try:
+            open_storage(storage).put_bytes(name, b"")
+        except HeroctlError as error:
+            log.info("the former destination has no move marker: %s", error)
+
+    for storage in previous.backup.storage:
+        if storage not in current:
+            create_library_thread(partial(mark, storage), name="heroctl-move").start()
+
+
+def open_restore_tests(
+    config: Config,
+    replicator: Replicator,
+    backups: Backups,
+    data_dir: DataDirectory,
+    clock: Clock,
+    lags: Callable[[], Iterable[DestinationLag]],
+) -> RestoreTests:
+    """Build the restore test service that `config` describes."""
+    block = config.backup
+
+    def open_test_runner() -> RestoreTestRunner:
+        offsite_first = sorted(block.storage, key=lambda entry: not entry.offsite)
+        storages = [open_storage(entry) for entry in offsite_first]
+        keys = block.encryption_key_file
+        target = _build_restore_test_target(config, data_dir) if keys else None
+        node = config.node.name
+        return RestoreTestRunner(
+            replicator,
+            backups,
+            storages,
+            target,
+            data_dir.spool,
+            clock,
+            node,
+            store_test_report,
+            [open_segment_storage(entry) for entry in block.storage],
+            ScratchReplayer(keys) if keys else None,
+            lags,
+        )
+
+    def store_test_report(test: RestoreTest) -> Path:
+        evidence = build_test_report(test, config.cluster.name)
+        return store_report(data_dir.reports / "restore-tests", rfc3339(test.started_ms), evidence)
+
+    return RestoreTests(replicator, backups, block, open_test_runner)
+
+
+def _build_restore_test_target(config: Config, data_dir: DataDirectory) -> RestoreTestTarget:
+    """Return the restore test target: the configured cluster, or a local scratch node."""
+    block = config.backup
+    name = block.test_restore.target
+    if name is None:
+        return ScratchNode(block.encryption_key_file, data_dir.spool)
+    keys = [load_key_file(path) for path in block.encryption_key_file]
+    cluster = config.clusters.get(name)
+    if cluster is not None:
+        cluster = replace(cluster, ca_file=cluster.ca_file or config.tls.ca_file)
+    return StagingCluster(name, cluster, keys)

@@ -1,0 +1,1 @@
+"""Load a node's keys, and move it through a key change."""

@@ -1,0 +1,128 @@
+"""Gather the status of a running node from its parts, without waiting for the Raft engine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from ...base.file_limit import accept_failures
+from ...base.files import runs_in_systemd_unit
+from ...base.log_handler import count_dropped_lines, list_drop_warnings
+from ...base.memory_limit import get_memory_limit
+from ...catalogue.records.backup_records import CopyState
+from ...catalogue.records.earlier_cluster import (
+    KEEP_NEW_CLUSTER,
+    WARNING_PREFIX,
+    has_original_history,
+    read_earlier_cluster,
+)
+from ...config.destinations import RECOVER_HINT
+from ...kinds import EXTRA_SECTIONS
+from ...server.status import Status
+from ...state.rows import KINDS, LOCKS
+from ...state.sizing import estimate_needed_bytes
+from ..keys.loading import get_tls_status
+
+if TYPE_CHECKING:
+    from ...alerts.alerts import Alerts
+    from ...backup.health.lag import LagSummary
+    from ...base.periodic import PeriodicRunner
+    from ...config.model import Config
+    from ..parts import NodeParts
+    from ..shared_config import SharedConfigReplica
+
+
+def gather_status(
+    node: NodeParts,
+    config: Config,
+    alerts: Alerts,
+    *,
+    runners: Sequence[PeriodicRunner],
+    shared_config: SharedConfigReplica | None,
+    sign_warnings: Sequence[str] = (),
+) -> Status:
+    """Return the node's latest knowledge of itself and the cluster."""
+    machine = node.runtime.machine
+    tables = {kind: kind for kind in KINDS}
+    tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
+    tables[LOCKS] = LOCKS
+    tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
+    lag = node.backups.lag_summary
+    raft = node.runtime.status()
+    records = node.catalogue.backups
+    earlier = read_earlier_cluster(records, machine.epoch)
+    if earlier or not has_original_history(records, machine.epoch):
+        # The node that formed the cluster warns on its own only until the leader has looked.
+        warnings = (text for text in raft.warnings if not text.startswith(WARNING_PREFIX))
+        raft = replace(raft, warnings=tuple(warnings))
+    is_held = node.runtime.generations.hold is not None  # The hold has its own warning.
+    if config.expected_voters == 0 and not raft.cluster_id and not is_held:
+        raft = replace(raft, warnings=(*raft.warnings, _describe_empty_node(config)))
+    size_bytes = machine.size_bytes
+    needed_bytes = estimate_needed_bytes(size_bytes, machine._row_count)
+    return Status(
+        cluster=config.cluster.name,
+        node=config.node.name,
+        raft=raft,
+        revision=machine.revision,
+        epoch=machine.epoch,
+        rows={kind: machine.count(table) for kind, table in tables.items()},
+        state_bytes=None if machine.is_incomplete else size_bytes,
+        state_limit_bytes=node.catalogue.writer.state_limit_bytes,
+        memory_needed_bytes=None if machine.is_incomplete else needed_bytes,
+        memory_limit_bytes=get_memory_limit().exact_bytes,
+        tls=get_tls_status(node.credentials),
+        exposed=node.catalogue.acl.warnings(),
+        is_paused=machine.is_paused,
+        is_rehearsal=machine.is_rehearsal,
+        backup=(
+            *((earlier.format_warning(), KEEP_NEW_CLUSTER) if earlier else ()),
+            *node.backups.find_config_warnings(),
+            *node.file_reporter.list_warnings(),
+            *_list_upload_failures(node, config, lag),
+            *sign_warnings,
+            *(() if shared_config is None else shared_config.list_warnings()),
+        ),
+        backup_failures=node.backups.failures,
+        backup_seconds=node.backups.phase_durations_s,
+        destinations=tuple(storage.name for storage in config.backup.storage),
+        outlook=lag,
+        recovery_point=node.backups.recovery_point,
+        tested_ms=node.backups.tested_ms,
+        has_unit=runs_in_systemd_unit(),
+        _is_config_shared=config.cluster.shared,
+        alerts=alerts.current,
+        channels=alerts.deliveries,
+        dropped_log_lines=count_dropped_lines(),
+        process_warnings=(
+            *list_drop_warnings(),
+            *accept_failures.list_warnings(),
+            *(warning for runner in runners for warning in runner.list_warnings()),
+            *alerts._list_warnings(),
+        ),
+    )
+
+
+def _describe_empty_node(config: Config) -> str:
+    """Explain the wait of a node that never forms a cluster, which is endless if none is left."""
+    restore = "to restore the cluster: heroctl snapshot restore --latest"
+    return (
+        "this node has no data, and waits for a member to add it. Only if every member has lost "
+        f"its data, stop one node; there, {restore if config.backup.storage else RECOVER_HINT}"
+    )
+
+
+def _list_upload_failures(node: NodeParts, config: Config, lag: LagSummary | None) -> list[str]:
+    """Warn about each destination whose last upload failed, long before an alert would."""
+    archives, _ = node.catalogue.backups._recall_history() or ([], [])
+    copies = archives[0].copies if archives else {}
+    errors = {name: copy.error for name, copy in copies.items() if copy.state is not CopyState.OK}
+    for entry in lag.exposures if lag else ():
+        if entry.problem and not entry.is_lowered:  # Damage has its own alert.
+            errors[entry.destination] = entry.problem
+    return [
+        f"backups do not reach {name}: {error.removeprefix(f'{name}: ')}"
+        for name in (storage.name for storage in config.backup.storage)
+        if (error := errors.get(name))
+    ]

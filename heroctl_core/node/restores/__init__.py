@@ -1,0 +1,1 @@
+"""Save and restore the state of a running or stopped node."""

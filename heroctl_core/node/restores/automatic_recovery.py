@@ -1,0 +1,290 @@
+"""Run the recovery of an empty node with `cluster.recover`, and let `open` wait for it.
+
+recovery/automatic/ decides. This module connects it to the engine, the data directory and the
+destinations of a running node.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from ...backup.inventory.catalog import Location, open_location
+from ...base.cancellation import cancellation_scope
+from ...base.clock import Clock, rfc3339
+from ...base.formatting import format_age
+from ...base.threads import create_library_thread
+from ...config.model import Config, Storage
+from ...errors import HeroctlError, Interrupted, NodeFault
+from ...raft.generations import markers
+from ...raft.generations.rules import Hold
+from ...raft.network.handshake import Relation
+from ...recovery.automatic import destinations
+from ...recovery.automatic.observations import DestinationReading, LatestState
+from ...recovery.automatic.procedure import RecoveryProcedure
+from ...recovery.automatic.rules import (
+    CONTACTING_PEERS,
+    MANUAL_HINT,
+    PeerSurvey,
+    RecoveryAction,
+    RecoveryDecision,
+)
+from ...recovery.facts import Claim, RestoreOptions, StoredEnds
+from ...recovery.planning.confirmation_rules import find_open_claims
+from ...recovery.source.downloads import Reporter
+from ...recovery.source.repository import BackupRepository, RecoveredState
+from ...recovery.source.request import RecoveryRequest
+from ...snapshot.archive import outline
+from .engine_calls import call_on_engine
+
+if TYPE_CHECKING:
+    from ...raft.datadir.directory import DataDirectory
+    from ...raft.runtime import Runtime
+    from ...recovery.planning.plan import RestorePlan
+    from ..keys.loading import NodeKeys
+    from .lifecycle import Lifecycle
+
+_READ_INTERVAL_S: Final = 5.0
+_POLL_S: Final = 0.05
+_CONFIRMATION_GRACE_S: Final = 15.0  # An automatic confirmation normally takes three seconds.
+_CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
+_LOGGED_TOKENS_MAX: Final = 20
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+class AutomaticRecovery:
+    """The thread that recovers a node that has started empty, until the node has a cluster."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        lifecycle: Lifecycle,
+        data_dir: DataDirectory,
+        keys: NodeKeys,
+        get_config: Callable[[], Config],
+        clock: Clock,
+    ) -> None:
+        self._runtime = runtime
+        self._lifecycle = lifecycle
+        self._data_dir = data_dir
+        self._keys = keys
+        self._get_config = get_config
+        self._clock = clock
+        self._locations: list[Location] = []
+        self._decision = CONTACTING_PEERS
+        self._has_held = False  # The node has waited for more than the first response of its peers.
+        self._closing = threading.Event()
+        self._thread = create_library_thread(self._run, name="heroctl-recover")
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def close(self) -> None:
+        """Stop the thread. Call this before closing the runtime."""
+        self._closing.set()
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(_CLOSE_TIMEOUT_S)
+            # The data directory must stay locked while a restore writes to it.
+            self._lifecycle._wait_for_running_restore()
+
+    def wait(self) -> None:
+        """Block until a restore is confirmed, there are no backups, or the node meets a cluster.
+
+        A program that exits on its first error would otherwise never let the recovery finish.
+
+        Raises:
+            HeroctlError: The node has stopped itself.
+        """
+        runtime = self._runtime
+        report_s = math.inf
+        is_reported = False
+        while not self._is_settled():
+            # The node that was to confirm may be lost, or an operator may have forgotten to.
+            if (warning := runtime.status()._unconfirmed_warning) and not is_reported:
+                report_s = min(report_s, self._clock.monotonic_s() + _CONFIRMATION_GRACE_S)
+                if is_reported := self._clock.monotonic_s() >= report_s:
+                    log.warning("open() is waiting for the confirmation. %s", warning)
+            if runtime.fault is not None:
+                raise runtime.fault
+            if not self._thread.is_alive() and runtime.header is None:
+                raise NodeFault("the recovery has stopped", hint="see the log, and start again")
+            time.sleep(_POLL_S)
+
+    def _is_settled(self) -> bool:
+        action = self._decision.action
+        if self._runtime.header is not None:
+            status = self._runtime.status()
+            is_confirmed = bool(status.cluster_id) and status._unconfirmed_warning is None
+            return not self._has_held or is_confirmed or status.fencing == "contested"
+        if action is RecoveryAction.JOIN and self._has_held:
+            survey = self.survey_peers()
+            if survey.situation.local.cluster_id:  # It has joined in the meantime.
+                return False
+            hosts = survey.list_hellos(Relation.HOST)
+            return not hosts or any(host.confirmed or host.contested for host in hosts)
+        return action in (RecoveryAction.JOIN, RecoveryAction.FOUND)
+
+    def _run(self) -> None:
+        procedure: RecoveryProcedure | None = None
+        configured: Sequence[Storage] = ()
+        while self._runtime.header is None and not (self._closing.is_set() or self._runtime.fault):
+            try:
+                # After a reload, the signs of other destinations must not count as a change.
+                if procedure is None or configured != self._get_config().backup.storage:
+                    storages = self._get_config().backup.storage
+                    self._locations = [open_location(storage) for storage in storages]
+                    procedure = RecoveryProcedure(self, self._clock)
+                    configured = storages
+                self._record_decision(procedure.advance())
+            except Interrupted:
+                return
+            except HeroctlError as error:
+                if procedure is None or self._decision == CONTACTING_PEERS:
+                    self._hold_for_error(error)
+                else:
+                    log.warning("the recovery is tried again after an error: %s", error)
+            self._pause()
+
+    def _hold_for_error(self, error: HeroctlError) -> None:
+        """Report an error that prevents a decision, or the hold would say "no action is needed"."""
+        hold = Hold(error.message, error.hint or f"repair that; or, {MANUAL_HINT}")
+        try:
+            self.set_hold(hold)
+        except HeroctlError:  # The engine is busy or stopping.
+            log.warning("the recovery is tried again after an error: %s", error)
+        else:
+            self._record_decision(RecoveryDecision(RecoveryAction.WAIT, hold))
+
+    def _record_decision(self, decision: RecoveryDecision) -> None:
+        self._has_held |= decision.action is RecoveryAction.WAIT and decision != CONTACTING_PEERS
+        self._decision = decision
+
+    def _pause(self) -> None:
+        """Wait for the next round, which is due early if the node gets a cluster."""
+        interval_s = _POLL_S if self._decision == CONTACTING_PEERS else _READ_INTERVAL_S
+        due_s = self._clock.monotonic_s() + interval_s
+        while not self._closing.wait(_POLL_S):
+            if self._runtime.header is not None or self._clock.monotonic_s() >= due_s:
+                return
+
+    def _raise_if_needless(self) -> None:
+        if self._closing.is_set():
+            raise Interrupted("this node is closing")
+        if self._runtime.header is not None:
+            raise Interrupted("this node has joined a cluster")
+
+    # -- The `EmptyNode` interface
+
+    def survey_peers(self) -> PeerSurvey:
+        """Return what the engine knows about the other nodes."""
+
+        def survey_on_engine() -> PeerSurvey:
+            generations = self._runtime.generations
+            situation = generations.collect_rule_inputs(self._clock.monotonic_s())
+            joining = self._data_dir.read_marker("join")
+            address = None if joining is None else str(joining["address"])
+            return PeerSurvey(situation, generations.settings.peers, address)
+
+        return call_on_engine(self._runtime, survey_on_engine)
+
+    def read_destinations(self) -> Sequence[DestinationReading]:
+        """Read every destination."""
+        cluster = self._get_config().cluster.name
+        with cancellation_scope(self._raise_if_needless):
+            return destinations.read_destinations(self._locations, cluster, self._keys.all_keys)
+
+    def has_copy_marker(self) -> bool:
+        """Return whether the node has seen the sign of life change, also before a restart."""
+        try:
+            return self._data_dir.read_marker(markers.COPY) is not None
+        except HeroctlError as error:
+            error.hint = (
+                "the file records that another cluster was using the destination; if none is, "
+                f"delete {self._data_dir.path / markers.COPY}.json"
+            )
+            raise
+
+    def set_copy_marker(self, *, is_set: bool) -> None:
+        """Store or delete the marker file."""
+        if is_set:
+            self._data_dir.write_marker(markers.COPY, {})
+        else:
+            self._data_dir.clear_marker(markers.COPY)
+
+    def set_hold(self, hold: Hold | None) -> None:
+        """Pass the hold to the engine, which logs it and shows it in the status and in errors."""
+        call_on_engine(self._runtime, lambda: self._runtime.set_hold(hold))
+
+    def restore_latest(
+        self, destinations: Sequence[str], approve: Callable[[LatestState], None]
+    ) -> None:
+        """Restore the latest state at these destinations, unless `approve` raises."""
+        config = self._get_config()
+        storages = tuple(each for each in config.backup.storage if each.name in destinations)
+        repository = BackupRepository.open(
+            replace(config, backup=replace(config.backup, storage=storages)),
+            keys=self._keys.backup,
+            spool_dir=self._data_dir.spool,
+        )
+        reporter = _LossCollector()
+        # With `allow_older`, every loss is reported instead of raised, and the rules refuse it.
+        request = RecoveryRequest(allow_older=True)
+        with (
+            cancellation_scope(self._raise_if_needless),
+            repository.recover(request, reporter) as state,
+        ):
+            latest = LatestState(state.timeline, state.time_ms, tuple(reporter.losses))
+
+            def approve_with_claims(claims: Sequence[Claim]) -> None:
+                timelines = tuple(claim.timeline for claim in claims)
+                approve(replace(latest, claimed_timelines=timelines))
+                self._raise_if_needless()
+
+            approve_with_claims(_list_open_claims(state))
+            options = RestoreOptions(
+                newest=True, archive_name=state.name, by="recover", others_destroyed=True
+            )
+            # The node gets its cluster in this block, which must not cancel the last steps.
+            with cancellation_scope(lambda: None):
+                report = self._lifecycle._restore_empty_node(
+                    state.path, options, lambda plan: approve_with_claims(plan.stored.claims)
+                )
+        log.warning("%s", describe_recovery(state, report.plan))
+
+
+class _LossCollector(Reporter):
+    """A reporter that keeps the warnings about writes that the state may be missing."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.losses: list[str] = []
+
+    def report_possible_loss(self, text: str, *, is_stored_end: bool = False) -> None:
+        self.losses.append(text)
+
+
+def _list_open_claims(state: RecoveredState) -> Sequence[Claim]:
+    header = outline(state.path).manifest.header
+    return find_open_claims(state.stored_ends or StoredEnds(), header.cluster_id, header.lineage)
+
+
+def describe_recovery(state: RecoveredState, plan: RestorePlan) -> str:
+    """Return the warning about what a recovery may have lost, and which tokens it has revived."""
+    age = format_age(max(0, plan.now_ms - state.time_ms) // 1000)
+    text = (
+        f"recovered the cluster from {state.name}. The state is of {rfc3339(state.time_ms)}, "
+        f"{age} ago, and any later writes are lost"
+    )
+    if not plan.revived:
+        return text
+    commands = "; ".join(token.command for token in plan.revived[:_LOGGED_TOKENS_MAX])
+    if len(plan.revived) > _LOGGED_TOKENS_MAX:
+        commands += "; heroctl acl token list shows the others"
+    return f"{text}. Any token that was revoked since is valid again; to revoke each: {commands}"

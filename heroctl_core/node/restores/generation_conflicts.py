@@ -1,0 +1,150 @@
+"""Operator commands that resolve a split-brain conflict between generations."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from ...base.clock import Clock
+from ...errors import RecoveryError
+from ...raft.generations.messages import CONTESTED_HINT
+from .engine_calls import call_on_engine
+
+if TYPE_CHECKING:
+    from ...raft.runtime import Runtime
+
+T = TypeVar("T")
+
+_DECISION_TIMEOUT_S: Final = 20.0
+_PROBE_TIMEOUT_S: Final = 3.0  # A machine that is switched off never refuses a connection.
+
+
+class GenerationConflicts:
+    """A resolver of generation conflicts on one running node. It is thread-safe."""
+
+    def __init__(self, runtime: Runtime, cluster: str, clock: Clock) -> None:
+        self._runtime = runtime
+        self._cluster = cluster
+        self._clock = clock
+
+    def resume(self, *, others_destroyed: bool) -> None:
+        """Resume service after a generation conflict, or raise RecoveryError if it persists.
+
+        With `others_destroyed`, this node's generation counts as confirmed.
+        """
+        from ...raft.generations import operator_decisions
+
+        runtime = self._runtime
+        clock = self._clock
+        self._probe_conflicting_nodes()
+        self._on_engine(
+            lambda: operator_decisions.resume_generation(
+                runtime.generations, clock.monotonic_s(), others_destroyed=others_destroyed
+            )
+        )
+        self.wait_until_resumed()
+
+    def is_confirmed(self) -> bool:
+        """Return whether this node's generation needs no confirmation."""
+        return self._on_engine(lambda: self._runtime.generations.confirmed)
+
+    def confirm(self, restore_id: str, *, overrides_conflict: bool) -> None:
+        """Confirm the generation `restore_id`, or raise RecoveryError and change nothing.
+
+        `overrides_conflict` also ends a conflict with nodes that no longer respond.
+        """
+        from ...raft.generations import operator_decisions
+
+        generations = self._runtime.generations
+
+        def confirm_on_engine() -> None:
+            header = generations.directory.header
+            is_contested = generations.contested is not None or generations.was_contested
+            is_replaced = header is None or header.restore_id != restore_id
+            if is_replaced or (is_contested and not overrides_conflict):
+                raise RecoveryError("this node met another cluster", hint="run heroctl status")
+            if is_contested or not generations.confirmed:
+                operator_decisions.resume_generation(
+                    generations, self._clock.monotonic_s(), others_destroyed=True
+                )
+
+        self._probe_conflicting_nodes()
+        self._on_engine(confirm_on_engine)
+
+    def contest(self, restore_id: str, reason: str, *, even_if_confirmed: bool = False) -> bool:
+        """Make the generation `restore_id` read-only if it is unconfirmed, and return if it was.
+
+        This lasts until `resume` or a restart.
+        """
+        generations = self._runtime.generations
+
+        def contest_on_engine() -> bool:
+            header = generations.directory.header
+            node = generations.host.node
+            is_replaced = header is None or header.restore_id != restore_id
+            is_exempt = generations.confirmed and not even_if_confirmed
+            if is_replaced or node is None or is_exempt or generations.contested:
+                return False
+            generations.contest(node, reason)
+            return True
+
+        return self._on_engine(contest_on_engine)
+
+    def wait_until_resumed(self) -> None:
+        """Wait until the node has probed its peers again. Raise RecoveryError on a conflict."""
+        runtime = self._runtime
+        deadline_s = time.monotonic() + _DECISION_TIMEOUT_S
+        while not self._on_engine(lambda: runtime.generations.is_startup_check_complete):
+            if time.monotonic() > deadline_s:
+                raise RecoveryError(
+                    "; ".join(runtime.status().warnings)
+                    or "still waiting for other nodes to respond",
+                    hint="start or reconnect those machines; if they are permanently lost: "
+                    "heroctl cluster resume --others-destroyed",
+                )
+            time.sleep(0.02)
+        if contested := self._on_engine(lambda: runtime.generations.contested):
+            raise RecoveryError(f"contested: {contested}", hint=CONTESTED_HINT)
+        self._on_engine(runtime.publish_status)  # The response contains the status, so refresh it.
+
+    def _probe_conflicting_nodes(self) -> None:
+        """Probe the nodes of conflicting generations and wait briefly for their responses.
+
+        Their last responses stay valid for a while, but the operator may have just stopped them.
+        """
+        from ...raft.generations import operator_decisions
+
+        generations = self._runtime.generations
+        clock = self._clock
+        if not self._on_engine(
+            lambda: operator_decisions.requery_conflicting_nodes(generations, clock.monotonic_s())
+        ):
+            return
+        deadline_s = time.monotonic() + _PROBE_TIMEOUT_S
+        while time.monotonic() < deadline_s:
+            if self._on_engine(
+                lambda: operator_decisions.is_conflict_check_complete(
+                    generations, clock.monotonic_s()
+                )
+            ):
+                return
+            time.sleep(0.02)
+
+    def yield_to(self, name: str, *, confirm_cluster: str) -> str:
+        """Give up this node's generation for that of node `name`, and describe the result."""
+        from ...raft.generations import operator_decisions
+
+        if confirm_cluster != self._cluster:
+            raise RecoveryError(
+                f"{confirm_cluster!r} was confirmed, but this is cluster {self._cluster}",
+                hint="check that you are on the right machine",
+            )
+        runtime = self._runtime
+        now_s = self._clock.monotonic_s()
+        return self._on_engine(
+            lambda: operator_decisions.yield_to_generation(runtime.generations, now_s, name)
+        )
+
+    def _on_engine(self, function: Callable[[], T]) -> T:
+        return call_on_engine(self._runtime, function)

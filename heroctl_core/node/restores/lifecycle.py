@@ -1,0 +1,539 @@
+"""Restores on a running node: forced bootstrap of a survivor, and online restore.
+
+In a forced bootstrap, the server is running read-only without a quorum. It first freezes, which
+stops all votes, acknowledgements and elections in the old generation. It then restores into its own
+data directory and continues in the new generation, in the same process. If an error occurs before
+CURRENT is changed, the old generation continues. An empty node takes the same steps.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from threading import Lock
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from ...base.clock import Clock
+from ...base.files import has_systemd_unit
+from ...base.service import Service
+from ...catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_permission
+from ...catalogue.catalogue import Catalogue
+from ...catalogue.records.declarations import MISSED_WRITES, ORIGIN, PAUSED
+from ...catalogue.records.record_types import MissedWrites, RestoreOrigin
+from ...config.model import Config
+from ...crypto.keys import BackupKey
+from ...errors import (
+    Busy,
+    CommandRejected,
+    Interrupted,
+    NodeFault,
+    NotApplied,
+    OutcomeUnknown,
+    RecoveryError,
+)
+from ...raft.generations.messages import CONTESTED_HINT, HAS_QUORUM_HINT
+from ...raft.interface import Mode
+from ..keys.loading import NodeKeys
+from .confirmation import Confirmer
+from .engine_calls import call_on_engine, freeze_node, unfreeze_node
+from .generation_conflicts import GenerationConflicts
+
+if TYPE_CHECKING:
+    from ...raft.datadir.directory import DataDirectory
+    from ...raft.runtime import Runtime
+    from ...recovery.applying.execution import PreparedRestore
+    from ...recovery.applying.online_target import RunningClusterTarget
+    from ...recovery.facts import ProbedPeer, RestoreOptions, StoredEnds
+    from ...recovery.planning.plan import RestorePlan
+    from ...recovery.planning.plan_json import RestoreReport
+    from ...snapshot.archive import ArchiveReader
+
+_SERVING_TIMEOUT_S: Final = 20.0
+_ADVANCE_ATTEMPTS: Final = 10
+_PENDING_PLANS_MAX: Final = 8
+
+log = logging.getLogger("heroctl.backup")
+
+
+class DryRunResult(NamedTuple):
+    """The result of a dry run: a restore plan that was not executed."""
+
+    plan: RestorePlan
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the plan as the API's JSON response."""
+        from ...recovery.planning.plan_json import serialize_plan
+
+        return {**serialize_plan(self.plan), "dry_run": True}
+
+
+class Lifecycle(Service):
+    """Operations that change the cluster, generation or whole state of a running node.
+
+    All methods block until the operation is complete.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        catalogue: Catalogue,
+        folder: DataDirectory,
+        keys: NodeKeys,
+        config: Config,
+        clock: Clock,
+        reloaded: Callable[[], Config],
+    ) -> None:
+        """Create the lifecycle operations of a running node.
+
+        Args:
+            runtime: The node's Raft runtime.
+            catalogue: The node's catalog services.
+            folder: The node's data directory.
+            keys: The node's encryption keys.
+            config: The configuration that the node was started with.
+            clock: The node's clock.
+            reloaded: Returns the latest configuration, whose destinations may have changed.
+        """
+        self._get_latest_config = reloaded
+        self._runtime = runtime
+        self._catalogue = catalogue
+        self._data_dir = folder
+        self._keys = keys
+        self._config = config
+        self._clock = clock
+        self._conflicts = GenerationConflicts(runtime, config.cluster.name, clock)
+        self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys.backup)
+        self._restore_lock = Lock()
+        self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
+
+    def join(self, address: str) -> None:
+        """Make this empty node join an existing cluster.
+
+        Args:
+            address: The Raft address of a member of that cluster.
+
+        Raises:
+            RecoveryError: This node already belongs to a cluster.
+            UsageError: The request is not valid for this node or address.
+        """
+        call_on_engine(self._runtime, lambda: self._data_dir.set_join_address(address))
+
+    def force_bootstrap(
+        self, archive: Path, options: RestoreOptions
+    ) -> RestoreReport | DryRunResult:
+        """Restore an archive and make this node the only voter of a new generation.
+
+        Args:
+            archive: The path of the archive.
+            options: The restore options.
+
+        Returns:
+            The restore report, or only the plan if `options.dry_run` is set.
+
+        Raises:
+            RecoveryError: The cluster has a quorum, or a preflight check refuses the restore.
+            ArchiveError: The archive cannot be used.
+            Conflict: The plan named by `options.plan` is no longer valid.
+            Busy: Another forced bootstrap is in progress. The first to finish would unfreeze the
+                node while the other still writes to its data directory.
+        """
+        self._check_no_quorum()
+        with _open_restore_archive(archive, self._keys.all_keys, options) as opened:
+            opened.verify()
+            if options.dry_run:
+                return self._store_plan_for_confirmation(
+                    self._prepare_forced_bootstrap(opened, archive.name, options).plan
+                )
+            confirmed_plan = self._pop_confirmed_plan(options)
+            with self._lock_for_restore():
+                return self._restore_while_frozen(
+                    lambda: self._prepare_forced_bootstrap(
+                        opened, archive.name, options, confirmed_plan
+                    )
+                )
+
+    def _restore_empty_node(
+        self, archive: Path, options: RestoreOptions, approve: Callable[[RestorePlan], None]
+    ) -> RestoreReport:
+        """Restore like a forced bootstrap, but not beside any node with data, and then confirm.
+
+        `approve` is called while the node is frozen, and raises to prevent the restore.
+        """
+
+        def check_still_empty() -> None:
+            if self._data_dir.header is not None:
+                raise Interrupted("this node has joined a cluster")
+
+        def prepare() -> PreparedRestore:
+            prepared = self._prepare_forced_bootstrap(
+                opened, archive.name, options, is_forced=False
+            )
+            approve(prepared.plan)
+            return prepared
+
+        with (
+            _open_restore_archive(archive, self._keys.all_keys, options) as opened,
+            self._lock_for_restore(),
+        ):
+            opened.verify()
+            try:
+                return self._restore_while_frozen(prepare, check_still_empty)
+            finally:
+                self._confirmer.start()  # It does nothing unless this restore has taken effect.
+
+    @contextmanager
+    def _lock_for_restore(self) -> Iterator[None]:
+        if not self._restore_lock.acquire(blocking=False):
+            raise Busy(
+                "another restore into this node is in progress",
+                hint="wait until it is done: heroctl status --verbose shows the generation",
+            )
+        try:
+            yield
+        finally:
+            self._restore_lock.release()
+
+    def _wait_for_running_restore(self) -> None:
+        with self._restore_lock:
+            pass
+
+    def restore_online(
+        self,
+        archive: Path,
+        options: RestoreOptions,
+        actor: Actor,
+        *,
+        keys: Sequence[BackupKey] = (),
+    ) -> RestoreReport | DryRunResult:
+        """Replace the state of the running cluster with an archive, atomically on all nodes.
+
+        If the restore fails, all nodes discard the rows that were already staged.
+
+        Args:
+            archive: The path of the archive.
+            options: The restore options.
+            actor: The caller, who needs `restore` permission on `snapshot`.
+            keys: Additional keys for the archive, used by restore tests. If any are given, the node
+                stores no report.
+
+        Returns:
+            The restore report, or only the plan if `options.dry_run` is set.
+
+        Raises:
+            Denied: The caller does not have permission.
+            Conflict: Another restore is in progress or the confirmed plan is no longer valid.
+            RecoveryError: A preflight check refuses the restore.
+            ArchiveError: The archive cannot be used.
+            NotApplied: The restore failed and nothing was changed.
+            OutcomeUnknown: It is not known whether the restore was committed.
+        """
+        from ...recovery.applying.restore import make_archive_source, prepare_restore
+        from ...recovery.planning.initial_records import build_missed_writes_record
+
+        check_permission(actor, "restore", "snapshot", "*")
+        reports = None if keys else self._data_dir.reports
+        keys = [*keys, *self._keys.all_keys]
+        with _open_restore_archive(archive, keys, options) as opened:
+            target = self._create_online_target(actor, reports)
+            source = make_archive_source(opened, options.archive_name or archive.name, keys)
+            confirmed_plan = None if options.dry_run else self._pop_confirmed_plan(options)
+            options = replace(self._add_node_details_to_restore_options(options), online=True)
+            prepared = prepare_restore(
+                source,
+                target,
+                self._keys.all_keys,
+                options,
+                self._clock,
+                lambda _: (),
+                confirmed_plan=confirmed_plan,
+                find_ends=self._find_last_backed_up_revisions,
+                warnings=() if reports is None else self._warn_about_backups(opened),
+            )
+            if options.dry_run:
+                return self._store_plan_for_confirmation(prepared.plan)
+            plan = prepared.plan
+            if plan.is_foreign and not plan.refusals and self._get_latest_config().backup.enabled:
+                # Record the origin before the commit, because the leader takes a snapshot right
+                # after it.
+                source_id = plan.archive.header.cluster_id
+                origin = RestoreOrigin(epoch=plan.present.epoch + 1, source=source_id)
+                ORIGIN.write(self._catalogue.backups, origin)
+                if (missed := build_missed_writes_record(plan)) is not None:
+                    MISSED_WRITES.write(self._catalogue.backups, missed)
+            try:
+                report = prepared.execute()
+            finally:
+                target.abort()
+        self._settle_recovered_writes(plan)
+        return report
+
+    def _settle_recovered_writes(self, plan: RestorePlan) -> None:
+        """End the alert about missed writes if the restore has brought them back."""
+        head = plan.archive.header
+
+        def update(missed: MissedWrites | None) -> MissedWrites | None:
+            return missed and missed.apply_restore(head.cluster_id, head.revision)
+
+        current = MISSED_WRITES.read(self._catalogue.backups)
+        if update(current) != current:
+            # The restore has succeeded. If this write fails, the alert remains with its advice.
+            with suppress(NotApplied, OutcomeUnknown):
+                MISSED_WRITES.change(self._catalogue.backups, update)
+
+    def advance_epoch(self, stored: Sequence[tuple[int, int]]) -> None:
+        """Start a new epoch with the same rows, at a revision above all stored backups.
+
+        This can fail like any other write.
+
+        Args:
+            stored: The (revision, time in milliseconds) pairs found at the destinations.
+
+        Raises:
+            Conflict: The rows keep changing during the operation.
+        """
+        from ...recovery.planning.revisions import choose_unused_revision
+
+        for _ in range(_ADVANCE_ATTEMPTS):
+            now_ms = self._runtime.clock_ms()
+            target = self._create_online_target(LEADER)
+            revision = choose_unused_revision(
+                now_ms, [(self._runtime.machine.revision, now_ms), *stored]
+            )
+            try:
+                if target.renumber(revision):
+                    return
+            finally:
+                target.abort()
+        raise CommandRejected(
+            "conflict",
+            "the cluster receives too many writes to move to a new epoch",
+            hint="nothing was changed: stop the busiest writers, then run it again",
+        )
+
+    def wipe(self, actor: Actor) -> None:
+        """Erase the state of the running cluster, and end its pause if it is paused.
+
+        Args:
+            actor: The caller, who needs `restore` permission on `snapshot`.
+
+        Raises:
+            Denied: The caller does not have permission.
+        """
+        check_permission(actor, "restore", "snapshot", "*")
+        target = self._create_online_target(actor)
+        try:
+            target.wipe()
+        finally:
+            target.abort()
+        PAUSED.delete(self._catalogue.backups, actor)
+
+    def _create_online_target(
+        self, actor: Actor, reports: Path | None = None
+    ) -> RunningClusterTarget:
+        from ...recovery.applying.online_target import RunningClusterTarget
+
+        config = self._config
+        return RunningClusterTarget(
+            self._runtime,
+            self._catalogue,
+            actor,
+            names=(config.node.name, config.cluster.name),
+            wrapping=self._keys.wrapping,
+            spool=self._data_dir.spool,
+            backups=self._data_dir.backups,
+            reports=reports,
+        )
+
+    def _store_plan_for_confirmation(self, plan: RestorePlan) -> DryRunResult:
+        """Keep a dry run's plan so that the operator can confirm it later, and return it."""
+        self._pending_plans[plan.effective_receipt["restore_id"]] = plan
+        for old in list(self._pending_plans)[:-_PENDING_PLANS_MAX]:
+            self._pending_plans.pop(old, None)
+        return DryRunResult(plan)
+
+    def _pop_confirmed_plan(self, options: RestoreOptions) -> RestorePlan | None:
+        """Remove and return the plan that the operator confirmed, or None if none is named."""
+        if options.plan is None:
+            return None
+        if (plan := self._pending_plans.pop(options.plan, None)) is None:
+            raise CommandRejected(
+                "conflict",
+                f"this node no longer has restore plan {options.plan}",
+                hint="nothing was changed: run the restore again and review the new plan",
+            )
+        return plan
+
+    def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> list[str]:
+        """Resume service after a generation conflict, or else end the pause after a restore.
+
+        Args:
+            others_destroyed: Declare that the other members of the previous generation are
+                permanently lost, which confirms this generation. This takes a few seconds, in which
+                the destinations are checked for another recovery.
+            actor: The caller.
+
+        Returns:
+            A warning for each destination that could not be checked for backups of a previous
+            generation. It does not block the call, because it may have been lost with the site.
+
+        Raises:
+            RecoveryError: A conflicting generation is still running, a previous generation has
+                stored a backup since the restore, the cluster was also recovered elsewhere, or
+                there is nothing to resume.
+        """
+        warnings = self._confirmer.check_before_resuming()
+        if others_destroyed:
+            warnings += self._confirmer.confirm()
+        elif self._runtime.machine.is_paused and self._runtime.status().fencing != "contested":
+            PAUSED.delete(self._catalogue.backups, actor)
+        else:
+            self._conflicts.resume(others_destroyed=False)
+        for warning in warnings:
+            log.warning("%s", warning)
+        return warnings
+
+    def yield_to(self, name: str, *, confirm_cluster: str) -> str:
+        """Give up this node's generation in favor of another node's.
+
+        Args:
+            name: The other node's name, address or restore id.
+            confirm_cluster: The name of this cluster, as confirmation.
+
+        Returns:
+            A description of what was done.
+
+        Raises:
+            RecoveryError: The cluster name is wrong, or this generation is confirmed and serving.
+        """
+        return self._conflicts.yield_to(name, confirm_cluster=confirm_cluster)
+
+    def _restore_while_frozen(
+        self, prepare: Callable[[], PreparedRestore], check: Callable[[], None] = lambda: None
+    ) -> RestoreReport:
+        freeze_node(self._runtime, check)
+        before = self._data_dir.header
+        try:
+            report = prepare().execute()
+        finally:
+            # The node serves whichever generation CURRENT names now, which may still be the old
+            # one.
+            unfreeze_node(self._runtime)
+        if self._data_dir.header != before:
+            self._wait_until_serving()
+        return report
+
+    def _check_no_quorum(self) -> None:
+        mode = self._runtime.status().mode
+        if mode in (Mode.NORMAL, Mode.DEGRADED):
+            raise RecoveryError(
+                "this node has a quorum, so a forced bootstrap is not needed",
+                hint=HAS_QUORUM_HINT,
+            )
+
+    def _prepare_forced_bootstrap(
+        self,
+        opened: ArchiveReader,
+        name: str,
+        options: RestoreOptions,
+        confirmed_plan: RestorePlan | None = None,
+        *,
+        is_forced: bool = True,
+    ) -> PreparedRestore:
+        from ...recovery.applying.offline_target import DataDirTarget
+        from ...recovery.applying.restore import make_archive_source, prepare_restore
+
+        config = self._config
+        target = DataDirTarget(
+            self._data_dir,
+            lambda: self._data_dir,
+            node_name=config.node.name,
+            cluster_name=config.cluster.name,
+            address=self._runtime.address,
+            wrapping=lambda: self._keys.wrapping,
+            keys=self._keys.all_keys,
+            is_running=True,
+            running_view=call_on_engine(self._runtime, self._runtime.machine.view),
+        )
+        return prepare_restore(
+            make_archive_source(opened, options.archive_name or name, self._keys.all_keys),
+            target,
+            self._keys.all_keys,
+            replace(self._add_node_details_to_restore_options(options), force_bootstrap=is_forced),
+            self._clock,
+            self._probe_peers,
+            sorted(config.raft.peers.values()),
+            confirmed_plan=confirmed_plan,
+            find_ends=self._find_last_backed_up_revisions,
+            warnings=self._warn_about_backups(opened),
+        )
+
+    def _warn_about_backups(self, archive: ArchiveReader) -> tuple[str, ...]:
+        """Warn if another cluster's data comes into this one, and will not be backed up here."""
+        from ...recovery.planning.restored_settings import warn_if_backups_are_off
+
+        header = archive.manifest.header
+        if header.cluster_id == self._data_dir.identity.cluster_id:
+            return ()
+        return warn_if_backups_are_off(self._get_latest_config(), header.cluster_name)
+
+    def _find_last_backed_up_revisions(self) -> StoredEnds:
+        from ...recovery.source.stored_ends import find_stored_ends
+
+        return find_stored_ends(self._get_latest_config(), self._keys.backup)
+
+    def _add_node_details_to_restore_options(self, options: RestoreOptions) -> RestoreOptions:
+        """Return the restore options with this node's extension versions and systemd status.
+
+        The archive's name and file key are removed, because the stored plan must not keep them.
+        """
+        versions = {
+            extension.section: extension.version for extension in self._runtime.machine.extensions
+        }
+        return replace(
+            options,
+            archive_name=None,
+            file_key=None,
+            has_unit=has_systemd_unit(),
+            in_service=options.in_service or self._config._is_from_arguments,
+            extensions=versions,
+        )
+
+    def _probe_peers(self, addresses: Sequence[str]) -> list[ProbedPeer]:
+        name = self._config.cluster.name
+        from .probing import probe_peers
+
+        return probe_peers(
+            addresses, name, self._keys.all_keys, self._config, self._clock, with_empty=True
+        )
+
+    def _wait_until_serving(self) -> None:
+        deadline_s = time.monotonic() + _SERVING_TIMEOUT_S
+        while time.monotonic() < deadline_s:
+            status = self._runtime.status()
+            if status.mode in (Mode.NORMAL, Mode.DEGRADED) and status.role == "leader":
+                return
+            if status.fencing == "contested":
+                raise RecoveryError(
+                    "; ".join(status.warnings) or "an older generation is still serving",
+                    hint=CONTESTED_HINT,
+                )
+            time.sleep(0.02)
+        raise NodeFault(
+            f"the restored node is still not serving after {_SERVING_TIMEOUT_S:g} s",
+            hint="the restore is complete; heroctl status shows what the node is waiting for",
+        )
+
+
+def _open_restore_archive(
+    archive: Path, keys: Sequence[BackupKey], options: RestoreOptions
+) -> ArchiveReader:
+    """Open an archive with the file key in `options`, or else with one of `keys`."""
+    from ...snapshot.archive import FileKeys, open_archive
+
+    file_keys = None if options.file_key is None else FileKeys.from_file_key(options.file_key)
+    allow_unencrypted = not options.encrypted
+    return open_archive(archive, keys, allow_unencrypted=allow_unencrypted, file_keys=file_keys)

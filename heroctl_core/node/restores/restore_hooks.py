@@ -1,0 +1,93 @@
+"""Call each extension's `after_restore` until it has succeeded once for the latest restore.
+
+A restore is identified by its revision. Each file in DATA_DIR/hooks/ holds one such revision:
+
+    baseline      the restore that needs no hook, because it preceded these records
+    node-NAME     the last restore for which the hook of extension NAME returned in the node
+    worker-NAME   the last restore for which it returned in a caller of `connect`
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, Literal
+
+from ...base.callbacks import log_callback_error
+from ...base.coroutines import run_to_completion
+from ...base.files import write_atomic
+from ...errors import Busy, FileFault
+from ...state.extensions import Extension, _do_nothing
+
+_DIRECTORY: Final = "hooks"
+_BASELINE: Final = "baseline"
+
+log = logging.getLogger("heroctl.extensions")
+
+
+class RestoreHooks:
+    """The `after_restore` hooks of one process. Use it from one thread.
+
+    Attributes:
+        extensions: The extensions that have such a hook.
+    """
+
+    def __init__(
+        self, data_dir: Path, role: Literal["node", "worker"], extensions: Sequence[Extension]
+    ) -> None:
+        directory = data_dir / _DIRECTORY
+        self.extensions = [item for item in extensions if item.after_restore is not _do_nothing]
+        self._files = {item.name: directory / f"{role}-{item.name}" for item in self.extensions}
+        self._handled = {
+            name: _read_revision(file) or _read_revision(directory / _BASELINE)
+            for name, file in self._files.items()
+        }
+
+    def call_due(self, restored_revision: int, *, force: bool = False) -> None:
+        """Call the hooks that have not seen this restore, or all of them with `force`.
+
+        A hook that fails is called again only by the next process.
+        """
+        for extension in self.extensions:
+            if force or restored_revision not in (0, self._handled[extension.name]):
+                if call_hook(extension, extension.after_restore):
+                    _write_revision(self._files[extension.name], restored_revision)
+                self._handled[extension.name] = restored_revision
+
+
+def record_baseline(data_dir: Path, restored_revision: int) -> None:
+    """Start the records, unless they exist. No hook is called for `restored_revision`."""
+    directory = data_dir / _DIRECTORY
+    try:
+        directory.mkdir(mode=0o700)
+    except OSError:
+        return  # It exists, or the disk is full and the next start tries again.
+    if restored_revision:
+        _write_revision(directory / _BASELINE, restored_revision)
+
+
+def call_hook(extension: Extension, hook: Callable[[], object]) -> bool:
+    """Call a hook, log its exception if it raises one, and return whether it succeeded."""
+    try:
+        run_to_completion(f"extension {extension.name}", hook())
+    except BaseException as error:  # noqa: BLE001 - it must not stop the node or other extensions
+        log_callback_error(log, f"a hook of extension {extension.name}", error)
+        return False
+    return True
+
+
+def _read_revision(file: Path) -> int:
+    try:
+        return int(file.read_bytes())
+    except (OSError, ValueError):
+        return 0  # Repeating a hook is safer than skipping it.
+
+
+def _write_revision(file: Path, revision: int) -> None:
+    try:
+        write_atomic(file, b"%d\n" % revision)
+    except Busy:
+        pass  # Another worker is recording the same restore.
+    except FileFault as error:
+        log.warning("after_restore may be called again at the next start: %s", error)

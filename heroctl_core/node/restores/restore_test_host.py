@@ -1,0 +1,252 @@
+"""Host the restore tests of another cluster on a disposable staging cluster.
+
+The staging cluster opts in with `drill:` in its server.yaml, and the caller must present that
+token. The archive arrives with a key that decrypts nothing else. It is restored through Raft,
+paused and without its tokens, so they grant no access here. Secrets are decrypted only in memory,
+and the state is wiped at the end. The staging cluster keeps its own id, members and backups.
+"""
+
+from __future__ import annotations
+
+import hmac
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ...backup.runs.save import unwrap_keyring
+from ...base.secret_files import read_secret
+from ...base.service import Service
+from ...base.token_text import extract_token
+from ...catalogue.access_control.authorization import Actor
+from ...catalogue.catalogue import Catalogue
+from ...catalogue.records.backup_records import Check
+from ...catalogue.records.declarations import PAUSED, TEST_HOST
+from ...catalogue.records.record_types import HostingMember, ModeStart
+from ...catalogue.resources.jobs import Jobs
+from ...config.model import Config
+from ...crypto.keys import BackupKey
+from ...errors import ArchiveError, Busy, CommandRejected, FileFault, RecoveryError, TooLarge
+from ...raft.interface import Replicator
+from ...recovery.applying.target import RestoreTestResult
+from ...recovery.facts import RestoreOptions
+from ...recovery.selftest.checks import (
+    ExpectedState,
+    examine_archive,
+    find_malformed_tables,
+    verify_restored_state,
+)
+from ...state.names import RESTORE_TEST_JOB
+from .lifecycle import Lifecycle
+
+RESTORE_TEST_ACTOR: Final = Actor("drill", operator=True, source="drill")
+_WAIT_HINT: Final = "wait until it is done"
+_LOST_AFTER_S: Final = 5.0
+
+
+class DrillHost(Service):
+    """A service that runs other clusters' restore tests on this cluster.
+
+    All methods are thread-safe.
+    """
+
+    def __init__(
+        self,
+        config: Callable[[], Config],
+        replicator: Replicator,
+        lifecycle: Lifecycle,
+        catalogue: Catalogue,
+        keys: Sequence[BackupKey],
+    ) -> None:
+        """Create the restore test host of a running node.
+
+        Args:
+            config: Returns the latest configuration.
+            replicator: The node's Raft interface.
+            lifecycle: Restores and wipes the cluster.
+            catalogue: The node's catalog services.
+            keys: The keys that decrypt this cluster's own keyring.
+        """
+        self._config = config
+        self._replicator = replicator
+        self._lifecycle = lifecycle
+        self._catalogue = catalogue
+        self._keys = keys
+        self._lock = threading.Lock()
+
+    def admit(self, authorization: str) -> None:
+        """Check that the caller may start a restore test now, before it uploads an archive.
+
+        Args:
+            authorization: The value of the request's Authorization header.
+
+        Raises:
+            Denied: This cluster may not be wiped, or the token is wrong.
+            Busy: Another restore test is in progress.
+            FileFault: This node cannot read `drill.token_file`.
+        """
+        config = self._config()
+        drill = config.drill
+        if not drill.may_be_wiped or drill.token_file is None:
+            raise CommandRejected(
+                "denied",
+                f"cluster {config.cluster.name} does not allow restore tests to wipe it",
+                hint="add to its server.yaml: drill: {may_be_wiped: true, token_file: FILE}, "
+                "and restart its nodes",
+            )
+        try:
+            token = extract_token(read_secret(drill.token_file, allow_any_text=True))
+        except FileFault as error:  # The caller reports this, and may have a file at the same path.
+            raise FileFault(
+                f"the staging cluster {config.cluster.name} cannot read its drill.token_file: "
+                f"{error.message}",
+                hint=error.hint and f"on the staging node, {error.hint}",
+            ) from error
+        expected = f"Bearer {token}"
+        if not hmac.compare_digest(expected.encode(), authorization.encode(errors="replace")):
+            raise CommandRejected(
+                "denied",
+                "the token does not match drill.token_file",
+                hint="copy that file to the token_file of this target under clusters:",
+            )
+        if self._lock.locked():
+            raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
+        self._check_no_other_test_is_running(TEST_HOST.read(self._catalogue.backups))
+
+    def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
+        """Restore an archive into this cluster, verify it, and wipe the cluster again.
+
+        This blocks until the test is over. The cluster is wiped even if the restore fails.
+
+        Args:
+            archive: The path of the archive.
+            key: The key that decrypts the archive.
+
+        Returns:
+            The checks and the duration of each phase. A damaged archive gives a failed check.
+
+        Raises:
+            Busy: Another restore test is in progress.
+            WrongKey: `key` does not decrypt the archive.
+            RecoveryError: The archive is a backup of this cluster.
+        """
+        if not self._lock.acquire(blocking=False):
+            raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
+        try:
+            examined = examine_archive(archive, [key])
+            if isinstance(examined, Check):
+                return RestoreTestResult((examined,), {})
+            self._check_archive_is_from_another_cluster(examined)
+            self._reserve_cluster_for_restore_test()
+            try:
+                # Wipe first, too. The restore keeps a safety copy of the current state, and a test
+                # that was killed may have left production rows behind.
+                self._lifecycle.wipe(RESTORE_TEST_ACTOR)
+                # Pause before the restore does. Otherwise a metric sample that this cluster records
+                # about itself would count as a restored row.
+                since = ModeStart(since_ms=self._replicator.time_ms())
+                PAUSED.write(self._catalogue.backups, since, RESTORE_TEST_ACTOR)
+                return self._restore_and_verify(archive, key, examined)
+            finally:
+                self._lifecycle.wipe(RESTORE_TEST_ACTOR)
+                TEST_HOST.delete(self._catalogue.backups, RESTORE_TEST_ACTOR)
+        finally:
+            self._lock.release()
+
+    def finish(self) -> None:
+        """Wipe the state left by a restore test whose node was killed or lost.
+
+        The node calls this periodically. A cluster that is no longer paused is in use and is not
+        wiped.
+        """
+        if not self._lock.acquire(blocking=False):
+            return
+        try:
+            with suppress(Busy):
+                self._reserve_cluster_for_restore_test()
+                if self._replicator.machine.is_paused and self._config().drill.may_be_wiped:
+                    self._lifecycle.wipe(RESTORE_TEST_ACTOR)
+                TEST_HOST.delete(self._catalogue.backups, RESTORE_TEST_ACTOR)
+        finally:
+            self._lock.release()
+
+    def _reserve_cluster_for_restore_test(self) -> None:
+        """Record that this node runs a restore test, or raise Busy if another node does."""
+        # Catch up first: this replica may be stale, especially after a start.
+        self._catalogue.view()
+        member_id = self._replicator.status().member_id
+
+        def build_test_ownership_record(record: HostingMember | None) -> HostingMember:
+            self._check_no_other_test_is_running(record)
+            return {"member": member_id}
+
+        TEST_HOST.change(self._catalogue.backups, build_test_ownership_record, RESTORE_TEST_ACTOR)
+
+    def _check_no_other_test_is_running(self, record: HostingMember | None) -> None:
+        """Raise Busy if `record` shows that another live member is running a restore test."""
+        status = self._replicator.status()
+        others = {
+            member.member_id: member.name
+            for member in status.members
+            if member.member_id != status.member_id
+            and member.heard_s is not None
+            and member.heard_s < _LOST_AFTER_S
+        }
+        if record and (name := others.get(record["member"])):
+            raise Busy(f"a restore test is in progress on {name}", hint=_WAIT_HINT)
+
+    def _check_archive_is_from_another_cluster(self, examined: ExpectedState) -> None:
+        """Raise RecoveryError if the archive is a backup of this cluster.
+
+        If production and staging share a server.yaml with a wrong address, production would
+        otherwise be wiped by its own test.
+        """
+        if examined.cluster_id == self._replicator.status().cluster_id:
+            raise RecoveryError(
+                "the restore test would wipe the cluster that the archive comes from",
+                hint="correct the address of backup.test_restore.target under clusters:",
+            )
+
+    def _restore_and_verify(
+        self, archive: Path, key: BackupKey, examined: ExpectedState
+    ) -> RestoreTestResult:
+        options = RestoreOptions(
+            confirm_cluster=examined.cluster_id,
+            revoke_tokens=True,
+            paused=True,
+            by=RESTORE_TEST_ACTOR.name,
+        )
+        times = [time.monotonic()]
+        try:
+            self._lifecycle.restore_online(archive, options, RESTORE_TEST_ACTOR, keys=[key])
+        # Any other error is a problem of this cluster, not the backup.
+        except ArchiveError as error:
+            return RestoreTestResult((Check("restore", False, str(error)),), {})
+        except CommandRejected as error:
+            # Malformed rows are refused before they are proposed. That is a fault of the backup,
+            # so it must fail the test instead of looking like a problem of this cluster.
+            if error.reason == "invalid" and (failed := find_malformed_tables(archive, [key])):
+                return RestoreTestResult(failed, {})
+            raise
+        times.append(time.monotonic())
+        view = self._catalogue.view()
+        write_test_job(self._catalogue.jobs)
+        times.append(time.monotonic())
+        rows = examined.rows
+        keyring = unwrap_keyring(view, self._keys)
+        checks: list[Check] = []
+        # Check the archive's own ACL, because its tokens were not restored into this cluster.
+        for kind in rows:
+            checked_view = examined.acl if kind == "acl" else view
+            checks += verify_restored_state(checked_view, {kind: rows[kind]}, keyring)
+        seconds = {"restore": times[1] - times[0], "write": times[2] - times[1]}
+        return RestoreTestResult(tuple(checks), seconds)
+
+
+def write_test_job(jobs: Jobs) -> None:
+    """Commit one write, to show that a restored cluster works."""
+    # At the row limit, the rejection is committed instead, and the backup is not at fault.
+    with suppress(TooLarge):
+        jobs.put(RESTORE_TEST_JOB, {"written": "by the restore test"}, actor=RESTORE_TEST_ACTOR)

@@ -1,0 +1,1 @@
+"""The agent, which makes one machine run what its stored orders say."""

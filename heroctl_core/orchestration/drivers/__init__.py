@@ -1,0 +1,1 @@
+"""Start and stop replicas as containers or plain processes."""

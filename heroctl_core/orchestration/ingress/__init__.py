@@ -1,0 +1,1 @@
+"""The ingress writer, which configures nginx or Caddy from routes and reports."""

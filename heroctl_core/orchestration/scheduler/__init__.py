@@ -1,0 +1,1 @@
+"""Decide where and when each job runs. Only the elected scheduler writes allocations."""

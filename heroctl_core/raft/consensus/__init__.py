@@ -1,0 +1,1 @@
+"""One Raft member: elections, replication and compaction around pysyncobj."""

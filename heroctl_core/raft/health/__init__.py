@@ -1,0 +1,1 @@
+"""Notice slow, stalled and diverging members, and wrong clocks."""

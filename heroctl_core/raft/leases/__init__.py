@@ -1,0 +1,1 @@
+"""The leader's in-memory lock leases and queues."""

@@ -1,0 +1,1 @@
+"""Carry writes, reads and admin requests from callers to the leader and back."""

@@ -1,0 +1,1 @@
+"""Malformed and hostile input for the Raft port, the HTTP server and the parsers."""

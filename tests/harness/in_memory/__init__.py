@@ -1,0 +1,1 @@
+"""Nodes, logs and buckets without processes or sockets, for the default tier."""

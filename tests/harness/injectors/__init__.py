@@ -1,0 +1,1 @@
+"""Inject faults into disks, clocks, networks, buckets and threads."""

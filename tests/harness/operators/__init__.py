@@ -1,0 +1,1 @@
+"""Scripted operators who follow what HeroCtl prints, or a runbook."""

@@ -1,0 +1,1 @@
+"""Rows, commands, backups and files with which tests fill a node."""

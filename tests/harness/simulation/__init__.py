@@ -1,0 +1,1 @@
+"""The deterministic simulator: simulated networks, disks, clocks, operators and their checks."""

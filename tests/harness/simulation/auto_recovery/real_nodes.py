@@ -1,0 +1,220 @@
+"""Automatic recovery on real nodes with the real command line, in simulated time.
+
+Each cluster has one node, and all machines have the same address and key. The waits have their
+real lengths. This covers what world.py imitates: the backups, the restore, and the reads.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Final
+from unittest.mock import patch
+
+from heroctl_core import generate_key_file
+from heroctl_core.backup.storage import factory
+from heroctl_core.backup.storage.base import BackupStorage
+from heroctl_core.config.model import Storage
+from heroctl_core.errors import NotApplied, PermissionMissing
+
+from ..outages import intercept_requests
+from ..site import CLUSTER, YES, SimulatedSite, SiteMachine
+from ..threads import let_time_pass
+
+_RECOVERY_LIMIT_S: Final = 120
+_START_S: Final = 30  # `SiteMachine.start` waits this long for a quorum.
+_COMMAND: Final = re.compile(r"heroctl ([^,;]+)")
+
+
+class RealNodeHistory:
+    """A production cluster, and one disaster after which it must serve its data again."""
+
+    def __init__(self, site: SimulatedSite, rng: Random, stats: Counter[str]) -> None:
+        self._site = site
+        self._rng = rng
+        self._stats = stats
+        self._key_file = site.directory / "cluster.key"
+        self._buckets = ["main"]
+
+    def run(self, episode: str | None = None) -> None:
+        """Run the named episode, or a random one."""
+        name = episode or self._rng.choice(sorted(EPISODES))
+        self._site.record(name)
+        self._stats[f"real nodes: {name}"] += 1
+        if name == "write-only":
+            self._buckets = ["drop", "main"]
+        generate_key_file(self._key_file)
+        with patch.object(factory, "S3Storage", self._open_storage):
+            production = self._start_new_machine()
+            self._write(production, "first")
+            EPISODES[name](self, production)
+
+    def _open_storage(self, config: Storage, *_: object) -> BackupStorage:
+        def deny_reading(operation: str, _name: str) -> None:
+            if config.bucket == "drop" and not operation.startswith("put"):
+                raise PermissionMissing(f"{config.name}: access denied")
+
+        return intercept_requests(self._site.open_storage(config), deny_reading)
+
+    # -- Steps
+
+    def _start_new_machine(self) -> SiteMachine:
+        machine = self._site.add_machine()
+        shutil.copy(self._key_file, machine.directory / "cluster.key")
+        self._configure(machine, self._buckets)
+        machine.start()
+        return machine
+
+    def _configure(self, machine: SiteMachine, buckets: list[str]) -> None:
+        config = {
+            "cluster": {"name": CLUSTER, "recover": True},
+            "node": {"name": "n1", "data_dir": str(machine.directory / "data")},
+            "raft": {"listen": "127.0.0.1:20002"},
+            "backup": {
+                "enabled": True,
+                "encryption_key_file": str(machine.directory / "cluster.key"),
+                "continuous": {},
+                "storage": [{"type": "s3", "name": name, "bucket": name} for name in buckets],
+            },
+        }
+        (machine.directory / "server.yaml").write_text(json.dumps(config))
+
+    def _write(self, machine: SiteMachine, name: str) -> None:
+        """Write a setting after the first snapshot, and store it in a change segment."""
+        let_time_pass(5)
+        machine.node.settings.put(name, "stored")
+        machine.require("backup flush")
+
+    def _read(self, machine: SiteMachine) -> set[str] | None:
+        """Return the names of the settings, or None if the node refuses the read."""
+        try:
+            return {setting.name for setting in machine.node.settings.list(consistency="stale")}
+        except NotApplied:
+            return None
+
+    def _expect_hold(self, machine: SiteMachine, seconds: int, words: str) -> str:
+        """Check that the node refuses reads for this long, and return the reason that it gives."""
+        for _ in range(seconds):
+            if self._read(machine) is not None:
+                self._site.fail(f"takeover or empty state: {machine.name} answers reads")
+            let_time_pass(1)
+        warnings = machine.node.status().warnings
+        warning = next((each for each in warnings if words in each), None)
+        if warning is None or "server.yaml" in warning:
+            self._site.fail(f"wrong reason: {words!r} is not in {warnings}")
+        return warning
+
+    def _expect_recovery(self, machine: SiteMachine, names: set[str]) -> None:
+        """Check that a node that has just started serves `names` in time, and nothing before."""
+        for _ in range(_RECOVERY_LIMIT_S - _START_S):
+            if self._read(machine) not in (None, names):
+                self._site.fail(f"wrong state: {machine.name} has {self._read(machine)}")
+            if machine.is_active() and self._read(machine) == names:
+                return
+            let_time_pass(1)
+        self._site.fail(f"no recovery: {machine.node.status().warnings}")
+
+    def _run_printed_commands(self, machine: SiteMachine, warning: str) -> None:
+        for command in _COMMAND.findall(warning.partition("run on one node:")[2]):
+            machine.require(f"{command} {YES}" if "restore" in command else command)
+
+    # -- Episodes
+
+    def lose_disk_twice(self, production: SiteMachine) -> None:
+        production.kill()
+        second = self._start_new_machine()
+        self._expect_recovery(second, {"first"})
+        self._write(second, "second")
+        second.kill()
+        self._expect_recovery(self._start_new_machine(), {"first", "second"})
+
+    def lose_disk(self, production: SiteMachine) -> None:
+        production.kill()
+        self._expect_recovery(self._start_new_machine(), {"first"})
+
+    def restart_during_recovery(self, production: SiteMachine) -> None:
+        production.kill()
+        machine = self._start_new_machine()
+        let_time_pass(self._rng.uniform(58, 66))  # Before the restore, or until it is confirmed.
+        machine.kill()
+        machine.start()
+        self._expect_recovery(machine, {"first"})
+
+    def lose_recovery_before_its_snapshot(self, production: SiteMachine) -> None:
+        production.kill()
+        self._site.refuses_upload = lambda name: name.endswith((".tar.gz", ".piece"))
+        second = self._start_new_machine()
+        self._expect_recovery(second, {"first"})
+        second.kill()
+        self._site.refuses_upload = lambda _: False
+        third = self._start_new_machine()
+        self._run_printed_commands(third, self._expect_hold(third, 70, "an earlier recovery"))
+        self._expect_recovery(third, {"first"})
+
+    def start_during_outage(self, production: SiteMachine) -> None:
+        production.kill()
+        self._site.down.add("main")
+        machine = self._start_new_machine()
+        self._expect_hold(machine, 70, "destination main cannot be read")
+        self._site.down.clear()
+        self._expect_hold(machine, _START_S, "silent for 90 s")
+        self._expect_recovery(machine, {"first"})
+
+    def damage_segment(self, production: SiteMachine) -> None:
+        segments = self._site.storages["main", factory.CHANGES]
+        earlier = {listed.name for listed in segments.list()}
+        self._write(production, "second")
+        production.kill()
+        for listed in list(segments.list()):
+            if listed.name not in earlier:
+                segments.put_bytes(listed.name, bytes(listed.size_bytes))
+        machine = self._start_new_machine()
+        self._run_printed_commands(machine, self._expect_hold(machine, 70, "--allow-older"))
+        self._expect_recovery(machine, {"first"})
+
+    def change_key(self, production: SiteMachine) -> None:
+        """Lose the disk after the new key is installed, or after the change has finished."""
+        kit = self._site.kit
+        production.require(f"key change {kit}")
+        production.require(f"key install {kit}")
+        production.kill()
+        production.start()
+        is_finished = self._rng.random() < 0.5
+        if is_finished:
+            production.require(f"key finish {kit}")
+        self._write(production, "second")
+        production.kill()
+        if is_finished:
+            outdated = self._start_new_machine()
+            self._expect_hold(outdated, 1, "the key is wrong")
+            outdated.kill()
+        self._key_file = production.directory / "cluster.key"
+        self._expect_recovery(self._start_new_machine(), {"first", "second"})
+
+    def start_copy(self, production: SiteMachine) -> None:
+        copy = self._start_new_machine()
+        self._expect_hold(copy, 10, "another cluster was running")
+        production.kill()
+        copy.kill()
+        copy.start()
+        self._expect_hold(copy, 75, "give it its own destination")
+        copy.kill()
+        self._configure(copy, ["staging"])
+        copy.start()
+        self._expect_recovery(copy, set())
+
+
+EPISODES: Final[dict[str, Callable[[RealNodeHistory, SiteMachine], None]]] = {
+    "two losses": RealNodeHistory.lose_disk_twice,
+    "write-only": RealNodeHistory.lose_disk,
+    "restart": RealNodeHistory.restart_during_recovery,
+    "lost recovery": RealNodeHistory.lose_recovery_before_its_snapshot,
+    "outage": RealNodeHistory.start_during_outage,
+    "damage": RealNodeHistory.damage_segment,
+    "key change": RealNodeHistory.change_key,
+    "copy": RealNodeHistory.start_copy,
+}
