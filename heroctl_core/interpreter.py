@@ -31,6 +31,7 @@ _M_ARENA_MAX: Final = -8  # See mallopt(3).
 _COLLECT_EVERY_S: Final = 3600.0
 _TRIM_EVERY_S: Final = 10.0
 _COLLECTED_BLOCKS_MAX: Final = 1_000_000  # A nearly empty node has allocated half as many.
+_PROMOTED_OBJECTS_MIN: Final = 5_000
 _dedicated: Final = threading.Event()
 
 
@@ -168,6 +169,8 @@ def suspend_gc() -> Iterator[None]:
 
 def _promote_young_objects() -> None:
     """Move all objects to the oldest generation, so that the next collections do not scan them."""
+    if gc.get_count()[0] < _PROMOTED_OBJECTS_MIN:
+        return  # Counting the frozen objects visits each, which would cost more than it saves.
     if not gc.get_freeze_count():  # Objects that were frozen on purpose must stay frozen.
         gc.freeze()
         gc.unfreeze()

@@ -69,8 +69,19 @@ def test_suspending_gc_neither_freezes_nor_unfreezes_objects(
     for frozen_count, expected in ((1, []), (0, ["freeze", "unfreeze"])):
         monkeypatch.setattr(gc, "get_freeze_count", partial(int, frozen_count))
         with interpreter.suspend_gc():
-            pass
+            objects = [[] for _ in range(10_000)]
         assert calls == expected
+        del objects
+
+
+def test_short_suspension_of_gc_does_not_visit_the_frozen_heap(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    calls: list[str] = []
+    monkeypatch.setattr(gc, "get_freeze_count", lambda: calls.append("count") or 1)
+    with interpreter.suspend_gc():
+        pass
+    assert calls == []
 
 
 def test_switch_interval_is_short_only_while_the_raft_thread_is_starved() -> None:
