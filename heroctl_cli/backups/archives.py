@@ -21,6 +21,7 @@ from heroctl_core.config.destinations import RECOVER_HINT
 from heroctl_core.crypto.keys import BackupKey, expand_keys
 from heroctl_core.errors import Damaged, HeroctlError, ObjectMissing, UsageError
 from heroctl_core.snapshot.archive import Outline, report_errors_as
+from heroctl_core.values.timeline_ids import get_generation
 
 from ..cluster import local
 from ..terminal import output
@@ -187,7 +188,7 @@ def serialize_archive_metadata(outline: Outline, keys: Sequence[BackupKey]) -> d
     return {
         "cluster": header.cluster_name,
         "cluster_id": header.cluster_id,
-        "generation": header.lineage[-1][0] if header.lineage else 0,
+        "generation": get_generation(header.lineage) if header.lineage else 0,
         "epoch": header.epoch,
         "revision": header.revision,
         "created_at": header.created_at,

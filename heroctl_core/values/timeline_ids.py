@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 _SHORT_ID_DIGITS: Final = 12
 
-Lineage = tuple[tuple[int, str], ...]
+Lineage = tuple[tuple[int, str], ...]  # (generation, restore id) pairs, oldest first.
 
 
 class TimelineId(NamedTuple):
@@ -15,6 +15,12 @@ class TimelineId(NamedTuple):
     cluster_id: str
     generation: int
     restore_id: str
+
+
+def get_generation(lineage: Lineage) -> int:
+    """Return the number of the newest generation in a lineage, which must not be empty."""
+    generation, _ = lineage[-1]
+    return generation
 
 
 def shorten_id(cluster_id: str) -> str:

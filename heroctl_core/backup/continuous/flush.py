@@ -34,6 +34,7 @@ from ...errors import (
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
 from ...values.backups import ClusterPosition
+from ...values.timeline_ids import get_generation
 from ..health.damage_recorder import read_expectations, record_judgement
 from ..health.lag import DestinationLag
 from ..health.safety import lower_lag, read_evidence
@@ -154,7 +155,9 @@ class ContinuousBackup(Service):
     def _reaches_newest_snapshot(
         self, name: str, listed: Assessment | HeroctlError, position: ClusterPosition
     ) -> bool:
-        newest = find_newest_snapshot_at(name, self._backups.archives(), position.lineage[-1][0])
+        newest = find_newest_snapshot_at(
+            name, self._backups.archives(), get_generation(position.lineage)
+        )
         if newest is None or isinstance(listed, HeroctlError):
             return False
         return (listed.revision or 0) >= newest.revision

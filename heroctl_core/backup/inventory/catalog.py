@@ -32,7 +32,7 @@ from ...errors import (
 )
 from ...snapshot.manifest import ManifestHeader
 from ...snapshot.reader import peek_manifest
-from ...values.timeline_ids import list_ancestry
+from ...values.timeline_ids import get_generation, list_ancestry
 from ..naming.names import (
     ArchiveName,
     SegmentName,
@@ -440,7 +440,7 @@ def read_header(storage: BackupStorage, name: str) -> ManifestHeader:
     parsed = parse_archive_name(name)
     if parsed is None or not header.lineage:
         raise damaged
-    facts = header.cluster_id, header.lineage[-1][0], header.revision, header.created_ms
+    facts = header.cluster_id, get_generation(header.lineage), header.revision, header.created_ms
     if build_archive_name(header.cluster_name, *facts, parsed.sha256) != strip_version(name):
         raise damaged
     return header

@@ -16,6 +16,7 @@ from ...base.clock import rfc3339
 from ...catalogue.records.backup_records import Archive
 from ...errors import ArchiveError
 from ...snapshot.archive import Outline, outline
+from ...values.timeline_ids import get_generation
 from .names import build_archive_name, parse_archive_name, strip_version
 
 KEY_IDS: Final = "key-ids"
@@ -27,7 +28,7 @@ _NUMBER: Final = re.compile(r"\d{1,18}", re.ASCII)  # A longer number does not f
 def build_archive_record(outline: Outline) -> Archive:
     """Return the record of a snapshot, with its object name and no copies yet."""
     head = outline.manifest.header
-    generation = head.lineage[-1][0] if head.lineage else 0
+    generation = get_generation(head.lineage) if head.lineage else 0
     return Archive(
         name=build_archive_name(
             head.cluster_name,

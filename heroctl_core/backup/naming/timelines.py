@@ -15,7 +15,13 @@ from operator import attrgetter
 from typing import Final
 
 from ...catalogue.records.record_types import ReplacedTimelines
-from ...values.timeline_ids import Lineage, format_timeline_id, list_ancestry, shorten_id
+from ...values.timeline_ids import (
+    Lineage,
+    format_timeline_id,
+    get_generation,
+    list_ancestry,
+    shorten_id,
+)
 
 # After a forced bootstrap, the old partition may keep writing until it notices.
 TAKEOVER_GRACE_MS: Final = 5 * 60_000
@@ -80,7 +86,7 @@ class Timeline:
 
     @property
     def generation(self) -> int:
-        return self.first.lineage[-1][0]
+        return get_generation(self.first.lineage)
 
     @property
     def snapshots(self) -> list[TimelinePoint]:

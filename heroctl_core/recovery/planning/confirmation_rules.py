@@ -12,7 +12,7 @@ from typing import Final
 
 from ...base.clock import rfc3339
 from ...raft.generations.messages import describe_rejoining
-from ...values.timeline_ids import Lineage, list_ancestry, shorten_id
+from ...values.timeline_ids import Lineage, get_generation, list_ancestry, shorten_id
 from ..facts import Claim, RestoreRefusal, StoredEnds, TimelineEnd
 
 CONFIRM_COMMAND: Final = "heroctl cluster resume --others-destroyed"
@@ -50,7 +50,7 @@ class RestoredTimeline:
 
     @property
     def generation(self) -> int:
-        return self.lineage[-1][0]
+        return get_generation(self.lineage)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from ...raft.datadir.checks import Receipt
 from ...raft.members.membership import EMPTY, Configuration
 from ...raft.network.handshake import Lineage, extends_lineage
 from ...snapshot.manifest import ManifestHeader
-from ...values.timeline_ids import list_ancestry, shorten_id
+from ...values.timeline_ids import get_generation, list_ancestry, shorten_id
 from ..facts import (
     ArchiveFacts,
     Loss,
@@ -115,7 +115,7 @@ class RestorePlan:
     @property
     def generation(self) -> int:
         """The number of the generation after the restore."""
-        return self.lineage[-1][0]
+        return get_generation(self.lineage)
 
     @property
     def copy_name(self) -> str:
@@ -326,7 +326,7 @@ def _warn_about_newer_backup(
 ) -> list[str]:
     """Return a warning if a destination has a later state of the archive's cluster."""
     abandoned = dict(head.replaces)
-    generation = head.lineage[-1][0] if head.lineage else 0
+    generation = get_generation(head.lineage) if head.lineage else 0
     newer = [
         end
         for end in stored.ends

@@ -12,6 +12,7 @@ from ...catalogue.records.backup_records import Check
 from ...raft.datadir.checks import Receipt
 from ...responses.restores import LossJson, MadeOfJson, PlanJson, RestoreReportJson
 from ...snapshot.manifest import ManifestHeader
+from ...values.timeline_ids import get_generation
 from ..facts import ROW_OUTCOMES, Loss
 from .audit_report import Evidence, describe_possible_loss
 from .plan import NOT_IN_ARCHIVE, RestorePlan, list_optional_steps
@@ -69,7 +70,7 @@ def serialize_archive_origin(head: ManifestHeader) -> MadeOfJson | None:
     if head.made_of is None:
         return None
     return {
-        "generation": head.lineage[-1][0],
+        "generation": get_generation(head.lineage),
         "revision": head.revision,
         "time": rfc3339(head.time_ms),
         "real_time": rfc3339(head.created_ms),

@@ -50,7 +50,7 @@ from ...errors import (
 from ...raft.interface import Replicator
 from ...snapshot.archive import outline
 from ...snapshot.manifest import ManifestHeader
-from ...values.timeline_ids import format_timeline_id
+from ...values.timeline_ids import format_timeline_id, get_generation
 from ..applying.target import RestoreTestTarget, SegmentReplayer
 from ..source.chain import sort_for_replay
 from ..source.repository import BackupRepository
@@ -343,7 +343,7 @@ class RestoreTestRunner:
     def _expect_changes_after(self, header: ManifestHeader, destination: str) -> ExpectedContents:
         """Return what the cluster has uploaded that continues the snapshot with this header."""
         raft = self._replicator.status()
-        generation = header.lineage[-1][0]
+        generation = get_generation(header.lineage)
         recorded = read_expectations(self._backups, raft, [destination], self._lags())[destination]
         timeline = format_timeline_id(header.cluster_id, *header.lineage[-1])
         is_continued = timeline == recorded.timeline and recorded.after <= header.revision

@@ -27,7 +27,7 @@ from ...crypto.keys import BackupKey, list_key_ids
 from ...errors import HeroctlError, NoKey, RecoveryError, StorageError, WrongKey
 from ...snapshot.archive import outline
 from ...values.backups import ClusterPosition
-from ...values.timeline_ids import shorten_id
+from ...values.timeline_ids import get_generation, shorten_id
 from . import shortfalls
 from .chain import RecoveryTarget, ReplayState
 from .downloads import DownloadedSnapshot, Downloader, Reporter
@@ -249,7 +249,7 @@ class RecoveryRun:
         timeline = self.timeline
         return timeline.id in running.ancestry or (
             timeline.cluster_id == shorten_id(running.cluster_id)
-            and timeline.generation < running.lineage[-1][0]
+            and timeline.generation < get_generation(running.lineage)
         )
 
     def _list_empty_destinations(self, unlisted: Collection[str]) -> list[str]:
@@ -375,14 +375,14 @@ class RecoveryRun:
             if point.cluster_id == self._base.cluster_id
             and (point.timeline_id == timeline.id or point.timeline_id not in timeline.replaces)
         ]
-        known = [(point.lineage[-1][0], point.epoch) for point in points]
+        known = [(get_generation(point.lineage), point.epoch) for point in points]
         known += (
             (snapshot.parsed.generation, 0)
             for snapshot in self._selector.list_unreadable_snapshots()
             if snapshot.parsed.cluster_id == timeline.cluster_id
         )
         if running is not None and self._is_running_or_superseded_timeline(running):
-            known.append((running.lineage[-1][0], running.epoch))
+            known.append((get_generation(running.lineage), running.epoch))
         return shortfalls.may_be_abandoned(self._base, points, self._query, max(known))
 
     def _replay_from_snapshot(

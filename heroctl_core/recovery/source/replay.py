@@ -33,6 +33,7 @@ from ...state.secrets import KEYRING_KEY
 from ...state.shared_config import SHARED_CONFIG_KEY
 from ...state.sharing import share_records
 from ...state.tables import Table
+from ...values.timeline_ids import get_generation
 from ..facts import METRICS
 from .chain import (
     RecoveryTarget,
@@ -231,7 +232,7 @@ class Replay:
         Return 0 if there are no such changes or the recovery target does not include them.
         """
         source = self._source
-        own = (self.header.lineage[-1][0], self.header.epoch)
+        own = (get_generation(self.header.lineage), self.header.epoch)
         later = sorted(
             (segment.generation, segment.epoch, segment.revision, name)
             for name, segment in source.current.items()

@@ -36,7 +36,7 @@ from ...errors import (
     UsageError,
 )
 from ...snapshot.archive import outline
-from ...values.timeline_ids import shorten_id
+from ...values.timeline_ids import get_generation, shorten_id
 from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former_version
 from .retired_keys import FORGERY_RISK, find_snapshot_with_newer_key
 from .shortfalls import describe_unreadable, may_precede_target
@@ -200,7 +200,7 @@ class SnapshotSelector:
             name.cluster == self._catalog.cluster
             and name.cluster_id.startswith(shorten_id(query.cluster_id))
             and may_precede_target(query, name)
-            and (base is None or name.state > (base.lineage[-1][0], base.revision))
+            and (base is None or name.state > (get_generation(base.lineage), base.revision))
         )
 
     def _report_unreadable_snapshots(self, base: TimelinePoint | None) -> None:

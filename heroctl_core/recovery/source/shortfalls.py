@@ -22,7 +22,7 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from ...values.timeline_ids import shorten_id
+from ...values.timeline_ids import get_generation, shorten_id
 from .chain import RecoveryTarget
 from .request import RecoveryRequest
 
@@ -137,7 +137,7 @@ def may_be_abandoned(
         and not query.includes(point)
         for point in points
     )
-    return newest > (base.lineage[-1][0], base.epoch) and not is_target_inside
+    return newest > (get_generation(base.lineage), base.epoch) and not is_target_inside
 
 
 def refuse_older_state(
