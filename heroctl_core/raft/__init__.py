@@ -1,6 +1,7 @@
 """The Raft consensus engine, built around pysyncobj.
 
-`raft/runtime.py` runs the engine thread. The rest of HeroCtl uses it through `raft/interface.py`.
+`raft/runtime.py` runs the engine thread. The catalog, backups, alerts and the HTTP server use it
+only through `raft/interface.py`; `node` and `recovery` also use its internals.
 docs/explanation/raft.md has the detailed rules, and says which of them pysyncobj implements.
 
     consensus/    One Raft member: elections, replication and compaction

@@ -128,10 +128,9 @@ def handle_request_vote(
     A granted vote is stored before it is sent, and restarts the election timer
     (`CoreCallbacks.send_message`).
 
-    Neither this node nor the candidate has to be a voter in this node's configuration. That one
-    may be out of date, and such a check could leave the cluster unable to elect anyone (row 23).
-    Nor does a live leader prevent the vote, as it does a pre-vote, so the target of a leadership
-    transfer can win beside one.
+    Neither this node nor the candidate has to be a voter in this node's configuration, which may
+    be out of date. Requiring it could leave the cluster unable to elect anyone (row 23). A live
+    leader prevents only a pre-vote, so the target of a leadership transfer can still win.
     """
     if term < node.core.term:
         node.send(sender, [frame_types.STALE_TERM, node.core.term])
