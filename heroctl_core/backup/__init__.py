@@ -12,7 +12,8 @@ Invariants:
 
 One scheduled backup:
 
-1. `runs/scheduler.py` finds on the leader that a run is due, and commits it.
+1. `runs/scheduler.py` finds on the leader that a run is due, and commits it. A restored cluster
+   first waits to be confirmed; `catalogue/records/active_leader.py` says why.
 2. `conflicts/collisions.py` refuses the run, and all uploads, if a destination has a state of this
    timeline that the cluster does not have.
 3. `runs/save.py` writes and verifies the snapshot, and `runs/run.py` records it.
