@@ -28,6 +28,8 @@ _YIELD_S: Final = 0.000_001
 # This is three times the length of a step, so the work uses a quarter of the time.
 _BUSY_PAUSE_S: Final = 0.0003
 _M_ARENA_MAX: Final = -8  # See mallopt(3).
+_M_MMAP_THRESHOLD: Final = -3
+_LARGE_BUFFER_BYTES: Final = 2**20
 _COLLECT_EVERY_S: Final = 3600.0
 _TRIM_EVERY_S: Final = 10.0
 _COLLECTED_BLOCKS_MAX: Final = 1_000_000  # A nearly empty node has allocated half as many.
@@ -64,6 +66,15 @@ def use_one_malloc_arena() -> None:
     """
     if "MALLOC_ARENA_MAX" not in os.environ:
         _call_glibc("mallopt", _M_ARENA_MAX, 1)
+
+
+def keep_large_buffers_off_heap() -> None:
+    """Give each large buffer its own mapping, which returns to the system when it is freed.
+
+    Once glibc has freed such a buffer, it puts the next ones on the heap. Rows then split the gaps
+    that they leave, and the heap grows for each further buffer.
+    """
+    _call_glibc("mallopt", _M_MMAP_THRESHOLD, _LARGE_BUFFER_BYTES)
 
 
 class MemoryReleaser:

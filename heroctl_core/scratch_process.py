@@ -22,7 +22,7 @@ from .config.model import Cluster
 from .control_plane import ControlPlane
 from .crypto.keys import BackupKey, generate_key_file, load_key_file
 from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
-from .interpreter import use_one_malloc_arena
+from .interpreter import keep_large_buffers_off_heap, use_one_malloc_arena
 from .node.restores import offline
 from .node.restores.restore_test_host import write_test_job
 from .recovery.applying.target import RestoreTestResult
@@ -89,6 +89,7 @@ def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -
 
     The result is empty if no new archive was built.
     """
+    keep_large_buffers_off_heap()
     segments = SegmentStore([DirectoryStorage("copies", Path(request["pieces"]))])
     rebuilt = rebuild_archive(
         Path(request["archive"]), segments, keys, RecoveryTarget(), Path(request["file"])

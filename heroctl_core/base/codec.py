@@ -215,6 +215,33 @@ def unpack(
         raise ValueError(f"not msgpack: {error}") from error
 
 
+def unpack_chunks(chunks: Iterable[bytes], *, max_bytes: int) -> Any:
+    """Decode exactly one msgpack value from all of `chunks`, or raise ValueError.
+
+    The chunks are never joined, so a large value is in memory only once. Arrays are decoded as
+    tuples. `max_bytes` limits each item; the caller must limit the total.
+    """
+    unpacker = msgpack.Unpacker(raw=False, use_list=False, max_buffer_size=max_bytes)
+    values: list[Any] = []
+    fed_bytes = 0
+    for chunk in chunks:
+        fed_bytes += len(chunk)
+        if values:
+            continue  # The source verifies its end only when it is exhausted.
+        try:
+            unpacker.feed(chunk)
+            values.append(unpacker.unpack())
+        except msgpack.OutOfData:
+            continue
+        except (msgpack.UnpackException, ValueError, RecursionError) as error:
+            raise ValueError(f"not msgpack: {error}") from error
+    if not values:
+        raise ValueError("not msgpack: the value is incomplete")
+    if unpacker.tell() != fed_bytes:
+        raise ValueError("not msgpack: extra bytes after the value")
+    return values[0]
+
+
 class RecordPacker:
     """An encoder for archive records, each of which is the pair [key, row]."""
 

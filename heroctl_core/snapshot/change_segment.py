@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from .. import limits
-from ..base.codec import pack_frame, pack_list, unpack
+from ..base.codec import pack_frame, pack_list, unpack_chunks
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..crypto.stream import ChunkSealer, decrypt_chunks
@@ -149,8 +149,8 @@ def decode_segment(
         location,
     )
     try:
-        plain = b"".join(_enforce_size_limit(inflate(chunks, location)))
-        summary, *steps = unpack(plain, max_bytes=limits.CHANGE_SEGMENT_BYTES, use_list=False)
+        plain = _enforce_size_limit(inflate(chunks, location))
+        summary, *steps = unpack_chunks(plain, max_bytes=limits.CHANGE_SEGMENT_BYTES)
         time_ms, real_ms, versions, audit_head, digests = summary
         fingerprints = {kind: int.from_bytes(digest) for kind, digest in digests.items()}
         parsed_steps = tuple(RevisionChanges(*step) for step in steps)

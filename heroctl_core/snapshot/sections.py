@@ -57,11 +57,17 @@ class RecordEncoder:
             if self.count % STEP_RECORDS == 0:
                 pause()
             if size >= _FEED_BYTES:
-                yield self._frame.compress(b"".join(buffered))
+                yield from _split_output(self._frame.compress(b"".join(buffered)))
                 buffered = []
                 size = 0
-        yield self._frame.compress(b"".join(buffered))
-        yield self._frame.flush()
+        yield from _split_output(self._frame.compress(b"".join(buffered)))
+        yield from _split_output(self._frame.flush())
+
+
+def _split_output(compressed: bytes) -> Iterator[bytes]:
+    """Split a burst of output from zstd's thread, which encryption would copy several times."""
+    for start in range(0, len(compressed), _FEED_BYTES):
+        yield compressed[start : start + _FEED_BYTES]
 
 
 def compress(plain: Iterable[bytes], level: int = 1) -> Iterator[bytes]:

@@ -54,8 +54,9 @@ from ..storage.base import (
 from ..storage.parallel import list_in_parallel
 
 _PREFETCH_COUNT: Final = 4 * PARALLEL_READS
-# In a restore test, both the node and the scratch node download ahead. With more, a burst of large
-# writes since the snapshot makes the test run out of memory on a machine that fits the sizing rule.
+# This includes the segment that is being read. In a restore test, both the node and the scratch
+# node download ahead. With more, a burst of large writes since the snapshot makes the test run out
+# of memory on a machine that fits the sizing rule.
 _PREFETCH_BYTES: Final = 16 * limits.MIB
 # Timelines can interleave in a listing, so one irrelevant name does not end it. Half a page does.
 _IRRELEVANT_RUN: Final = 500
@@ -385,7 +386,6 @@ class _Prefetcher:
             pending, data = self._pending.popleft()
             self._bytes -= self._stored[pending].size_bytes
             if pending == name:
-                self._schedule_downloads()
                 return data.result()
             data.cancel()
 

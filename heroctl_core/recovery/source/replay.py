@@ -24,6 +24,7 @@ from ...errors import (
     StorageDenied,
     StorageUnavailable,
 )
+from ...interpreter import trim_heap
 from ...snapshot.archive import open_archive
 from ...snapshot.change_segment import ChangeSegment
 from ...snapshot.manifest import DIGESTS, MadeOf, ManifestHeader
@@ -331,6 +332,7 @@ def rebuild_archive(
         raise error
     if (error := replay.find_gap()) and (target.is_point_in_time or error is store.key_error):
         refuse_older_state(Shortfall(error), replay.revision, target, is_abandoned=False)
+    trim_heap()  # Otherwise the writer's buffers add to the memory that the replay has freed.
     return replay.write(file)
 
 

@@ -13,9 +13,9 @@ from heroctl_core.state.journal import FULL_BYTES
 
 
 @pytest.mark.parametrize(
-    ("size_bytes", "expected"), [(FULL_BYTES, 1), (100_000, 4 * PARALLEL_READS)]
+    ("size_bytes", "expected"), [(FULL_BYTES, 0), (100_000, 4 * PARALLEL_READS - 1)]
 )
-def test_only_small_segments_are_downloaded_far_ahead(size_bytes: int, expected: int) -> None:
+def test_only_small_segments_are_downloaded_ahead(size_bytes: int, expected: int) -> None:
     names = [str(number) for number in range(100)]
     stored: dict[str, Any] = {name: ListedObject(name, size_bytes, 0) for name in names}
     downloaded: list[str] = []

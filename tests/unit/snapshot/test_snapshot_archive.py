@@ -19,6 +19,7 @@ from heroctl_core.base.codec import shard_for_key
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, NotAnArchive, Truncated, UsageError
 from heroctl_core.snapshot.archive import Section, open_archive, outline
+from heroctl_core.snapshot.sections import RecordEncoder
 
 if TYPE_CHECKING:
     from conftest import Workshop
@@ -209,6 +210,12 @@ def test_memory_stays_bounded(workshop: Workshop) -> None:
     finally:
         tracemalloc.stop()
     assert peak < 24 * 2**20
+
+
+def test_compressed_output_comes_in_small_chunks() -> None:
+    """Encryption copies each chunk several times."""
+    rows = [(f"k{i}", os.urandom(190 * 1024)) for i in range(20)]
+    assert max(len(chunk) for chunk in RecordEncoder(level=1).encode(rows)) == 2**20
 
 
 def test_gunzipped_archive_opens_with_the_same_digest(workshop: Workshop) -> None:

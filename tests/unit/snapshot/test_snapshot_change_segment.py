@@ -34,6 +34,7 @@ from heroctl_core.snapshot.change_segment import (
 )
 from heroctl_core.state.secrets import KEYRING_KEY
 from heroctl_core.state.tables import row_digest
+from tests.harness.work import measure_peak_bytes
 
 KEY = BackupKey(b"k" * 32)
 HEAD = SegmentHeader("c" * 32, ((1, "ab"), (2, "cd")), 2, 40, 44)
@@ -77,6 +78,16 @@ def test_segment_from_the_first_release_is_readable() -> None:
 def test_small_segment_stays_under_a_kilobyte() -> None:
     """Thousands are written each day."""
     assert len(encode_test_segment()) < 1000
+
+
+def test_decoding_holds_the_rows_only_once() -> None:
+    """A restore test decodes large segments beside two copies of the state."""
+    row = bytes(50_000)
+    changes = tuple(("jobs", f"job-{number}", row) for number in range(160))
+    large = replace(SEGMENT, steps=(RevisionChanges(41, 1000, changes),))
+    data = encode_test_segment(large)
+    assert decode_segment(data, [KEY]) == large
+    assert measure_peak_bytes(lambda: decode_segment(data, [KEY])) < 1.5 * len(changes) * len(row)
 
 
 def test_every_key_and_recipient_can_open_it() -> None:
@@ -245,6 +256,21 @@ def test_malformed_encrypted_content_is_damage(
         data = encode_test_segment()
     with pytest.raises(Damaged, match="invalid change segment content"):
         decode_segment(data, [KEY])
+
+
+@pytest.mark.parametrize("extra", [b"\x00", b"\x92", bytes(300_000)], ids=["value", "part", "long"])
+def test_content_after_the_changes_is_damage(extra: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    content = [*segment_module._serialize_segment_content(SEGMENT), extra]
+    monkeypatch.setattr(segment_module, "_serialize_segment_content", lambda _: iter(content))
+    with pytest.raises(Damaged, match="invalid change segment content"):
+        decode_segment(encode_test_segment(), [KEY])
+
+
+def test_content_that_ends_early_is_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+    content = [b"".join(segment_module._serialize_segment_content(SEGMENT))[:-1]]
+    monkeypatch.setattr(segment_module, "_serialize_segment_content", lambda _: iter(content))
+    with pytest.raises(Damaged, match="invalid change segment content"):
+        decode_segment(encode_test_segment(), [KEY])
 
 
 def test_size_limit_applies_to_writing_and_reading(
