@@ -26,8 +26,8 @@ ROWS = 40_000
 ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.
 MB = 1_000_000
 # The fixed overhead of a restore into an empty directory, and of one in place. The second also
-# saves the old state and reads it back.
-BUFFERS_MB = (20, 45)
+# saves the old state and reads it back; zstd's thread then buffers more on a busy machine.
+BUFFERS_MB = (20, 60)
 # Free-threaded Python has larger objects, and its allocator gives memory back later.
 AS_OBJECTS = 1.5 if sysconfig.get_config_var("Py_GIL_DISABLED") else 1.3
 STAMP = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
