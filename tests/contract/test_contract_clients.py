@@ -222,6 +222,7 @@ REFUSED: Final[dict[str, tuple[str, Callable[[Any], object]]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", REFUSED)
 def test_invalid_call_is_rejected_with_the_same_reason(cp: Any, case: str) -> None:
     reason, call = REFUSED[case]

@@ -13,6 +13,8 @@ from test_cli_server import heroctl
 from heroctl_core import Client
 from tests.harness.stress.faulty_cluster import FaultyCluster
 
+pytestmark = pytest.mark.long
+
 CLUSTER = "faults"
 
 

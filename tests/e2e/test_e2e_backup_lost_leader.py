@@ -10,11 +10,14 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 from test_e2e_backups import at
 
 from tests.harness.forked import ForkedCluster
 from tests.harness.injectors.s3_faults import Fault, s3_faults
 from tests.harness.servers.s3_server import s3_server
+
+pytestmark = pytest.mark.long
 
 
 def test_next_leader_repeats_backup_for_waiting_command(tmp_path: Path) -> None:

@@ -179,6 +179,7 @@ def test_embedded_node_serves_http_as_documented(tmp_path: Path) -> None:
     assert revisions[0] == json.loads(response)["revision"] < revisions[1]
 
 
+@pytest.mark.long
 def test_nightly_job_resumes_in_another_process_after_kill(tmp_path: Path) -> None:
     folder = tmp_path / "invoices"
     shutil.copytree(EXAMPLES / "nightly_job", folder)

@@ -226,6 +226,7 @@ def transfer_leadership(service: Service, name: str) -> None:
     wait(transfer)
 
 
+@pytest.mark.long
 def test_log_of_0_6_0_is_replayed_then_a_plain_server_joins(
     service: Service, tmp_path: Path
 ) -> None:

@@ -17,6 +17,8 @@ from tests.harness.injectors.breakpoints import Breakpoint
 from tests.harness.operators.operated_site import YES, OperatedSite, SiteMachine, move_away
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.long
+
 RESUME = ("cluster", "resume")
 CONFIRM = (*RESUME, "--others-destroyed")
 YIELD = ("cluster", "yield")
@@ -284,7 +286,6 @@ def test_restore_on_two_members(site: OperatedSite, node: SiteMachine, new: Site
         bring_back(node, "on-the-copy")
 
 
-@pytest.mark.long
 def test_conflict_that_appears_during_a_resume(
     site: OperatedSite, node: SiteMachine, contested: SiteMachine
 ) -> None:
@@ -302,7 +303,6 @@ def overlook_conflict(_: rules.RuleInputs) -> None:
     """Imitate a rival that is unreachable while a command checks for it."""
 
 
-@pytest.mark.long
 def test_yield_during_a_confirmation(
     site: OperatedSite, node: SiteMachine, contested: SiteMachine
 ) -> None:
@@ -321,7 +321,6 @@ def test_yield_during_a_confirmation(
         bring_back(contested, "on-the-copy")
 
 
-@pytest.mark.long
 def test_split_brain(site: OperatedSite, node: SiteMachine, new: SiteMachine) -> None:
     node.kill()
     new.must(*new.recover_command, *YES, "--others-destroyed", "--paused")
@@ -338,7 +337,6 @@ def test_split_brain(site: OperatedSite, node: SiteMachine, new: SiteMachine) ->
         bring_back(new, "on-the-copy")
 
 
-@pytest.mark.long
 def test_pending_join(site: OperatedSite, node: SiteMachine, contested: SiteMachine) -> None:
     contested.must("snapshot", "save", SAVED)
     left = Breakpoint(site, "heroctl_core.raft.generations.operator_decisions.yield_to_generation")
@@ -361,7 +359,6 @@ def discard_attempt(site: OperatedSite) -> None:
     attempt.kill()
 
 
-@pytest.mark.long
 def test_claim_that_is_deleted(site: OperatedSite, node: SiteMachine, new: SiteMachine) -> None:
     node.kill()
     new.must(*new.recover_command, *YES)
@@ -373,7 +370,6 @@ def test_claim_that_is_deleted(site: OperatedSite, node: SiteMachine, new: SiteM
         operator.resolve_refusal("has claimed", *CONFIRM)
 
 
-@pytest.mark.long
 def test_claim_at_a_partly_readable_destination(
     site: OperatedSite, node: SiteMachine, new: SiteMachine
 ) -> None:

@@ -22,6 +22,8 @@ from tests.harness.operators.operated_site import (
 )
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.long
+
 RESUME = ("cluster", "resume", "--others-destroyed")
 LATEST = ("snapshot", "restore", "--latest")
 STOP = "stop the heroctl server process"

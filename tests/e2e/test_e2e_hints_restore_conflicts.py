@@ -18,6 +18,8 @@ from tests.harness.injectors.breakpoints import Breakpoint
 from tests.harness.operators.operated_site import YES, OperatedSite, SiteMachine
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.long
+
 RESTORE = ("snapshot", "restore")
 PROMPT = "heroctl_cli.backups.restores.read_confirmation"
 REVIEW = "heroctl_cli.backups.restores.review_restore_plan"
@@ -226,7 +228,6 @@ def test_archive_of_a_newer_format(site: OperatedSite, node: SiteMachine, archiv
         operator.resolve_refusal("written by heroctl", *RESTORE, archive)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("constant", "value", "refusal"),
     [
@@ -253,7 +254,6 @@ def type_cluster_name(_question: str, expected: str, **_: object) -> str:
     return expected
 
 
-@pytest.mark.long
 def test_losses_that_change_at_the_prompt(
     site: OperatedSite, node: SiteMachine, archive: Path
 ) -> None:
@@ -266,7 +266,6 @@ def test_losses_that_change_at_the_prompt(
         node.must("snapshot", "restore-object", node.find_safety_copy(), "setting/second", "--yes")
 
 
-@pytest.mark.long
 def test_too_many_writes(site: OperatedSite, node: SiteMachine, archive: Path) -> None:
     site.constants[PROMPT] = type_cluster_name
     site.constants["heroctl_core.recovery.applying.execution._SWITCH_ATTEMPTS"] = 1
@@ -280,7 +279,6 @@ def test_too_many_writes(site: OperatedSite, node: SiteMachine, archive: Path) -
         operator.resolve_refusal("too many writes", *RESTORE, archive, "--online")
 
 
-@pytest.mark.long
 def test_interrupted_staging(
     site: OperatedSite, node: SiteMachine, new: SiteMachine, archive: Path
 ) -> None:
@@ -302,7 +300,6 @@ def test_interrupted_staging(
         operator.resolve_refusal("was interrupted", *RESTORE, archive, "--online", *YES)
 
 
-@pytest.mark.long
 def test_forced_bootstrap_that_is_not_serving_yet(
     site: OperatedSite, node: SiteMachine, new: SiteMachine, archive: Path
 ) -> None:
@@ -314,7 +311,6 @@ def test_forced_bootstrap_that_is_not_serving_yet(
         operator.resolve_refusal("still not serving", *RESTORE, archive, "--force-bootstrap")
 
 
-@pytest.mark.long
 def test_forced_bootstrap_that_ends_contested(
     site: OperatedSite, node: SiteMachine, new: SiteMachine
 ) -> None:

@@ -28,6 +28,8 @@ from tests.harness.operators.operated_site import (
 )
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[OperatedSite]:
@@ -240,7 +242,6 @@ def start_summer_time_at(target: datetime, prepare: Callable[[], None]) -> None:
     prepare()
 
 
-@pytest.mark.long
 def test_local_time_that_does_not_exist(
     site: OperatedSite, node: SiteMachine, new: SiteMachine
 ) -> None:
@@ -250,7 +251,6 @@ def test_local_time_that_does_not_exist(
         operator.resolve_refusal("does not exist", *new.recover_command, "--at", target.isoformat())
 
 
-@pytest.mark.long
 def test_segment_with_a_retired_key(
     site: OperatedSite, node: SiteMachine, new: SiteMachine
 ) -> None:

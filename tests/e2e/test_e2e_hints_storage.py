@@ -23,6 +23,8 @@ from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server, s3_server
 from tests.harness.servers.webhook_receiver import run_webhook_receiver
 
+pytestmark = pytest.mark.long
+
 RUN_TEST = ("backup", "test", "--run")
 
 
@@ -239,7 +241,6 @@ S3_FAULTS = {
 }
 
 
-@pytest.mark.long
 def test_bucket_errors_on_a_running_node(bucket: BucketSite, proxy: S3Faults) -> None:
     """The faults share one cluster, because its setup takes most of the time."""
     node = bucket.create_cluster()
@@ -250,7 +251,6 @@ def test_bucket_errors_on_a_running_node(bucket: BucketSite, proxy: S3Faults) ->
             operator.resolve_refusal("saved, but not stored", "backup", "run")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", S3_FAULTS)
 def test_bucket_error_in_init(bucket: BucketSite, proxy: S3Faults, name: str) -> None:
     node = bucket.add_machine()
@@ -260,7 +260,6 @@ def test_bucket_error_in_init(bucket: BucketSite, proxy: S3Faults, name: str) ->
         operator.resolve_refusal("cannot store", *node.init_command)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_recovery", [False, True], ids=["init", "recover"])
 def test_bucket_with_an_unknown_certificate(bucket: BucketSite, *, is_recovery: bool) -> None:
     if is_recovery:
@@ -273,7 +272,6 @@ def test_bucket_with_an_unknown_certificate(bucket: BucketSite, *, is_recovery: 
         operator.resolve_refusal("certificate of the server", *command)
 
 
-@pytest.mark.long
 def test_only_destination_that_is_very_slow(bucket: BucketSite, proxy: S3Faults) -> None:
     node = bucket.create_cluster()
     node.stop()
@@ -286,7 +284,6 @@ def skip_automatic_pruning(_retention: object) -> None:
     """Leave the expired backups to the operator."""
 
 
-@pytest.mark.long
 def test_prune_whose_base_snapshot_changed(site: OperatedSite) -> None:
     site.constants["heroctl_core.backup.pruning.prune.Retention.prune_due"] = skip_automatic_pruning
     node = site.create_cluster()
@@ -317,7 +314,6 @@ def start_handwritten_node(site: OperatedSite, **backup: object) -> SiteMachine:
     return node
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("refusal", "phrase"),
     [
@@ -355,7 +351,6 @@ def test_wrong_restore_test_target(site: OperatedSite, refusal: str, phrase: str
         operator.resolve_refusal(refusal, *RUN_TEST)
 
 
-@pytest.mark.long
 def test_busy_restore_test_target(site: OperatedSite) -> None:
     site.constants["heroctl_core.recovery.applying.online_target._BUSY_TIMEOUT_S"] = 0
     node = start_handwritten_node(site, test_restore={"target": "staging"})
@@ -376,7 +371,6 @@ def test_busy_restore_test_target(site: OperatedSite) -> None:
         operator.resolve_refusal("a restore test is in progress", *RUN_TEST)
 
 
-@pytest.mark.long
 def test_restore_test_without_a_remote_copy(site: OperatedSite) -> None:
     node = start_handwritten_node(site, storage=[], continuous=None)
     manual_steps = {"add a destination": lambda: (node.install_key(), node.restart())}
@@ -384,7 +378,6 @@ def test_restore_test_without_a_remote_copy(site: OperatedSite) -> None:
         operator.resolve_refusal("no remote copy", *RUN_TEST)
 
 
-@pytest.mark.long
 def test_restore_test_without_a_key(site: OperatedSite) -> None:
     node = start_handwritten_node(site)
     node.write_config()

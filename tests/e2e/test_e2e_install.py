@@ -70,7 +70,9 @@ def environment(folder: Path) -> dict[str, str]:
 
 
 @pytest.mark.timeout(1800)  # Without a wheel for this Python, the installer compiles zstandard.
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize(
+    "way", [way if way == "uv" else pytest.param(way, marks=pytest.mark.long) for way in WAYS]
+)
 def test_installed_command_saves_and_restores(
     way: str, built: dict[str, Path], tmp_path: Path
 ) -> None:

@@ -32,7 +32,8 @@ def stop_jobs(directory: Path) -> None:
     [
         ("0.8.0", ("server", "agent")),
         ("0.8.0", ("agent", "server")),
-        ("0.6.0", ("server", "agent")),  # An agent is a client, so it may be older.
+        # An agent is a client, so it may be older.
+        pytest.param("0.6.0", ("server", "agent"), marks=pytest.mark.long),
         pytest.param("0.7.0", ("server", "agent"), marks=pytest.mark.long),
     ],
 )

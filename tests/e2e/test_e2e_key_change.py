@@ -22,7 +22,7 @@ from heroctl_core.node.restores.probing import identify_member
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.site import Site, find_loopback_addresses
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 STAGES = ("installed", "in_use", "retired", "done")
 MEMBERS = ("a", "b", "c")

@@ -93,10 +93,8 @@ def opens(kit: Path, backup: Path) -> bool:
     return True
 
 
-@pytest.mark.parametrize(
-    "deployment",
-    [Servers, *(pytest.param(each, marks=pytest.mark.long) for each in (EmbeddedNodes, Pods))],
-)
+@pytest.mark.long
+@pytest.mark.parametrize("deployment", [Servers, EmbeddedNodes, Pods])
 def test_old_kit_and_tokens_stay_locked_out(tmp_path: Path, deployment: type[Servers]) -> None:
     with closing(OperatedSite(tmp_path)) as site:
         cluster = deployment(site)

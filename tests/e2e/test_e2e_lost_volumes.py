@@ -13,6 +13,8 @@ from heroctl_cli.main import run
 from heroctl_core.catalogue.records.earlier_cluster import KEEP_NEW_CLUSTER, WARNING_PREFIX
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 90
 
 

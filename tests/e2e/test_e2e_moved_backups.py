@@ -23,6 +23,8 @@ from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server, s3_server
 from tests.harness.site import Machine, Site, find_loopback_addresses
 
+pytestmark = pytest.mark.long
+
 __all__ = ["heroctl"]
 
 

@@ -169,6 +169,7 @@ def reports_abandoned_restore(cluster: LocalCluster, archive: Path, small: Path)
     return True
 
 
+@pytest.mark.long
 def test_restore_of_killed_sender_is_reported_and_expires(
     cluster: LocalCluster, archive: Path
 ) -> None:

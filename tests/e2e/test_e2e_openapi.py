@@ -25,7 +25,7 @@ from heroctl_core.server.routes import ROUTES
 from tests.harness.forked import ForkedCluster
 from tests.harness.samples.api_examples import HELD_LOCK, LEASE, NAME, seed
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)

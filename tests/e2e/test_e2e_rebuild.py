@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.rebuild import check_rebuild_demo
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def test_cluster_is_rebuilt_from_bucket_and_kit() -> None:

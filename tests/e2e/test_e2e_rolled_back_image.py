@@ -7,6 +7,7 @@ import shlex
 import shutil
 from pathlib import Path
 
+import pytest
 from cluster_fixture import copy_folder
 
 from tests.harness.forked import ForkedCluster, run_command
@@ -85,6 +86,7 @@ def test_single_node_restores_its_lost_writes_and_keeps_its_new_ones(tmp_path: P
         cluster.check_recovered()
 
 
+@pytest.mark.long
 def test_one_member_catches_up_and_the_newest_of_all_members_is_rescued(tmp_path: Path) -> None:
     with ImagedCluster(tmp_path, 3) as cluster:
         cluster.begin()

@@ -252,6 +252,7 @@ def backdate_outline(saved: Path, days: int) -> Outline:
     return replace(found, manifest=replace(found.manifest, header=header))
 
 
+@pytest.mark.long
 def test_older_release_leaves_change_segments_alone(previous: Path, tmp_path: Path) -> None:
     """This protects segments from a downgraded node, or one that shares the bucket."""
     (tmp_path / "near").mkdir()

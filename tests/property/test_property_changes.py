@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from command_strategies import commands
 from hypothesis import given
 from hypothesis import strategies as st
@@ -25,6 +26,7 @@ def get_journaled_fingerprints(machine: StateMachine) -> dict[str, int]:
     }
 
 
+@pytest.mark.slow
 @given(histories)
 def test_older_state_plus_changes_equals_newer_state(
     history: list[list[tuple[bytes, Stamp]]],

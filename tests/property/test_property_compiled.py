@@ -31,12 +31,12 @@ UNOPTIMIZING_CC = """sh -c 'exec cc "$@" -O0' cc"""
 
 
 @pytest.fixture(
-    scope="module", params=["unoptimized", pytest.param("optimized", marks=pytest.mark.slow)]
+    scope="module", params=["optimized", pytest.param("unoptimized", marks=pytest.mark.long)]
 )
 def wheel(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build and unpack the wheel, and return its directory.
 
-    Both builds have the same C source. Users get the optimized one, which is slow to compile.
+    Both builds have the same C source. Users get the optimized one.
     """
     header = Path(sysconfig.get_path("include"), "Python.h")
     if shutil.which("cc") is None or not header.is_file():
@@ -99,7 +99,7 @@ def test_compiled_machine_matches_interpreted(
     assert compiled(log) == replay_log(log)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("wheel", ["optimized"], indirect=True)
 def test_compiled_build_passes_state_tests(wheel: Path) -> None:
     tests = ["tests/unit/state", "tests/property/test_state_properties.py"]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import product
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -57,6 +58,7 @@ def list_permissions(catalogue: Catalogue) -> dict[str, set[tuple[str, str, str]
 setups = st.lists(st.tuples(lists, names, names, names), min_size=3, max_size=3)
 
 
+@pytest.mark.slow
 @settings(max_examples=scale_examples(400))
 @given(setups, lists, st.lists(_writes(), min_size=1, max_size=3))
 def test_acl_writes_never_escalate_permissions(

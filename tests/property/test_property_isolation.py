@@ -48,6 +48,7 @@ def check_reads_are_unchanged(
     assert read_as_another_thread(machine, addresses) == expected
 
 
+@pytest.mark.slow
 @settings(max_examples=scale_examples(50))
 @given(st.lists(commands() | commands(kinds=(Transaction.kind,)), min_size=10, max_size=40))
 def test_reads_show_no_unfinished_command(history: list[tuple[bytes, Stamp]]) -> None:

@@ -255,6 +255,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("validation")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
 def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> None:
     """A new command kind fails here until tests/harness/samples/example_commands.py has an
@@ -263,6 +264,7 @@ def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> N
     assert isinstance(check_refused_or_harmless(command, directory), Applied)
 
 
+@pytest.mark.slow
 @settings(max_examples=3 * settings().max_examples)
 @given(case=hostile_commands())
 def test_command_is_refused_or_harmless(

@@ -73,7 +73,7 @@ def test_random_histories_mostly_give_the_right_state_and_never_a_wrong_one() ->
     assert stats["refusals"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("rule", BACKUPS_WITHOUT)
 def test_removing_a_rule_is_caught(rule: str) -> None:
     seed, symptom = CAUGHT_BY[rule]

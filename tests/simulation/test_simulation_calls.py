@@ -26,6 +26,7 @@ EXPECTED_EVENTS = Counter(
 )
 
 
+@pytest.mark.long
 def test_seeds_keep_all_invariants_and_exercise_every_kind_of_call() -> None:
     stats: Counter[str] = Counter()
     for seed in range(100):  # Any change of the engine's timing moves the rare events.
@@ -41,6 +42,7 @@ def test_seed_is_deterministic() -> None:
     assert run_calls(3).digest == run_calls(3).digest
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("condition", CALLS_WITHOUT)
 def test_seeds_fail_without_the_condition(condition: str) -> None:
     runs = run_seeds(range(10), condition, world="calls")

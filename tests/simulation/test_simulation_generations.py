@@ -126,6 +126,7 @@ def test_removing_fencing_is_caught() -> None:
     assert sum("committed" in violation for violation in violations) >= 2
 
 
+@pytest.mark.long
 def test_generation_seed_is_deterministic_across_processes() -> None:
     program = (
         "from tests.harness.simulation.simulate import run_generations\n"

@@ -42,12 +42,14 @@ def worker() -> Iterator[Executor]:
         yield executor
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", sorted({*ONCE_FAILED, *(seed for seed, _ in CAUGHT_BY.values())}))
 def test_following_the_advice_ends_with_a_current_backup(worker: Executor, seed: int) -> None:
     run = worker.submit(run_site, "operations", seed).result()
     assert run.violation is None, run.command()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", OPERATIONS_WITHOUT)
 def test_removing_a_rule_is_caught(worker: Executor, rule: str) -> None:
     seed, symptom = CAUGHT_BY[rule]

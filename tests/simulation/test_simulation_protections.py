@@ -181,6 +181,7 @@ def test_staged_scenario_fails_only_without_the_protection(protection: str) -> N
         story(WITHOUT[protection])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protection", MET_BY_SEEDS)
 def test_seeds_fail_without_the_protection(protection: str) -> None:
     violations = (run.violation or "" for run in run_seeds(range(20), protection))

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.slow
 run_once = cache(run_seed)
 
 SEEDS = 40
+CI_SEEDS = 20
 RECORDED = [
     int(line.split()[0])
     for line in (Path(__file__).parent / "recorded_seeds.txt").read_text().splitlines()
@@ -31,7 +32,13 @@ RECORDED = [
 ]
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize(
+    "seed",
+    [
+        seed if seed < CI_SEEDS else pytest.param(seed, marks=pytest.mark.long)
+        for seed in range(SEEDS)
+    ],
+)
 def test_seed_keeps_all_invariants(seed: int) -> None:
     """Seeds run 1, 3 or 5 nodes through 20 s of faults; every fifth uses real files."""
     run = run_once(seed)
@@ -106,6 +113,7 @@ def test_excused_stalls_and_early_snapshots_keep_all_invariants(
     assert shortcut.call_count >= 20 and any(run.stats["stalls"] for run in runs)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [2, 9, 13])
 def test_seed_is_deterministic_across_processes(seed: int) -> None:
     """Seed 9 runs on real files."""
@@ -139,6 +147,7 @@ def test_command_prints_how_to_repeat_a_failure(capsys: pytest.CaptureFixture[st
     assert "1 seeds, 0 failed" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_parallel_jobs_give_same_results() -> None:
     alone = {run.seed: run for run in map(run_once, range(4))}
     assert {run.seed: run for run in run_seeds(range(4), jobs=2)} == alone

@@ -23,7 +23,7 @@ COMPOSE = yaml.safe_load((ROOT / "examples" / "deploy" / "compose.yaml").read_te
 MOST_BYTES = 150_000_000
 DEADLINE_S = 120
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

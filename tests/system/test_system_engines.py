@@ -23,13 +23,13 @@ mount -t cgroup2 none /sys/fs/cgroup
 exit"""
 
 
-@pytest.mark.parametrize("engine", ["podman", "docker"])
+@pytest.mark.parametrize("engine", ["podman", pytest.param("docker", marks=pytest.mark.long)])
 def test_scenarios_fail_no_request(engine: str, tmp_path: Path) -> None:
     release = install_release(RELEASES["0.6.0"], tmp_path)  # The namespaces have no network.
     run_scenarios("engine_scenarios.py", tmp_path, TEST_ENGINE=engine, TEST_RELEASE=str(release))
 
 
-@pytest.mark.parametrize("engine", ["podman", "docker"])
+@pytest.mark.parametrize("engine", [pytest.param("podman", marks=pytest.mark.long), "docker"])
 @pytest.mark.parametrize("selection", ["not copy", pytest.param("copy", marks=pytest.mark.long)])
 def test_updates_keep_the_data_below_a_named_volume(
     engine: str, selection: str, tmp_path: Path

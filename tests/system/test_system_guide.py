@@ -37,7 +37,10 @@ backup:
 pytestmark = [pytest.mark.system, pytest.mark.real_clock]
 
 
-@pytest.fixture(params=[InitSite, HandwrittenSite], ids=["init", "handwritten"])
+@pytest.fixture(
+    params=[pytest.param(InitSite, marks=pytest.mark.long), HandwrittenSite],
+    ids=["init", "handwritten"],
+)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[GuideSite]:
     with open_site(request.param, tmp_path) as opened:
         put_secret(opened.nodes[0], "saved")

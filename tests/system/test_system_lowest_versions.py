@@ -60,6 +60,7 @@ def find_lower_bound(requirement: Requirement) -> Version:
     return Version(bounds[0])
 
 
+@pytest.mark.long
 def test_lowest_versions_pass_the_tests(tmp_path: Path) -> None:
     """They come first on the path, and the test tools remain those of this environment."""
     bounds = {canonicalize_name(item.name): find_lower_bound(item) for item in REQUIREMENTS}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 MAIN_JOB = Path(__file__).resolve().parents[2] / "scripts" / "main_job.py"
 

@@ -22,7 +22,10 @@ from tests.system.patroni_site import (
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize(
+    "mode",
+    [mode if mode == "embed" else pytest.param(mode, marks=pytest.mark.long) for mode in MODES],
+)
 def test_patroni_never_has_two_primaries(tmp_path: Path, mode: str) -> None:
     with run_site(tmp_path, mode) as site:
         restart_patroni(site)

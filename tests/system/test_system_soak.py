@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1800), pytest.mark.long]
 
 
 def test_cluster_runs_for_45_days_without_an_operator(pytestconfig: pytest.Config) -> None:

@@ -20,7 +20,7 @@ from tests.harness.polling import wait
 from tests.harness.releases import LATEST, install_release
 from tests.harness.servers.proxies import WRITER_RULES
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1200), pytest.mark.long]
 
 # The first job must serve throughout. The second is rolled out after each step, to show that the
 # scheduler, the agent and the writer have acted. To save time, it does not drain and has no load.

@@ -70,6 +70,7 @@ def test_damaged_archive_yields_no_record(case: Case) -> None:
                 pytest.fail("a record came out")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", BAD, ids=lambda case: case.file_name)
 def test_regenerated_archive_fails_like_committed_one(case: Case, tmp_path: Path) -> None:
     path = tmp_path / case.file_name

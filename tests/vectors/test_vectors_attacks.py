@@ -104,6 +104,7 @@ def test_every_truncation_of_the_file_is_detected() -> None:
             assert find_error_type(GOOD[:cut]) is Truncated, cut
 
 
+@pytest.mark.slow
 def test_every_flipped_bit_inside_gzip_is_detected() -> None:
     """A flip in the manifest may look like another format version."""
     manifest_end = 512 + len(MEMBERS["manifest.json"])
@@ -119,6 +120,7 @@ def test_every_truncation_inside_gzip_is_detected() -> None:
         assert find_error_type(wrap_in_gzip(TAR[:cut])) in {Damaged, Truncated, NotAnArchive}, cut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in MEMBERS if name not in ("SHA256SUMS", "SEAL")])
 def test_seal_detects_flipped_bit_despite_valid_checksums(name: str) -> None:
     """A flip may also change the format, key id or algorithm, which gives other errors."""

@@ -236,6 +236,7 @@ class Cluster:
         )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_each_alert_is_sent_once_as_nodes_fail(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.diverged = "b had another state"

@@ -116,6 +116,7 @@ def call_and_clean_up(function: Any, arguments: dict[str, Any]) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_control_plane_raises_only_documented_errors(plane: ControlPlane, name: str) -> None:
     assert not (faults := find_faults(plane, name, HOSTILE)), "\n".join(faults)
@@ -123,6 +124,7 @@ def test_control_plane_raises_only_documented_errors(plane: ControlPlane, name: 
     assert find_violations(plane.view()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in CALLS if name not in NOT_IN_CLIENT])
 def test_client_raises_only_documented_errors(plane: ControlPlane, name: str) -> None:
     with Client(f"unix:{plane.config.node.data_dir}/heroctl.sock") as client:

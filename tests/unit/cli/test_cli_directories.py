@@ -101,6 +101,7 @@ def rename_with_suffix(suffix: str) -> Callable[[Path], None]:
     return rename
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "expected"),
     [

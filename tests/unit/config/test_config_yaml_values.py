@@ -76,6 +76,7 @@ def mutate(text: str, random: Random) -> str:
     return text[:start] + random.choice(["", *FRAGMENTS]) + text[start + random.randrange(4) :]
 
 
+@pytest.mark.slow
 def test_mutated_documents_are_parsed_like_pyyaml_or_reported() -> None:
     random = Random(1)
     texts = [mutate(mutate(DOCUMENT, random), random) for _ in range(3000)]

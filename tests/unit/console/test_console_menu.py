@@ -11,6 +11,7 @@ from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("resource", "name", "action"),
     [

@@ -45,6 +45,7 @@ print("nothing was unpickled")
 """
 
 
+@pytest.mark.slow
 def test_corrupt_input_only_closes_its_connection() -> None:
     attack = PeerInputFuzzer(random.Random(1))
     for number in range(10_000):

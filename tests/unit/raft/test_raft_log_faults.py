@@ -267,6 +267,7 @@ def count_workload_operations(tmp_path: Path) -> int:
     return len(disk.operations)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_power_cut_at_any_operation_keeps_synced_data(tmp_path: Path, seed: int) -> None:
     total = count_workload_operations(tmp_path)

@@ -94,6 +94,7 @@ def test_save_command_reports_what_it_left_out(
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("entry", BAD_ENTRIES.values(), ids=BAD_ENTRIES)
 def test_restore_replaces_a_log_that_cannot_be_applied(

@@ -155,6 +155,7 @@ def test_any_two_destination_quorums_overlap(offsite: tuple[int, ...]) -> None:
     assert is_quorum(offsite) == any(offsite)  # The loss of the site does not prevent it.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_steps", list(combinations(range(8), 4)))
 def test_two_recoveries_never_both_confirm(tmp_path: Path, first_steps: tuple[int, ...]) -> None:
     confirmed = []
@@ -285,6 +286,7 @@ def test_override_must_be_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert "restore access" in str(refusal.value.hint)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_locked", [False, True])
 @pytest.mark.parametrize("first_steps", list(combinations(range(6), 3)))
 def test_override_and_resume_never_both_succeed(

@@ -89,6 +89,7 @@ def test_intact_backups_are_one_range(site: Site) -> None:
     assert [(d.snapshots, d.segments, d.revision) for d in verified] == [(2, 5, site.first + 5)] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(4))
 def test_ranges_are_exactly_what_a_restore_reaches(site: Site, index: int) -> None:
     site.far.segments.delete(site.segments[index])

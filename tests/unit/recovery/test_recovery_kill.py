@@ -153,6 +153,7 @@ def check_undo(path: Path, restored: Path, prepared: Path) -> None:
         undo(path)
 
 
+@pytest.mark.long
 def test_undo_survives_a_kill_at_every_file_operation(
     tmp_path: Path, restored: Path, prepared: Path, killed: Killed
 ) -> None:

@@ -111,6 +111,7 @@ TARGETS: list[Callable[[Site], dict[str, int]]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", TARGETS, ids=["latest", "at", "before"])
 @pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
 @pytest.mark.parametrize("fault", ["snapshots", "segments", "segment", "snapshot"])
@@ -265,6 +266,7 @@ def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: Site) -> None:
         assert "--before" not in hint and "--allow-older" not in hint
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["snapshot", "listing", "unmounted"])
 @pytest.mark.parametrize("target", ["at_ms", "before"])
 def test_outage_does_not_decide_between_clusters_with_one_name(

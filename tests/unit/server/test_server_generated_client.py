@@ -86,6 +86,7 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
         yield node
 
 
+@pytest.mark.slow
 def test_generated_client_calls_every_operation(
     served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

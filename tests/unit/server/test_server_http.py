@@ -51,6 +51,7 @@ def build_put(token: str, name: str, body: bytes = b'{"spec": {}}', **fields: st
     return f"PUT /v1/jobs/{name} HTTP/1.1\r\n{head}\r\n".encode() + body
 
 
+@pytest.mark.slow
 def test_pipelined_requests_are_answered_in_order(served: ServedNode) -> None:
     """The requests exceed one read buffer."""
     count = 300

@@ -52,6 +52,7 @@ def accepted_types(route: Route, path: JsonPath, valid: Any) -> set[type]:
     return {int, float} if is_number and type(valid) in (int, float) else {type(valid)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", WITH_BODY, ids=lambda route: route.template)
 def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Route) -> None:
     client = seeded.client()

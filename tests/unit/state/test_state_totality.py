@@ -34,6 +34,7 @@ from tests.harness.samples.example_commands import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
 def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
     machine = example_machine()
