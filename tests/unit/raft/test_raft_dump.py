@@ -139,7 +139,20 @@ def test_hash_that_falls_behind_holds_only_a_few_chunks(monkeypatch: pytest.Monk
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 2 * background_hash.PENDING_CHUNKS_MAX * dump_format.FRAME_BYTES
+    assert peak_bytes < 4 * background_hash.BLOCK_BYTES
+
+
+def test_hash_keeps_no_chunk_that_could_fragment_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The caller can reuse its buffer, because the thread reads only copies."""
+    monkeypatch.setattr(background_hash, "INLINE_BYTES", 0)
+    expected = hashlib.sha256()
+    chunk = bytearray()
+    with closing(background_hash.BackgroundSha256()) as digest:
+        for number in range(40):
+            chunk[:] = bytes([number]) * (300_000 - 7_000 * number)
+            expected.update(chunk)
+            digest.update(chunk)
+        assert digest.hexdigest() == expected.hexdigest()
 
 
 def test_writer_pauses_at_least_every_500_rows(tmp_path: Path) -> None:
@@ -172,6 +185,7 @@ def test_hash_on_a_second_thread_covers_the_whole_file(
 ) -> None:
     """A wrong hash is reported instead of the decoding error, and the thread always ends."""
     monkeypatch.setattr(background_hash, "INLINE_BYTES", 100)
+    monkeypatch.setattr(background_hash, "BLOCK_BYTES", 200)
     monkeypatch.setattr(dump_format, "FRAME_BYTES", 100)
     ref = write_test_dump(tmp_path, machine_with(40))
     path = tmp_path / ref.name
