@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise, takewhile
 from zoneinfo import ZoneInfo
 
+import pytest
 from cronsim import CronSim
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -60,6 +61,7 @@ def test_backward_iteration_gives_same_times(line: str, zone: str, start_ms: int
         assert back == sorted(set(back), reverse=True)
 
 
+@pytest.mark.slow
 @given(st.sampled_from(ZONES), st.integers(0, 23), times)
 def test_daily_schedule_runs_once_on_clock_change_days(zone: str, hour: int, start_ms: int) -> None:
     found = list(islice(Schedule(f"30 {hour} * * *", zone).iter_due_after(start_ms), 300))

@@ -150,6 +150,7 @@ def test_thousand_due_times_across_clock_change() -> None:
     assert len(world.begun) > 900
 
 
+@pytest.mark.slow
 @given(
     st.integers(0, 2**32),
     st.sampled_from(["* * * * *", "*/20 * * * *", "30 2,3 * * *"]),

@@ -113,6 +113,7 @@ def test_alert_that_is_always_refused_is_reported_and_delays_no_other(
     assert notifier.delivery.problem == "the response was 400 Bad Request"
 
 
+@pytest.mark.slow
 def test_channel_that_refuses_everything_gets_few_requests_and_loses_nothing(
     receiver: WebhookReceiver,
 ) -> None:

@@ -119,6 +119,7 @@ def test_number_of_watches_is_limited(
     catalogue.watches.open("nodes/")
 
 
+@pytest.mark.slow
 def test_maximum_number_of_watches_each_see_a_change_once(catalogue: Catalogue) -> None:
     watches = [catalogue.watches.open("jobs/") for _ in range(limits.WATCHERS)]
     written = catalogue.jobs.put("web", {})

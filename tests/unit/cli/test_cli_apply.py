@@ -145,6 +145,7 @@ def test_all_validation_errors_are_reported_before_the_plan(
     assert served.node.replicator.machine.revision == 0
 
 
+@pytest.mark.slow
 def test_set_larger_than_one_request_is_validated_in_batches(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:

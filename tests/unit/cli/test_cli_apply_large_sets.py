@@ -35,6 +35,7 @@ def list_job_names(served: ServedNode) -> list[str]:
     return [job.name for job in served.node.jobs.list()]
 
 
+@pytest.mark.slow
 def test_cluster_follows_random_changes_to_the_set(cli: Any, served: ServedNode) -> None:
     random = Random(5)
     served.node.jobs.put("of-somebody-else", {})
@@ -51,6 +52,7 @@ def test_cluster_follows_random_changes_to_the_set(cli: Any, served: ServedNode)
     assert {"s.applied", "s.applied.2", "s.applied.3"} <= set(secrets)
 
 
+@pytest.mark.slow
 def test_partial_failure_records_only_what_was_written(
     cli: Any, served: ServedNode, late: Any
 ) -> None:

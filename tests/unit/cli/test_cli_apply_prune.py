@@ -116,6 +116,7 @@ def test_losing_concurrent_apply_writes_nothing(
     assert [job.name for job in served.node.jobs.list()] == ["first"]
 
 
+@pytest.mark.slow
 def test_resource_too_large_to_share_a_transaction_is_recorded(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:

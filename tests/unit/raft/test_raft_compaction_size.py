@@ -155,6 +155,7 @@ class SlowLink:
             bench.run_iteration(letter)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entries_max", [compaction.DUMP_AFTER_ENTRIES, ROWS // 2])
 def test_follower_that_needs_a_snapshot_catches_up_on_a_slow_link_under_writes(
     monkeypatch: pytest.MonkeyPatch, entries_max: int

@@ -40,6 +40,7 @@ def test_time_catches_up_after_a_machine_suspend() -> None:
     assert times[-1] == HOUR_MS
 
 
+@pytest.mark.slow
 def test_high_entry_rate_does_not_consume_the_slack() -> None:
     """Losing fractions of milliseconds would make time fall behind under load."""
     entries = EntryClock()
@@ -111,6 +112,7 @@ class _AheadBy:
         return self._clock.time_ms() + self._ahead_ms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [24 * HOUR_MS, -24 * HOUR_MS])
 def test_one_wrong_clock_expires_no_requests(
     monkeypatch: pytest.MonkeyPatch, ahead_ms: int

@@ -56,6 +56,7 @@ class Cluster(RaftBench):
         return self.nodes[letter].machine.get(LOCKS, name) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
 def test_renewal_appends_no_log_entry(through: str) -> None:
     bench = Cluster()
@@ -226,6 +227,7 @@ def test_renewal_without_a_leader_fails_as_not_applied() -> None:
         request.result(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("left_s", "words"), [(math.inf, "not confirmed yet"), (30.0, "grants locks again in 30 s")]
 )

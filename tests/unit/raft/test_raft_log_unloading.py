@@ -196,6 +196,7 @@ def test_leader_replaces_a_damaged_entry_with_a_raft_snapshot(
         assert (log.entries, log.term, log.vote, log.dump) == expected
 
 
+@pytest.mark.slow
 def test_leader_keeps_serving_while_the_disk_is_too_full_for_a_repair(tmp_path: Path) -> None:
     bench = RaftBench()
     disk = CrashDisk()

@@ -45,6 +45,7 @@ def test_default_target_is_the_most_caught_up_voter() -> None:
     assert request.result(0)[0].member_id == "c"
 
 
+@pytest.mark.slow
 def test_writes_during_transfers_are_applied_exactly_once() -> None:
     bench = RaftBench()
     bench.start_cluster()

@@ -322,6 +322,7 @@ def test_heartbeat_overtakes_snapshot_chunks(make: Make) -> None:
 LOST_S = 20.0  # This is far above any scheduling delay.
 
 
+@pytest.mark.slow
 def test_wakeup_is_never_lost_under_contention(make: Make) -> None:
     one = make(hello("a"))
     rounds = 2_000

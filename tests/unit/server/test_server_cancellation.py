@@ -64,6 +64,7 @@ def test_list_is_canceled_after_its_client_disconnects(
     assert endless.ended.wait(LONG_S)
 
 
+@pytest.mark.slow
 def test_half_closed_client_gets_a_slow_response(endless: EndlessList) -> None:
     endless.client.shutdown(socket.SHUT_WR)
     assert select.select([endless.client], [], [], 1.5)[0] == []

@@ -142,6 +142,7 @@ def test_route_requires_exactly_the_documented_permission(
         assert is_denied() is (permission not in ("none", "any token"))
 
 
+@pytest.mark.slow
 def test_documented_acl_examples_give_the_documented_output(
     served: ServedNode,
     monkeypatch: pytest.MonkeyPatch,

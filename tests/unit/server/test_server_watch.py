@@ -202,6 +202,7 @@ def test_idle_stream_gets_bookmarks(served: ServedNode, monkeypatch: pytest.Monk
     assert "1.1" in cursors
 
 
+@pytest.mark.slow
 def test_watcher_that_does_not_read_is_disconnected(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -198,6 +198,7 @@ def test_section_may_span_many_chunks(workshop: Workshop) -> None:
         assert sum(len(row) for _, row in rows) > 3 * 2**20
 
 
+@pytest.mark.slow
 def test_memory_stays_bounded(workshop: Workshop) -> None:
     keys = sorted((f"k{i:03d}" for i in range(512)), key=lambda key: (shard_for_key(key), key))
     large = ((key, os.urandom(64) * 2048) for key in keys)

@@ -143,6 +143,7 @@ def test_version_1_commands_are_not_audited() -> None:
     assert driver.audit.number == 0
 
 
+@pytest.mark.slow
 def test_acl_changes_are_not_evicted_by_other_records() -> None:
     driver = make_driver(limits.AUDIT_ROWS + 3 * RECORDS_PER_BLOCK, rights=3)
     for _ in range(RECORDS_PER_BLOCK):

@@ -30,6 +30,7 @@ def names(machine: StateMachine) -> list[str]:
     return [name for name, _ in machine.view().by_name(BACKUPS)]
 
 
+@pytest.mark.slow
 def test_oldest_record_of_the_same_type_is_evicted() -> None:
     """Age is by creation, so rewriting a record does not protect it."""
     machine = StateMachine()

@@ -33,6 +33,7 @@ def make_event(revision: int) -> Event:
     return (revision, "jobs", f"jöb-{revision % 2000}", row, revision % 7 == 0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("traced")
 def test_watch_history_keeps_similar_events_compressed() -> None:
     history = WatchHistory()
@@ -93,6 +94,7 @@ def test_old_events_of_an_extension_keep_a_field_named_history() -> None:
     assert history.read_after(0, 10**6) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("traced")
 def test_request_table_uses_few_bytes_per_request() -> None:
     table = RequestTable()

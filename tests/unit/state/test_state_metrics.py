@@ -57,6 +57,7 @@ def counter(source: random.Random, most: int) -> Iterator[float]:
         yield total
 
 
+@pytest.mark.slow
 def test_week_of_samples_averages_under_two_bytes_each() -> None:
     """The samples are typical machine metrics, and the size includes the row overhead."""
     source = random.Random(7)
