@@ -100,10 +100,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """Run a test and its fixtures under the conditions of its tier."""
     with pytest.MonkeyPatch.context() as patch:
+        if _is_in_default_tier(item) or item.get_closest_marker("slow"):
+            random.seed(item.nodeid)
         if _is_in_default_tier(item):
             item.stash[_VIOLATIONS] = default_tier.forbid_processes_and_nodes(patch)
             default_tier.reduce_disk_work(patch)
-            random.seed(item.nodeid)
             if not item.get_closest_marker("real_clock"):
                 default_tier.pin_wall_clock(patch, _get_module_start_ns(item.path))
         else:

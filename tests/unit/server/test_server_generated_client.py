@@ -86,7 +86,6 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
         yield node
 
 
-@pytest.mark.slow
 def test_generated_client_calls_every_operation(
     served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
