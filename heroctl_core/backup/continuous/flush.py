@@ -59,7 +59,7 @@ class SegmentThreads(Protocol):
 
     @property
     def lags(self) -> Sequence[DestinationLag]:
-        """The current backup lag of each destination."""
+        """The current backup lag of each destination. It is empty right after a start."""
 
     def wake(self) -> None:
         """Make the threads check for work now."""
@@ -112,6 +112,8 @@ class ContinuousBackup(Service):
                 hint="turn on backup.continuous in the node's settings, or run heroctl backup run",
             )
         position = self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
+        if not position.stored:  # No destination would count as behind.
+            raise NotApplied("continuous backup is still starting on this node", hint="try again")
         return self._check_destinations(position, threads.lags) if needs_all else position
 
     def _check_destinations(
@@ -238,7 +240,7 @@ class ContinuousBackup(Service):
             record = FLUSH.read(self._backups)
             if revision is None and record is not None and record["requested"] >= requested:
                 revision = record["revision"]
-            if revision is not None:
+            if revision is not None and threads.lags:
                 is_stored = [lag.sent_revision >= revision for lag in threads.lags]
                 names = [lag.destination for lag in threads.lags]
                 if all(is_stored) or read_collision(self._replicator, self._backups, names):

@@ -22,7 +22,7 @@ from heroctl_core.catalogue.records.backup_records import CopyState, replace_arc
 from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
 from heroctl_core.catalogue.records.collisions import Collision, record_collision
 from heroctl_core.catalogue.records.declarations import DELETING
-from heroctl_core.errors import StorageDenied, StorageUnavailable, UsageError
+from heroctl_core.errors import NotApplied, StorageDenied, StorageUnavailable, UsageError
 from heroctl_core.values.backups import ClusterPosition
 
 
@@ -276,6 +276,29 @@ def test_flush_waits_for_the_listing_before_the_first_snapshot(
     backup = ContinuousBackup(node.node.replicator, node.backups, lambda: threads, node.clock)
     assert backup.flush().behind == (["near", "far"] if falls_silent else [])
     assert 30 <= node.clock.monotonic_s() - started_s <= 45
+
+
+def open_starting_backup(node: ContinuousNode, delay_s: float) -> ContinuousBackup:
+    """Return the service of a node that publishes its first lags only after `delay_s`."""
+    ready_s = node.clock.monotonic_s() + delay_s
+
+    class StartingThreads(Threads):
+        @property
+        def lags(self) -> Sequence[DestinationLag]:
+            return super().lags if node.clock.monotonic_s() >= ready_s else ()
+
+    threads = StartingThreads(node)
+    return ContinuousBackup(node.node.replicator, node.backups, lambda: threads, node.clock)
+
+
+def test_flush_right_after_a_start_waits_for_the_destinations(node: ContinuousNode) -> None:
+    node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
+    assert open_starting_backup(node, 3).flush().behind == ["far"]
+
+
+def test_flush_fails_if_the_destinations_stay_unknown(node: ContinuousNode) -> None:
+    with pytest.raises(NotApplied, match="still starting"):
+        open_starting_backup(node, 2 * flush.FLUSH_TIMEOUT_S).flush()
 
 
 def test_leader_that_ignores_the_request_leaves_the_position_unreached(
