@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -21,34 +20,32 @@ from heroctl_core.base.files import wrap_os_errors, write_atomic
 from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.group_access import remove_group_access
 from heroctl_core.base.secret_files import read_secret
-from heroctl_core.base.user import expand_home
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import Busy, Unreachable
 
 from ..cluster.connection import connect_to_first_reachable
+from ..cluster.local_dev import DEFAULT_NODE_COUNT, ENV_FILE_NAME, get_default_directory
 from ..console import web
 from ..terminal import output, signals
 
-_ENV_FILE_NAME = "env"  # A shell sources this file to connect to the nodes.
 _API_TIMEOUT_S = 10.0
 _BACKUP_DIR_NAME = "backups"  # The backup destination that all nodes share.
 _PORTS = (7100, 7101, 7200, 7201, 7300, 7301, 7400, 7401, 7500, 7501)
 _AGENT_PORTS = range(15_000, 20_000, 1000)  # The first port of each agent.
 
 
-def _get_default_dev_cluster_directory() -> Path:
-    state = os.environ.get("XDG_STATE_HOME") or expand_home("~/.local/state", "pass --data-dir DIR")
-    return Path(state) / "heroctl" / "dev"
-
-
 @click.command("dev", help="Run a local cluster for development until Ctrl-C is pressed.")
 @click.option(
-    "--nodes", type=click.IntRange(1, 5), default=3, show_default=True, help="Number of nodes."
+    "--nodes",
+    type=click.IntRange(1, 5),
+    default=DEFAULT_NODE_COUNT,
+    show_default=True,
+    help="Number of nodes.",
 )
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    default=_get_default_dev_cluster_directory,
+    default=get_default_directory,
     show_default="~/.local/state/heroctl/dev",
     help="Directory for configuration, keys and data. It is reused on the next run.",
 )
@@ -130,7 +127,7 @@ def _check_no_node_is_running(cluster: LocalCluster) -> None:
         raise Busy(
             f"{name} in {cluster.directory} is already running",
             hint="choose another --data-dir, or connect to it: "
-            f". {shell_quote(cluster.directory / _ENV_FILE_NAME)}",
+            f". {shell_quote(cluster.directory / ENV_FILE_NAME)}",
         )
 
 
@@ -189,7 +186,7 @@ def _write_env_file(cluster: LocalCluster) -> Path:
     lines = [f"export {name}={shell_quote(str(value))}\n" for name, value in values.items()]
     if sys.prefix != sys.base_prefix:
         lines.append(f'export PATH={shell_quote(Path(sys.prefix, "bin"))}:"$PATH"\n')
-    path = cluster.directory / _ENV_FILE_NAME
+    path = cluster.directory / ENV_FILE_NAME
     write_atomic(path, "".join(lines).encode())
     return path
 

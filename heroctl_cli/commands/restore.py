@@ -38,6 +38,7 @@ from ..backups import (
 )
 from ..cluster import connection, local
 from ..cluster.connection import connect_to_first_reachable
+from ..cluster.local_dev import find_dev_command
 from ..terminal import output, progress
 from ..terminal.sections import RestoreCommand
 
@@ -210,7 +211,12 @@ class _Restore:
                 with client:
                     return self._upload(client, source)
             losses = possible_loss.list_reported()
-            options = replace(self.options, archive_name=source.name, _possible_loss=losses)
+            options = replace(
+                self.options,
+                archive_name=source.name,
+                _possible_loss=losses,
+                _dev_command=find_dev_command(self.machine.data_dir),
+            )
             return _restore_offline(
                 source,
                 self.machine,

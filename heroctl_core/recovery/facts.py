@@ -252,6 +252,8 @@ class RestoreOptions:
     _shared_row: bytes | None = field(default=None, compare=False, repr=False, kw_only=True)
     # The server.yaml with which this node is started, if it is known.
     _config_file: str | None = field(default=None, compare=False, repr=False, kw_only=True)
+    # The `heroctl dev` command that starts this node together with its empty peers, if any.
+    _dev_command: str | None = field(default=None, compare=False, repr=False, kw_only=True)
     # The writes that the selected state may be missing, for the audit report.
     _possible_loss: tuple[str, ...] = field(default=(), compare=False, repr=False, kw_only=True)
 

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from test_cli_server import environment
+import pytest
+from test_cli_server import environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.cluster.local_dev import find_dev_command
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.polling import wait
 
@@ -76,3 +82,53 @@ def test_edited_configuration_is_kept(tmp_path: Path) -> None:
     config.write_text("mine")
     LocalCluster(tmp_path, size=1)
     assert config.read_text() == "mine"
+
+
+@contextmanager
+def run_until_ready(command: str) -> Iterator[None]:
+    """Run a `heroctl dev` command line during the block."""
+    words = [*HEROCTL.split(), *shlex.split(command, comments=True)[1:]]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment()) as dev:
+        try:
+            assert dev.stdout is not None
+            assert any("heroctl status" in line for line in dev.stdout)
+            yield
+        finally:
+            dev.terminate()
+
+
+@pytest.mark.long
+def test_next_steps_of_a_restore_work_as_printed(tmp_path: Path) -> None:
+    cluster = LocalCluster(tmp_path / "a b", name="dev", tls=True)  # This chooses free ports.
+    command = f"heroctl dev --data-dir '{cluster.directory}'"
+    config = str(cluster.nodes["node-1"].config_file)
+    archive = tmp_path / "snap.tar.gz"
+    with run_until_ready(command):
+        assert heroctl("snapshot", "save", archive, HEROCTL_CONFIG=config).returncode == 0
+    cluster.destroy("node-2")
+    cluster.destroy("node-3")
+
+    options = ("--force-bootstrap", "--yes", "--confirm-cluster", "dev", "-o", "json")
+    restored = heroctl("snapshot", "restore", archive, *options, HEROCTL_CONFIG=config)
+    steps = [step.partition(": ")[2] for step in json.loads(restored.stdout)["next_steps"]]
+    assert steps[0] == command
+    start, resume = steps
+    with run_until_ready(start):
+        script = f". ./env; {resume.replace('heroctl', HEROCTL)}"
+        subprocess.run(["sh", "-c", script], cwd=cluster.directory, env=environment(), check=True)
+        assert cluster.status("node-1")["fencing"] == "serving"
+
+
+def test_dev_is_suggested_only_if_the_other_nodes_are_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    cluster = LocalCluster(tmp_path / "heroctl/dev", size=2, tls=True)
+    first, second = cluster.nodes.values()
+    assert find_dev_command(first.data_dir) is None
+    (cluster.directory / "env").touch()
+    assert find_dev_command(first.data_dir) == "heroctl dev --nodes 2"
+    (cluster.directory / "machine-1").mkdir()
+    assert find_dev_command(first.data_dir) == "heroctl dev --nodes 2 --agents"
+    second.data_dir.mkdir()
+    assert find_dev_command(first.data_dir) is None

@@ -290,7 +290,8 @@ def _is_first_copy(head: ManifestHeader, target_facts: TargetFacts, stored: Stor
 
 def declare_others_destroyed(plan: RestorePlan) -> RestorePlan:
     """Return the plan as if it had been made with `others_destroyed`."""
-    steps = tuple(step for step in plan.next_steps if step != OTHERS_DESTROYED_STEP)
+    declarations = (OTHERS_DESTROYED_STEP, _DEV_OTHERS_DESTROYED_STEP)
+    steps = tuple(step for step in plan.next_steps if step not in declarations)
     return replace(plan, options=replace(plan.options, others_destroyed=True), next_steps=steps)
 
 
@@ -495,6 +496,9 @@ OTHERS_DESTROYED_STEP: Final = (
     "if most of the other disks are lost: heroctl cluster resume --others-destroyed "
     "(backups wait until then)"
 )
+# The `env` file of `heroctl dev` sets HEROCTL_ADDR, but this command needs the Unix socket.
+_DEV_RESUME: Final = "env -u HEROCTL_ADDR heroctl cluster resume"
+_DEV_OTHERS_DESTROYED_STEP: Final = f"then, to resume backups: {_DEV_RESUME} --others-destroyed"
 
 
 def _build_next_steps(
@@ -508,6 +512,9 @@ def _build_next_steps(
     foreign: bool,
 ) -> tuple[str, ...]:
     """Return the commands that the operator must run on each node afterwards, in order."""
+    is_rehearsal = options.rehearsal or target_facts.is_rehearsal
+    if options._dev_command and not (running or is_rehearsal):
+        return _build_dev_cluster_steps(target_facts, parent, options)
     node = target_facts.node_name
     if node == Node().name and (options.in_service or target_facts.is_alone):
         node = "this machine"  # The owner of an embedded node has never seen the default name.
@@ -520,7 +527,6 @@ def _build_next_steps(
     others = _list_other_nodes(target_facts, parent)
     joining = {peer.name for peer in running if not (foreign and peer.cluster_id)}
     steps += [f"on {name}, {prefix}{start}" for name in others if name not in joining]
-    is_rehearsal = options.rehearsal or target_facts.is_rehearsal
     has_unknown_others = target_facts.is_empty and not is_rehearsal
     if has_unknown_others and options.in_service and not (running or peer_addresses):
         # It may be a standalone node, or a member whose program has not passed its peers yet.
@@ -535,4 +541,17 @@ def _build_next_steps(
         steps.append(OTHERS_DESTROYED_STEP)
     if options.paused and not is_rehearsal:
         steps.append(f"on {node}, after checking the restored state: heroctl cluster resume")
+    return tuple(steps)
+
+
+def _build_dev_cluster_steps(
+    target_facts: TargetFacts, parent: Configuration, options: RestoreOptions
+) -> tuple[str, ...]:
+    """Return the next steps for a development cluster, whose nodes start with one command."""
+    steps = [f"first, in another terminal: {options._dev_command}"]
+    may_have_others = target_facts.is_empty or _list_other_nodes(target_facts, parent)
+    if may_have_others and not options.others_destroyed:
+        steps.append(_DEV_OTHERS_DESTROYED_STEP)
+    if options.paused:
+        steps.append(f"after checking the restored state: {_DEV_RESUME}")
     return tuple(steps)

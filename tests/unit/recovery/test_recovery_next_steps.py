@@ -20,7 +20,11 @@ from test_recovery_plan import (
 
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds, TimelineEnd
-from heroctl_core.recovery.planning.plan import OTHERS_DESTROYED_STEP, make_plan
+from heroctl_core.recovery.planning.plan import (
+    OTHERS_DESTROYED_STEP,
+    declare_others_destroyed,
+    make_plan,
+)
 
 
 def test_next_steps_name_every_node_in_order() -> None:
@@ -43,6 +47,15 @@ def test_only_the_restored_node_is_started_with_the_known_configuration_file() -
     steps = plan(options=RestoreOptions(has_unit=False, _config_file="/srv/n 1.yaml")).next_steps
     assert steps[0] == "on node-1, first: heroctl server --config '/srv/n 1.yaml'"
     assert steps[2] == "on node-2, then: heroctl server # with that node's --config"
+
+
+def test_stopped_development_cluster_is_started_with_one_command() -> None:
+    options = RestoreOptions(force_bootstrap=True, _dev_command="heroctl dev")
+    start, resume = plan(options=options).next_steps
+    assert start.endswith(": heroctl dev")
+    assert resume.endswith(": env -u HEROCTL_ADDR heroctl cluster resume --others-destroyed")
+    assert declare_others_destroyed(plan(options=options)).next_steps == (start,)
+    assert start not in plan(peers=(UP,), options=options).next_steps
 
 
 def test_embedded_node_is_started_by_its_service() -> None:
