@@ -218,8 +218,8 @@ def iter_duplicate_name_warnings(
             continue
         yield (
             f"a new node named {name} will replace the member with that name once the member has "
-            f"been silent for {node.timing.missing_s:g} s; to replace it now, run on a voter: "
-            f"heroctl cluster remove {shell_quote(name)}"
+            f"been silent for {node.timing.missing_s:g} s, but only if the cluster has a quorum; "
+            f"to replace it now, run on a voter: heroctl cluster remove {shell_quote(name)}"
         )
     for member_id, remote in sorted(peers.items()):
         other = node.member_id if remote.name == own_name else by_name.get(remote.name, member_id)

@@ -144,6 +144,19 @@ def test_duplicate_node_name_is_reported() -> None:
     assert waits.startswith("a new node named node-c will replace the member with that name once")
 
 
+def test_replacement_is_not_promised_without_a_quorum() -> None:
+    bench = RaftBench()
+    node = bench.start_cluster()
+    bench.stop("b")
+    bench.stop("c")
+    bench.run(3.0)
+    now_s = bench.clock.monotonic_s()
+    node.last_contact_s["d"] = now_s
+    peers = {"d": replace(hello("d", G1), name="node-c", address="c:1")}
+    [warning] = iter_duplicate_name_warnings(node, "node-a", peers, now_s)
+    assert "only if the cluster has a quorum" in warning
+
+
 def test_joining_node_does_not_advise_removing_another_node() -> None:
     """It replaces a. Its outdated configuration does not show that d has replaced c."""
     bench = RaftBench()
