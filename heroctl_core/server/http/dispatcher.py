@@ -25,6 +25,7 @@ from ..batches import write_batch
 from ..locks import is_waiter_report
 from ..monitoring import require_token_for_metrics
 from ..node_interface import ApiNode
+from ..operations import read_documents
 from ..resource_routes import must_search_allocations
 from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
@@ -173,7 +174,7 @@ class RequestDispatcher:
         try:
             result = step()
             if isinstance(result, wire.ApiReply):
-                exchange.send_reply(result)
+                self._send_reply_or_read_again(exchange, result)
             elif isinstance(result, Future):
                 send_reply = partial(self._run_request_step, exchange, result.result)
                 result.add_done_callback(lambda _: self._inbox.post_callback(send_reply))
@@ -193,6 +194,20 @@ class RequestDispatcher:
             exchange.request.connection.abort()
         except Exception as error:  # noqa: BLE001 - it is logged and reported
             self._send_error_or_disconnect(exchange, _convert_error(error))
+
+    def _send_reply_or_read_again(self, exchange: HttpExchange, reply: wire.ApiReply) -> None:
+        """Send a reply, unless it was read with permissions that have changed meanwhile.
+
+        A lagging node authenticates the caller before the read barrier. It would otherwise show a
+        revoked token the values that were written after its revocation.
+        """
+        if exchange.is_remote_read:
+            current = self._authenticator.authenticate(exchange.request)
+            if current != exchange.actor:
+                read_again = partial(self._route_request, exchange, is_retry=True)
+                self._run_request_step(exchange, read_again)
+                return
+        exchange.send_reply(reply)
 
     def _refuse_request(self, exchange: HttpExchange, error: Overloaded) -> None:
         self._node._refusals.record(exchange.route)
@@ -278,6 +293,8 @@ class RequestDispatcher:
                 exchange, stream_handler(exchange, exchange.build_call(names))
             )
             return None
+        if route.method == "GET" or route is read_documents:
+            exchange.is_remote_read = not (route.is_public or request.connection.is_local)
         if route.is_streamable and request.method == "GET" and "x-heroctl-rows" in request.headers:
             rows = wire.parse_row_count(request.headers["x-heroctl-rows"])
             call = exchange.build_call(names)._replace(rows=rows)

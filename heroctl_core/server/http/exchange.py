@@ -85,12 +85,13 @@ class HttpExchange:
         route: The route's path template, set after routing.
         actor: The caller, set after authentication.
         may_be_behind: Whether permissions were checked against local state that may be out of date.
+        is_remote_read: Whether the request only reads, and policies decide what it may see.
         write_count: The number of writes if the request is a batch, and otherwise 0.
         failed_count: The number of those writes that have failed.
     """
 
     __slots__ = (
-        *("_body", "_node_headers", "_started_s", "failed_count", "write_count"),
+        *("_body", "_node_headers", "_started_s", "failed_count", "is_remote_read", "write_count"),
         *("actor", "id", "may_be_behind", "query", "request", "request_id", "route", "status"),
     )
 
@@ -100,6 +101,7 @@ class HttpExchange:
         self.route = ""
         self.actor = NO_ACTOR
         self.may_be_behind = False
+        self.is_remote_read = False
         self._body: bytes | None = None
         self.status = 200
         self.write_count = self.failed_count = 0

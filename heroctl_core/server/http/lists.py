@@ -64,6 +64,11 @@ class ListStreams:
                 await _keep_alive(exchange, turn)
                 exchange.actor = self._authenticate(exchange)
                 part, encoder = await _keep_alive(exchange, self._pool.run_without_limit(open_list))
+            # The read barrier may have brought a revocation or a deny rule to this node.
+            if encoder is not None:
+                self._check_permissions(exchange, encoder.source.resource)
+            elif self._authenticate(exchange) != exchange.actor:
+                raise RightsChanged("the caller's permissions changed during the list")
             await _write_part(exchange, part)
             while encoder is not None and not encoder.is_complete:
                 del part

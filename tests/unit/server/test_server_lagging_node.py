@@ -1,12 +1,14 @@
-"""Authorization on a node that lags behind the cluster: stale state never denies a request."""
+"""Authorization on a node that lags behind the cluster: stale state does not decide a request."""
 
 from __future__ import annotations
 
 import json
+from http.client import IncompleteRead
 
 import pytest
 from test_server_api import raw
 
+from heroctl_core.server import pages
 from heroctl_core.state.machine import StateMachine
 from tests.harness.in_memory.memory_node import ServedNode
 
@@ -96,3 +98,62 @@ def test_wrong_token_gets_401_after_the_node_catches_up(served: ServedNode) -> N
     served.node.replicator.fall_behind()
     headers = {"Authorization": f"Bearer heroctl_{'a' * 16}_{'b' * 43}"}
     assert raw(served, "GET", "/v1/jobs", **headers)[0] == 401
+
+
+def hide_job_behind_the_node(served: ServedNode, *, is_revoked: bool) -> dict[str, str]:
+    """Take a job from a token and then change it, unknown to the node. Return request headers."""
+    node = served.node
+    read_all = READ | {"name": "*"}
+    token = served.token(read_all)
+    for name in ("web", "worker", "writer"):
+        node.jobs.put(name, {})
+    before = copy_state(served)
+    if is_revoked:
+        [stored] = node.acl.tokens.list()
+        node.acl.tokens.delete(stored.name)
+    else:
+        node.acl.put_policy("test", [read_all, READ | {"effect": "deny"}])
+    node.jobs.put("web", {"image": "confidential"})
+    node.replicator.fall_behind(before)
+    return {"Authorization": f"Bearer {token}"}
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+@pytest.mark.parametrize(
+    ("path", "headers", "denied_status"),
+    [
+        ("/v1/jobs/web", {}, 403),
+        ("/v1/jobs", {}, 200),
+        ("/v1/jobs", {"X_Heroctl_Rows": "100"}, 200),
+    ],
+)
+def test_read_shows_nothing_written_after_access_ended(
+    served: ServedNode, path: str, headers: dict[str, str], denied_status: int, is_revoked: bool
+) -> None:
+    authorization = hide_job_behind_the_node(served, is_revoked=is_revoked)
+    status, _, body = raw(served, "GET", path, **headers, **authorization)
+    assert b"confidential" not in body
+    assert status == (401 if is_revoked else denied_status)
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_bulk_read_shows_nothing_written_after_access_ended(
+    served: ServedNode, is_revoked: bool
+) -> None:
+    headers = hide_job_behind_the_node(served, is_revoked=is_revoked)
+    headers["Content_Type"] = "application/json"
+    request = {"operations": [{"action": "get", "kind": "job", "name": "web"}]}
+    status, _, body = raw(served, "POST", "/v1/read", json.dumps(request).encode(), **headers)
+    assert b"confidential" not in body
+    assert status == (401 if is_revoked else 200)
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_first_page_of_a_stream_shows_nothing_written_after_access_ended(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, is_revoked: bool
+) -> None:
+    monkeypatch.setattr(pages, "PAGE_ITEMS", 1)
+    headers = hide_job_behind_the_node(served, is_revoked=is_revoked)
+    with pytest.raises((IncompleteRead, ConnectionError)) as aborted:
+        raw(served, "GET", "/v1/jobs", X_Heroctl_Rows="100", **headers)
+    assert b"confidential" not in getattr(aborted.value, "partial", b"")
