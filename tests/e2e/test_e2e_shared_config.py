@@ -20,6 +20,7 @@ from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.catalogue.records.declarations import CONFIG_DIGESTS
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Backup, Cluster, Config, Storage
 from heroctl_core.config.shared import SharedConfig
@@ -151,6 +152,30 @@ def test_all_nodes_apply_it_and_the_members_stay_current(tmp_path: Path) -> None
         three.close()
         three.start(sender)  # Without a quorum, only the data directory's copy can supply it.
         assert three.nodes[sender].config.backup.retention_days == 9
+    finally:
+        three.close()
+
+
+def test_member_that_is_down_during_a_change_is_not_said_to_differ(tmp_path: Path) -> None:
+    three = SharedNodes(tmp_path)
+    try:
+        three.start()
+        three.wait_ready()
+        sender, stopped = three.followers()
+        plane = three.nodes[sender]
+
+        def warns_of_difference() -> bool:
+            return any("make them identical" in text for text in plane.status().warnings)
+
+        plane.shared_config.share({"backup": {"retention_days": 9}})
+        wait(lambda: CONFIG_DIGESTS[stopped].read(plane.backups))
+        three.stop(stopped)
+        plane.shared_config.share({"backup": {"retention_days": 8}})
+        wait(lambda: not warns_of_difference())
+
+        local = plane.local_config
+        plane.reload(replace(local, backup=replace(local.backup, retention_days=7)))
+        wait(warns_of_difference)  # Running members are still compared.
     finally:
         three.close()
 

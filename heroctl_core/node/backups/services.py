@@ -418,6 +418,7 @@ class NodeBackups:
             name,
             compute_config_digest(block),
             is_default=is_default,
+            is_shared=self._config.cluster.shared,
             is_from_arguments=self._config._is_from_arguments,
         )
 
@@ -441,6 +442,7 @@ class BackupConfigCheck:
         digest: str,
         *,
         is_default: bool,
+        is_shared: bool = False,
         is_from_arguments: bool = False,
     ) -> None:
         """Store `digest`, the hash of this node's `backup:` block.
@@ -452,6 +454,7 @@ class BackupConfigCheck:
         self._node = node
         self._block = ConfigDigest(digest=digest)
         self._is_default = is_default
+        self._is_shared = is_shared
         self._is_from_arguments = is_from_arguments
 
     def publish_digest(self) -> None:
@@ -470,6 +473,8 @@ class BackupConfigCheck:
     def find_warnings(self) -> tuple[str, ...]:
         """Return a warning if another node would run backups differently as leader."""
         members = self._replicator.status().members
+        if self._is_shared:  # A member that is down gets the current settings when it returns.
+            members = tuple(member for member in members if member.connected)
         names = sorted(member.name for member in members if member.name != self._node)
         digests = {name: CONFIG_DIGESTS[name].read(self._backups) for name in names}
         differing = [name for name, block in digests.items() if block and block != self._block]
