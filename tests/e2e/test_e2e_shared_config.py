@@ -28,6 +28,7 @@ from heroctl_core.config.values import merge_reloadable
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError, StorageError, WrongKey
 from heroctl_core.node.restores import offline
+from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_archived_shared_config,
@@ -401,6 +402,32 @@ def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
         other = Site(tmp_path / name, site.key_file)
         heroctl_core.restore(archive, other.file, confirm_cluster="prod", rehearsal=rehearsal)
         assert apply_stored_shared_config(load(other.file)).backup.retention_days == days
+
+
+def test_replacement_that_waits_for_a_quorum_takes_the_archived_configuration(
+    tmp_path: Path,
+) -> None:
+    three = SharedNodes(tmp_path)
+    archive = tmp_path / "saved.tar.gz"
+    try:
+        three.start()
+        three.wait_ready()
+        survivor, replaced = three.followers()
+        three.nodes[survivor].shared_config.share({"backup": {"retention_days": 9}})
+        three.nodes[survivor].snapshot.save(archive)
+        for name in set(three.nodes) - {survivor}:
+            three.wipe(name)
+        wait(lambda: not three.nodes[survivor].status().raft.leader_id)
+        three.start(replaced)
+        wait(lambda: three.nodes[replaced].status().raft.cluster_id)
+        three.stop(survivor)
+        plane = three.nodes[replaced]
+        plane.lifecycle.force_bootstrap(archive, RestoreOptions(confirm_cluster="test"))
+        wait(lambda: three.role(plane) == "leader")
+        assert plane.shared_config.get().backup.retention_days == 9
+        wait(lambda: plane.config.backup.retention_days == 9)
+    finally:
+        three.close()
 
 
 @pytest.fixture

@@ -84,6 +84,7 @@ class DataDirTarget:
         self._is_running = is_running
         self._running_view = running_view
         self._shared_row: bytes | None = None  # the present row, or after `stage` the new one
+        self._is_joining = False  # The running node has met its cluster, but has no state yet.
 
     @property
     def _data_dir(self) -> DataDirectory:
@@ -128,6 +129,8 @@ class DataDirTarget:
         facts = self._collect_data_dir_facts(data_dir, state)
         machine = state.machine
         self._shared_row = machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+        is_member = data_dir.member_id in state.configuration.members
+        self._is_joining = self._is_running and not machine.revision and not is_member
         view = self._drop_needless_rows(machine.view())
         return TargetState(facts, view, state.index, state.term, machine.audit)
 
@@ -240,7 +243,8 @@ class DataDirTarget:
         """Return the shared configuration of the new generation.
 
         Only an empty directory of the same name takes the archive's, so a copy of production never
-        uses production's destinations or alert channels.
+        uses production's destinations or alert channels. A running node that waits to join the
+        archive's cluster counts as empty.
         """
         cluster_id = plan.present.cluster_id
         row = self._shared_row
@@ -248,7 +252,8 @@ class DataDirTarget:
             return None
         if plan.options._shared_row is not None:
             return plan.options._shared_row
-        if cluster_id is None:
+        is_joining_source = self._is_joining and cluster_id == plan.archive.header.cluster_id
+        if cluster_id is None or is_joining_source:
             is_renamed = is_copy(plan.archive.header, plan.present)
             return None if is_renamed else restored.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
         if row is None:  # The state may be unreadable, or the row not yet published.
