@@ -220,9 +220,7 @@ class SegmentWriter:
             return journal.floor
 
         floor = self._call_with_journal(prepare_journal)
-        stored = {a.revision for a in self._backups.archives() if a.generation == generation.number}
-        # After a restore, the changes continue the restored state, not the snapshot that follows.
-        start = floor if floor in stored else max(stored, default=floor)
+        start = self._find_start_revision(generation.number, floor)
         counts = [(sent.counted_from, sent.segment_count) for sent in recorded.values()]
         self._counted_from, self._segment_count = max(counts, default=(0, 0))
         self._delete_uploaded_segments()
@@ -238,6 +236,17 @@ class SegmentWriter:
         self.spool_error = None
         # Later changes are written again, because the segments of one node must not overlap.
         self._spool.drop(lambda segment: segment.revision > self._flushed_revision)
+
+    def _find_start_revision(self, generation: int, floor: int) -> int:
+        """Return the revision that a destination without a progress record is assumed to have."""
+        stored = {a.revision for a in self._backups.archives() if a.generation == generation}
+        machine = self._replicator.machine
+        if not stored and machine.epoch > 1 and machine.restored is None:
+            # This node joined after a restore, and the former leader may yet store the restored
+            # state. The changes up to `floor` must be marked as skipped, or they would look lost.
+            return 0
+        # After a restore, the changes continue the restored state, not the snapshot that follows.
+        return floor if floor in stored else max(stored, default=floor)
 
     def _flush_changes(self) -> bool:
         if self._examined_revision == self._replicator.machine.revision:

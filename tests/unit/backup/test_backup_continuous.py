@@ -15,7 +15,11 @@ from continuous_node import (
     store_first_backup,
 )
 
-from heroctl_core.backup.naming.names import build_segment_name, parse_segment_name
+from heroctl_core.backup.naming.names import (
+    build_segment_name,
+    parse_segment_name,
+    parse_skip_marker,
+)
 from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.catalogue.records.backup_records import UploadedChanges
 from heroctl_core.config import model
@@ -164,6 +168,30 @@ def test_restore_of_identical_rows_also_triggers_a_snapshot(
     assert node.restore_fingerprints("near", tmp_path) == read_fingerprints(
         node.node.replicator.machine.view()
     )
+
+
+@pytest.mark.parametrize("has_joined_later", [False, True])
+def test_first_leader_after_a_restore_marks_the_changes_that_it_never_had(
+    node: ContinuousNode, *, has_joined_later: bool
+) -> None:
+    """Without the marker, a late snapshot of the restored state would make them look lost."""
+    write = node.node.jobs._writer.write
+    write(StageRows("r", "", []), LEADER)
+    write(CommitRestore("r", 0, 0, {}, paused=False), LEADER)
+    put(node, "before-the-join")
+    machine = node.node.replicator.machine
+    joined_revision = machine.revision
+    if has_joined_later:
+        machine._reset_change_history()  # Installing a Raft snapshot does this.
+    put(node, "after-the-join")
+    node.advance()
+    markers = (parse_skip_marker(listed.name) for listed in node.changes["near"].list())
+    skipped = [(marker.after, marker.revision) for marker in markers if marker]
+    assert skipped == ([(0, joined_revision)] if has_joined_later else [])
+    node.save()
+    node.advance()
+    assert node.get_lag().waiting_since_ms is None
+    assert not is_snapshot_requested(node)
 
 
 def test_undecryptable_former_keyring_triggers_a_snapshot(
