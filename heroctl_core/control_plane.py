@@ -844,6 +844,7 @@ class ControlPlane(NodeCoordination):
             self._shared_replica.close()
         if hasattr(self, "alerts"):  # The start may have failed before they were built.
             self.alerts._close()  # They would report the closed parts as failures.
+        self._node_backups.warn_if_nothing_is_stored()
         self._node_backups.close()
         self._runtime.close()
         self._periodic_tasks.close()

@@ -127,3 +127,22 @@ def test_closing_the_node_ends_the_wait_for_a_run(
         assert isinstance(running.exception(DEADLINE_S), NodeFault)
         with pytest.raises(NodeFault):
             node.backups.test()
+
+
+def test_standalone_node_warns_if_it_closes_before_its_first_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    arguments = build_arguments(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(RunPlanner, "run_due", lambda _: None)  # The program is always faster.
+        with ControlPlane.open(**arguments) as node:
+            node.settings.put("a", 1)
+        node.close()
+    assert caplog.text.count("before its first snapshot") == 1
+    assert "backups.flush()" in caplog.text
+
+    caplog.clear()
+    with ControlPlane.open(**arguments) as node:
+        node.backups.flush()
+    ControlPlane.open(**arguments).close()
+    assert "before its first snapshot" not in caplog.text

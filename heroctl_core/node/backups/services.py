@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -9,6 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import Clock
+from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import LOCAL_PREFIX, RunState
 from ...catalogue.records.backup_store import Backups, read_damage
 from ...catalogue.records.declarations import (
@@ -24,7 +26,7 @@ from ...catalogue.rotation import KeyringSource
 from ...config.model import Backup, Config
 from ...config.retention_policy import RetentionPolicy
 from ...config.values import compute_config_digest
-from ...errors import NotApplied
+from ...errors import HeroctlError, NotApplied
 from ...raft.datadir.directory import DataDirectory
 from ...raft.interface import Mode, Replicator
 from ...state.extensions import SHARED_CONFIG
@@ -50,6 +52,8 @@ _ARGUMENT_ENABLE_HINT: Final = "to turn them on, pass backup= to open() or conne
 _LOCAL_ENABLE_HINT: Final = (
     "to turn them on, set backup.enabled and backup.storage in server.yaml, and reload the node"
 )
+
+log: Final = logging.getLogger("heroctl.backup")
 
 
 class NodeBackups:
@@ -391,6 +395,31 @@ class NodeBackups:
             raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests
         )
         return derive_safety(evidence, storages, uploads, self._replicator.clock_ms())
+
+    def warn_if_nothing_is_stored(self) -> None:
+        """Warn if an embedded standalone node closes before any destination has a snapshot.
+
+        A short script would otherwise upload only change segments, which cannot be restored alone,
+        and would never run long enough to raise an alert.
+        """
+        if self._continuous is None or not self._config._is_from_arguments:
+            return
+        status = self._replicator.status()
+        if len(status.members) > 1 or not is_active_leader(self._replicator):
+            return
+        from ...backup.continuous.progress import find_newest_snapshot_at
+
+        try:
+            archives = self._backups.archives()
+        except (HeroctlError, TimeoutError):  # A node whose engine has failed must still close.
+            return
+        generation = status.lineage[-1].number
+        names = [storage.name for storage in self._config.backup.storage]
+        if not any(find_newest_snapshot_at(name, archives, generation) for name in names):
+            log.warning(
+                "this node is closing before its first snapshot is stored, so its changes may not "
+                "be restorable; call cp.backups.flush() before the program exits"
+            )
 
     def close(self) -> None:
         """Stop scheduled backups, continuous backup and restore tests, and wait for them."""
