@@ -212,6 +212,7 @@ class SharedConfigReplica:
             f"the {block} block in server.yaml of {node} overrides the shared configuration; "
             "to use it on all nodes, move it to heroctl config share FILE"
             for block in overriding
+            if not (block == "backup" and local.cluster.recover)  # `recover` needs it in that file.
         ] + self._runner.list_warnings()
 
     def describe_overrides(self) -> list[str]:
