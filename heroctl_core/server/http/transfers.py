@@ -18,7 +18,7 @@ from ...base.files import wrap_os_errors, write_all
 from ...base.formatting import format_repr_digest
 from ...catalogue.access_control.authorization import Actor, check_no_rows_hidden
 from ...crypto.keys import KEY_BYTES, parse_key
-from ...errors import Overloaded
+from ...errors import CommandRejected, Overloaded
 from ...responses.restores import FILE_KEY_HEADER, KEY_HEADER
 from .. import restores, wire
 from ..documents import make_invalid_error
@@ -90,6 +90,13 @@ class ArchiveTransfers:
         stale: bool = False,
     ) -> None:
         request = exchange.request
+        # A lagging node has caught up meanwhile, so the archive may be newer than a revocation.
+        if self._authenticator.authenticate(request) != exchange.actor:
+            raise CommandRejected(
+                "denied",
+                "the caller's permissions changed while the archive was written",
+                hint="try again",
+            )
         await request.start_streamed_response(
             {
                 **exchange.build_response_headers(stale=stale),

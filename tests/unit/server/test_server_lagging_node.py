@@ -157,3 +157,21 @@ def test_first_page_of_a_stream_shows_nothing_written_after_access_ended(
     with pytest.raises((IncompleteRead, ConnectionError)) as aborted:
         raw(served, "GET", "/v1/jobs", X_Heroctl_Rows="100", **headers)
     assert b"confidential" not in getattr(aborted.value, "partial", b"")
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_snapshot_is_not_sent_after_access_ended(served: ServedNode, is_revoked: bool) -> None:
+    node = served.node
+    everything = {"resource": "*", "name": "*", "actions": ["*"]}
+    token = served.token(everything)
+    headers = {"Authorization": f"Bearer {token}"}
+    assert raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 200
+    before = copy_state(served)
+    if is_revoked:
+        [stored] = node.acl.tokens.list()
+        node.acl.tokens.delete(stored.name)
+    else:
+        node.acl.put_policy("test", [everything, READ | {"effect": "deny"}])
+    node.replicator.fall_behind(before)
+    status, _, _ = raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)
+    assert status == (401 if is_revoked else 403)
