@@ -82,7 +82,8 @@ def test_clean_stop_repeats_the_test_and_a_killed_child_does_not(
             is_waiting.set()
             return super().wait(DEADLINE_S)
 
-    monkeypatch.setattr(scratch_node, "threading", SimpleNamespace(Event=ObservedEvent))
+    observed = SimpleNamespace(Event=ObservedEvent, Lock=threading.Lock)
+    monkeypatch.setattr(scratch_node, "threading", observed)
     with open_node() as node:
         [child] = wait(lambda: children)
         wait(lambda: Path(f"/proc/{child.pid}/oom_score_adj").read_text() == "1000\n")

@@ -15,6 +15,7 @@ import pytest
 from heroctl_core.config.model import NamedCluster
 from heroctl_core.crypto.keys import KEY_BYTES, BackupKey
 from heroctl_core.errors import WrongKey
+from heroctl_core.node.backups import scratch_node
 from heroctl_core.node.backups.scratch_node import ScratchNode
 from heroctl_core.recovery.applying import online_target
 from heroctl_core.recovery.applying.online_target import StagingCluster
@@ -78,6 +79,13 @@ def test_concurrent_tests_take_turns(
     target: RestoreTestTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(online_target, "_BUSY_WAIT_S", (0.1, 0.1))
+    children: list[int] = []
+
+    def check_earlier_children_have_exited(pid: int) -> None:
+        assert not [child for child in children if Path(f"/proc/{child}").exists()]
+        children.append(pid)
+
+    monkeypatch.setattr(scratch_node, "raise_oom_score", check_earlier_children_have_exited)
     folders = [tmp_path / name for name in "abc"]
     for directory in folders:
         directory.mkdir()

@@ -36,12 +36,17 @@ class ScratchProcess:
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
         self._closed = threading.Event()
+        self._run_lock = threading.Lock()
 
     def run(self, **task: object) -> Any:
         """Run one task in a child process and return its JSON result.
 
         Raise the error that the process reports, or NodeFault if it exits without reporting one.
         """
+        with self._run_lock:
+            return self._run_child(task)
+
+    def _run_child(self, task: dict[str, object]) -> Any:
         self._process = subprocess.Popen(
             # -P keeps the working directory off sys.path. The process reads the backup key, and
             # other users may be able to write to that directory.
