@@ -58,6 +58,16 @@ def test_peers_exchange_frames_in_order(pair: tuple[End, End]) -> None:
     assert still_works((one, two))
 
 
+def test_backlog_is_read_without_a_poll(pair: tuple[End, End]) -> None:
+    one, two = pair
+    sent = [["ping", number] for number in range(20)]
+    for frame in sent:
+        one.transport.send("b", frame)
+        one.transport.flush()  # Each frame gets its own TLS record.
+    run([one], lambda: two.transport.read_backlog(DEADLINE_S) or len(two.frames) == len(sent))
+    assert two.frames == [("a", frame) for frame in sent]
+
+
 def test_missing_tcp_notsent_lowat_constant_is_tolerated(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some Python builds, such as conda-forge's, use old headers."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
