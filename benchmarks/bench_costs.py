@@ -142,7 +142,11 @@ def _count(usage: BucketUsage) -> dict[str, float]:
 
 
 def _age_cluster(site: AgingSite, client: Client, *, is_busy: bool) -> None:
-    """Fill the bucket, and stop at 06:00, when no daily work is about to start."""
+    """Fill the bucket, and stop at noon.
+
+    The daily verification starts up to an hour later each day. In the idle cluster, it has then
+    moved to about 06:00, so a day that was counted from the morning could miss it.
+    """
     for number in range(ROWS):
         _write(client, number)
     site.clock.step((4 * _HOUR_S - site.clock.now_s()) % _DAY_S)
@@ -154,7 +158,7 @@ def _age_cluster(site: AgingSite, client: Client, *, is_busy: bool) -> None:
         else:
             site.advance(5)
             site.clock.step(_DAY_S - 5)
-    _run_for(2 * _HOUR_S, site, client, is_busy=is_busy)
+    _run_for(8 * _HOUR_S, site, client, is_busy=is_busy)
 
 
 def _run_for(seconds: int, site: AgingSite, client: Client, *, is_busy: bool) -> None:
