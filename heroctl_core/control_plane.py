@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from .base.blocks import OpenBlocks
 from .base.clock import Clock, SystemClock
-from .base.deadlines import check_timeout
+from .base.deadlines import check_timeout, limit_waits_until
 from .base.hidden_names import UNLISTED
 from .base.properties import atomic_cached_property
 from .base.service import attach_service, attach_services
@@ -56,6 +56,12 @@ if TYPE_CHECKING:
     from .state.extensions import Extension
 
 _WAIT_POLL_S: Final = 0.1
+# The seconds after the end of the user's code by which each step of `close` ends. A step may use
+# the time that the earlier ones have left, but one that hangs leaves time for the later ones.
+_REQUESTS_END_S: Final = 4.0
+_UPLOAD_ENDS_S: Final = 6.0
+_TRANSFER_ENDS_S: Final = 7.0
+_THREADS_END_S: Final = 7.5
 
 
 class ControlPlane(NodeCoordination):
@@ -806,11 +812,12 @@ class ControlPlane(NodeCoordination):
             raise self.fault
 
     def close(self) -> None:
-        """Hand over leadership, fail pending calls, and close the sockets, log and directory.
+        """Let running work finish, hand over leadership, and close the sockets, log and directory.
 
-        Acknowledged writes are durable even if this is never called. The call blocks briefly, or
-        for up to a few seconds on a node with peers. It is idempotent and does nothing in a forked
-        child.
+        The call waits for running tasks, controllers, elected work and hooks. After those, it takes
+        at most eight seconds, even if peers or backup destinations hang. Pending calls fail.
+        Acknowledged writes are durable even if this is never called. It is idempotent and does
+        nothing in a forked child.
         """
         if os.getpid() != self._pid:
             return
@@ -832,23 +839,34 @@ class ControlPlane(NodeCoordination):
             self._close_lock.release()
 
     def _close(self) -> None:
-        self._close_locks()
-        for service in (self._recovery, self._sign_writer):
-            if service is not None:
-                service.close()
-        self._lifecycle._confirmer.close()
-        self._serving.close()
+        # The platform may kill the process while work outlasts its grace period, so upload then.
+        since_s = self._close_locks(on_overrun=self._node_backups.start_upload)
+        with limit_waits_until(since_s + _REQUESTS_END_S):
+            for service in (self._recovery, self._sign_writer):
+                if service is not None:
+                    service.close()
+            self._lifecycle._confirmer.close()
+            self._serving.close()
+            self._catalogue.calls.close()
+        # These wait for the user's callbacks and for the local disk, so their time does not count.
+        paused_s = time.monotonic()
         self.watches.close(self.fault)
         self._hooks.close()
-        if self.config.cluster.shared:
-            self._shared_replica.close()
-        if hasattr(self, "alerts"):  # The start may have failed before they were built.
-            self.alerts._close()  # They would report the closed parts as failures.
-        self._node_backups.warn_if_nothing_is_stored()
-        self._node_backups.close()
-        self._runtime.close()
-        self._periodic_tasks.close()
-        self._reseal_task.close()
+        self._lifecycle._close()
+        since_s += time.monotonic() - paused_s
+        with limit_waits_until(since_s + _REQUESTS_END_S):
+            if self.config.cluster.shared:
+                self._shared_replica.close()
+            if hasattr(self, "alerts"):  # The start may have failed before they were built.
+                self.alerts._close()  # They would report the closed parts as failures.
+        with limit_waits_until(since_s + _UPLOAD_ENDS_S):
+            self._node_backups.warn_if_nothing_is_stored()
+            self._node_backups.close(extra_upload_s=_UPLOAD_ENDS_S)
+        with limit_waits_until(since_s + _TRANSFER_ENDS_S):
+            self._runtime.close()
+        with limit_waits_until(since_s + _THREADS_END_S):
+            self._periodic_tasks.close()
+            self._reseal_task.close()
         self._data_dir.close()
 
     def __repr__(self) -> str:

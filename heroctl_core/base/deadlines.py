@@ -1,4 +1,4 @@
-"""The deadline of the current call, which `ControlPlane.within` sets and blocking waits obey."""
+"""The deadline of the current call, which `within` and `close` set and blocking waits obey."""
 
 from __future__ import annotations
 
@@ -46,9 +46,15 @@ def deadline_scope(timeout_s: float) -> Iterator[None]:
         if limit_wait(math.inf) == 0:
             raise NotApplied(f"the call did not finish within {timeout_s:g} s")
 
-    reset_token = _DEADLINE.set((threading.current_thread(), monotonic() + timeout_s))
+    with limit_waits_until(monotonic() + timeout_s), cancellation_scope(raise_if_expired):
+        yield
+
+
+@contextmanager
+def limit_waits_until(until_s: float) -> Iterator[None]:
+    """End the waits of this block at the monotonic time `until_s`, but cancel nothing."""
+    reset_token = _DEADLINE.set((threading.current_thread(), until_s))
     try:
-        with cancellation_scope(raise_if_expired):
-            yield
+        yield
     finally:
         _DEADLINE.reset(reset_token)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable
 from functools import wraps
 from typing import Final
 
 from ..errors import HeroctlError
-from .threads import create_library_thread
+from .threads import create_library_thread, join_threads
 
 INTERVAL_S: Final = 5.0
 
@@ -40,12 +41,10 @@ class PeriodicRunner:
     def start(self) -> None:
         self._thread.start()
 
-    def close(self, wait_s: float | None = None) -> None:
-        """Stop the thread and wait for running tasks, for at most `wait_s` seconds if given."""
+    def close(self, wait_s: float = math.inf) -> None:
+        """Stop the thread and wait for running tasks, for at most `wait_s` seconds."""
         self._stopped.set()
-        # A task may run a program's function that closes the node.
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(wait_s)
+        join_threads([self._thread], wait_s)
 
     def run_all(self) -> None:
         """Call every task once. A task that fails does not prevent the others from running."""

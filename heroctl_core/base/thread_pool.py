@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from .signal_safe import SignalSafeCondition
-from .threads import create_library_thread
+from .threads import create_library_thread, join_threads
 
 T = TypeVar("T")
 _Job = tuple[Future[Any], Callable[[], object]]
@@ -64,8 +64,8 @@ class DaemonThreadPool(Executor):
                 if job := self._jobs.get_nowait():
                     job[0].cancel()
         self._jobs.put(None)
-        for thread in self._threads if wait else ():
-            thread.join()
+        if wait:
+            join_threads(self._threads)
 
     def _try_start_thread(self) -> None:
         name = f"{self._name}_{len(self._threads)}"

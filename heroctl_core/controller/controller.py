@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import threading
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Self
 
 from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
-from ..base.threads import create_library_thread
+from ..base.threads import create_library_thread, join_threads
+from ..locks.shutdown import StoppingWork, wait_for_work
 from .context import ControllerBackend
 from .loop import ControllerSpec, ReconcileLoop, check_key
 
@@ -19,6 +22,8 @@ if TYPE_CHECKING:
 
 LOCK_PREFIX: Final = "controller/"
 _CLOSE_TIMEOUT_S: Final = 15.0
+
+log = logging.getLogger("heroctl.controller")
 
 
 class Controller(BlockingHandle):
@@ -62,18 +67,34 @@ class Controller(BlockingHandle):
         """
         if detect_fork() != self._fork_count:  # The loop runs in the parent.
             return
+        work = self._begin_shutdown()
+        if threading.current_thread() in self._list_workers() and self._election is not None:
+            # The election keeps its lock until this call of `reconcile` has returned.
+            create_library_thread(self.close, name="heroctl-controller").start()
+            return
+        wait_for_work([work])
+
+    def _begin_shutdown(self) -> StoppingWork:
+        """Start no further call of `reconcile`, and start the grace period of the running ones."""
         with self._mutex:
             self._is_closed = True
             loop = self._loop
-        if loop is not None and loop.is_worker_thread() and self._election is not None:
-            # The election keeps its lock until this call of `reconcile` has returned.
-            loop.queue.close()
-            create_library_thread(self.close, name="heroctl-controller").start()
-            return
         if loop is not None:
-            loop.stop(_CLOSE_TIMEOUT_S)
-        if self._election is not None:
-            self._election.close()
+            loop.stop()
+        return StoppingWork(
+            self._election,
+            self._list_workers,
+            time.monotonic() + _CLOSE_TIMEOUT_S,
+            needs_lock=lambda: bool(self._list_workers()),
+            report_overrun=self._report_overrun,
+        )
+
+    def _list_workers(self) -> list[threading.Thread]:
+        loop = self._loop
+        return [] if loop is None else loop.list_workers()
+
+    def _report_overrun(self) -> None:
+        log.warning("controller %s stopped during a reconcile", self._spec.name)
 
     def __repr__(self) -> str:
         state = "closed" if self._is_closed else "running" if self._loop else "standing by"
@@ -99,5 +120,6 @@ class Controller(BlockingHandle):
         """Run a loop while `lock` is held. The next term starts only after its workers end."""
         if (loop := self._start_loop(lock)) is not None:
             lock.lost.wait()
-            loop.stop(threading.TIMEOUT_MAX)
+            loop.stop()
+            join_threads(loop.list_workers())
             self._loop = None

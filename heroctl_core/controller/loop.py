@@ -7,7 +7,6 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from ..base.quoting import quote
@@ -78,23 +77,17 @@ class ReconcileLoop:
         for thread in (*self._workers, *followers, self._build_thread(self._resync)):
             thread.start()
 
-    def stop(self, timeout_s: float) -> None:
-        """Start no further call of `reconcile`, and wait for the calls in progress."""
+    def stop(self) -> None:
+        """Start no further call of `reconcile`. The calls in progress continue."""
         self._stopped.set()
         self._resync_requested.set()
         self.queue.close()
         for watch in list(self._watches.values()):
             watch.close()
-        deadline_s = monotonic() + timeout_s
-        for worker in self._workers:
-            if worker is not threading.current_thread():
-                worker.join(max(0.0, deadline_s - monotonic()))
-                if worker.is_alive():
-                    log.warning("controller %s stopped during a reconcile", self._spec.name)
 
-    def is_worker_thread(self) -> bool:
-        """Return whether the caller is inside this loop's `reconcile`."""
-        return threading.current_thread() in self._workers
+    def list_workers(self) -> list[threading.Thread]:
+        """Return the live workers. After `stop`, those that remain are inside `reconcile`."""
+        return [worker for worker in self._workers if worker.is_alive()]
 
     def _build_thread(self, target: Callable[..., None], *args: str) -> threading.Thread:
         name = f"heroctl-controller-{self._spec.name}"

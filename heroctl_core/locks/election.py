@@ -6,18 +6,19 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final, Self
 
 from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
-from ..base.threads import create_library_thread
+from ..base.threads import create_library_thread, join_threads
 from ..errors import HeroctlError, NotFound, UsageError
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name
 from .lock import Lock
 from .session import LockSession
+from .shutdown import StoppingWork
 
 _PAUSE_S: Final = 1.0  # A pause after the work ends gives another process a chance.
 
@@ -52,6 +53,7 @@ class Election(BlockingHandle):
         self._closed = threading.Event()
         self._fork_count = detect_fork()
         self._lock: Lock | None = None
+        self._is_working = False
         self._takeover_s = math.inf  # After closing: when another process may take over.
         self._thread = create_library_thread(self._run_candidacy, name=f"heroctl-elect-{name}")
         self._thread.start()
@@ -108,9 +110,11 @@ class Election(BlockingHandle):
         if detect_fork() != self._fork_count:  # The candidacy is the parent's.
             return
         self._withdraw_candidacy()
-        if self._thread is not threading.current_thread():
-            left_s = max(0.0, self._takeover_s - time.monotonic())
-            self._thread.join(min(left_s, threading.TIMEOUT_MAX))
+        join_threads([self._thread], self._takeover_s - time.monotonic())
+
+    def _describe_work(self) -> StoppingWork:
+        """Return the work for a shutdown. It has no grace period, as only `lock.lost` ends it."""
+        return StoppingWork(self, lambda: [self._thread] if self._is_working else [])
 
     def _run_candidacy(self) -> None:
         while self._is_open():
@@ -118,10 +122,12 @@ class Election(BlockingHandle):
                 lock = self._session.acquire_request(self._request, keep_waiting=self._is_open)
                 try:
                     self._lock = lock
+                    self._is_working = True
                     if self._is_open():
                         log.info("elected for %s with fencing token %s", self._name, lock.fence)
                         self._work(lock)
                 finally:
+                    self._is_working = False
                     lock.release()
             except HeroctlError as error:
                 if self._is_open():
@@ -133,11 +139,3 @@ class Election(BlockingHandle):
 
     def _is_open(self) -> bool:
         return not (self._closed.is_set() or is_reloader_parent())
-
-
-def close_all(elections: Sequence[Election]) -> None:
-    """Close several elections together, so that their work shuts down in parallel."""
-    for election in elections:
-        election._withdraw_candidacy()
-    for election in elections:
-        election.close()

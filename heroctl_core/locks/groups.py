@@ -17,7 +17,7 @@ from ..base.blocking_handles import BlockingHandle, abandon_if_cancelled
 from ..base.forks import detect_fork
 from ..base.quoting import quote
 from ..base.service import Service
-from ..base.threads import create_library_thread
+from ..base.threads import create_library_thread, join_threads
 from ..errors import CommandRejected, HeroctlError
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name
@@ -54,7 +54,7 @@ class Membership(BlockingHandle):
 
     def __init__(self, session: LockSession, request: LockRequest) -> None:
         self.id = request.name.rpartition("/")[2]
-        self._timeout_s = min(request.timeout_s, threading.TIMEOUT_MAX)
+        self._timeout_s = request.timeout_s
         self._session = session
         self._has_left = threading.Event()
         self._lock = session.acquire_request(request)
@@ -77,7 +77,7 @@ class Membership(BlockingHandle):
         self._has_left.set()
         self._lock.lose("this process left the group")
         self._session.wake()
-        self._thread.join(self._timeout_s)
+        join_threads([self._thread], self._timeout_s)
         self._session.before_close.discard(self.leave)
 
     def __enter__(self) -> Self:

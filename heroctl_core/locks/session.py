@@ -16,10 +16,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
+from ..base.deadlines import limit_wait
 from ..base.forks import register_fork_cleanup
 from ..base.portable import seconds_since_boot
 from ..base.signal_safe import Wakeup
-from ..base.threads import create_library_thread
+from ..base.threads import create_library_thread, join_threads
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -144,11 +145,11 @@ class LockSession:
         for lock in held:
             lock.lose("this process has closed its control plane")
         self.wake()
-        self.dequeue(list(self._queue.values()), timeout_s=WAITER_REPORT_INTERVAL_S)
+        self.dequeue(list(self._queue.values()), timeout_s=limit_wait(WAITER_REPORT_INTERVAL_S))
         self._wake.set()
-        if self._thread is not None and self._thread is not threading.current_thread():
+        if self._thread is not None:
             # The thread cannot end while a signal handler interrupts a holder of `_lock`.
-            self._thread.join(_RELEASE_TIMEOUT_S)
+            join_threads([self._thread], _RELEASE_TIMEOUT_S)
 
     def reset_after_fork(self) -> None:
         """Start without locks and waiters, which in the child of a fork belong to the parent."""

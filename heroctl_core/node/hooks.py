@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ..base.threads import create_library_thread
+from ..base.threads import create_library_thread, join_threads
 from ..catalogue.records.backup_store import read_restored_revision
 from ..errors import HeroctlError
 from ..raft.datadir.header import RESTORED_INDEX
@@ -64,11 +64,9 @@ class ExtensionHooks:
         self._restore_hooks_from_s = time.monotonic() + _POLL_INTERVAL_S
 
     def close(self) -> None:
-        """Wait for queued calls and any running hook. Call this before closing the runtime."""
-        self._calls.close()
+        """Wait for any running hook. Call this between closing the calls and the runtime."""
         self._stopped.set()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join()
+        join_threads([self._thread])
         if self._extensions:
             self._write_raft_snapshot_on_close()
 

@@ -95,17 +95,24 @@ def end_task(
     due_ms: int,
     attempt: int,
     fence: int,
-    state: Literal["done", "failed"],
+    state: Literal["done", "failed", "stopping"],
     error: str | None = None,
 ) -> Json:
-    """Record the result of a claimed run: `done`, or `failed` with an error."""
-    if state not in (TaskRunState.DONE, TaskRunState.FAILED):
-        raise documents.make_invalid_error("end: state must be done or failed")
+    """Record the result of a claimed run: `done`, or `failed` with an error.
+
+    `stopping` announces that the run's process is shutting down. The run continues, but if it is
+    lost, that attempt does not count toward its limit.
+    """
+    if state not in (TaskRunState.DONE, TaskRunState.FAILED, "stopping"):
+        raise documents.make_invalid_error("end: state must be done, failed or stopping")
     # The run may be added to a restored record, where an unreadable value would remain.
     if not 0 <= due_ms <= _DUE_MS_MAX or min(attempt, fence) < 1:
         raise documents.make_invalid_error(
             "end: due_ms, attempt and fence must be those of the claimed run"
         )
     run = TaskRun(due_ms, due_ms, due_ms, attempt=attempt, fence=fence)
-    node.tasks._record_end(name, run, TaskRunState(state), error, actor=actor)
+    if state == "stopping":
+        node.tasks._record_stopping(name, run, actor=actor)
+    else:
+        node.tasks._record_end(name, run, TaskRunState(state), error, actor=actor)
     return {}

@@ -41,6 +41,8 @@ class TaskRecord:
     runs: tuple[TaskRun, ...] = ()  # Newest first.
     # The requests for manual runs, newest first: the request id and the `due_ms` of its run.
     asked: tuple[tuple[bytes, int], ...] = ()
+    stopping_fence: int = 0  # The fencing token of the last holder that closed during a run.
+    spared: int = 0  # How many attempts of the latest repeated run were ended by a shutdown.
 
     @property
     def requested(self) -> TaskRun | None:
@@ -62,6 +64,8 @@ class TaskRecord:
     def to_bytes(self) -> bytes:
         """Encode the record for storage."""
         fields = {**asdict(self), "runs": [serialize_run(run) for run in self.runs]}
+        if not self.stopping_fence:
+            del fields["stopping_fence"], fields["spared"]
         if self.cron.startswith("@"):
             fields |= {"cron": PLACEHOLDER_CRON, "schedule": self.cron}
         return pack_canonical(fields)

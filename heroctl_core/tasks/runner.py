@@ -9,7 +9,7 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from datetime import datetime
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo
@@ -24,7 +24,9 @@ from ..errors import (
     OutcomeUnknown,
     Unreachable,
 )
+from ..locks.election import Election
 from ..locks.lock import Lock
+from ..locks.shutdown import StoppingWork
 from ..state.names import TASK_LOCK_PREFIX
 from ..values.tasks import DEFAULT_GRACE_S, TaskRun, TaskRunState
 from .scheduling import TaskHolder, TaskPlan
@@ -32,6 +34,7 @@ from .scheduling import TaskHolder, TaskPlan
 _POLL_INTERVAL_S: Final = 1.0
 _ABANDON_AFTER_S: Final = 15.0  # By then the lock has expired, and any process may take the task.
 _MAX_ABANDONED_RUNS: Final = 10  # Each one keeps a thread.
+_TRANSIENT_ERRORS: Final = (NotApplied, OutcomeUnknown, Unreachable)
 
 log = logging.getLogger("heroctl.tasks")
 
@@ -43,6 +46,7 @@ class TaskService(Protocol):
     def _record_end(
         self, name: str, run: TaskRun, state: TaskRunState, error: str | None
     ) -> None: ...
+    def _record_stopping(self, name: str, run: TaskRun) -> None: ...
 
 
 class ActiveRun:
@@ -93,6 +97,7 @@ class TaskRunner:
     ) -> None:
         """Create the runner. `runner` is a human-readable description of this process."""
         self.lock = TASK_LOCK_PREFIX + name  # The holder of this lock runs the task.
+        self.election: Election | None = None  # It calls `run_while_held`.
         self._name = name
         self._work = work
         self._plan = plan
@@ -104,7 +109,7 @@ class TaskRunner:
         self._grace_ends_s = math.inf  # Only the first shutdown starts the grace period.
         self._is_stopping: Callable[[], bool] = lambda: False
         self._busy = threading.Lock()  # Held from a claim until the result is recorded.
-        self._thread: threading.Thread | None = None  # The thread of the latest run.
+        self._thread: threading.Thread | None = None  # The thread of the current run.
         self._abandoned: list[threading.Thread] = []
 
     def run_while_held(self, lock: Lock) -> None:
@@ -121,25 +126,31 @@ class TaskRunner:
                     return
                 if (run := self._try_claim_due_run(holder)) is not None:
                     self._execute_run(run, lock)
+                    self._thread = None
             lock.lost.wait(_POLL_INTERVAL_S)
 
     def stop(self, when: Callable[[], bool] = lambda: True) -> None:
         """Start no further runs once `when` returns True. A run in progress continues."""
         self._is_stopping = when
 
-    def wait_for_run(self, stopped_s: float) -> None:
-        """Block until the current run ends, or the shutdown grace period does.
+    def begin_shutdown(self) -> StoppingWork:
+        """Start no further runs, and start the grace period of the current one."""
+        self.stop()
+        self._grace_ends_s = min(self._grace_ends_s, time.monotonic() + self._grace_s)
+        return StoppingWork(
+            self.election,
+            self._list_running_threads,
+            self._grace_ends_s,
+            needs_lock=self._busy.locked,
+            report_overrun=self._report_overrun,
+        )
 
-        The grace period starts at `stopped_s`, a reading of the monotonic clock.
-        """
-        if self._thread is threading.current_thread():
-            return  # The task's own function is shutting the process down.
-        self._grace_ends_s = min(self._grace_ends_s, stopped_s + self._grace_s)
-        left_s = max(0.0, self._grace_ends_s - time.monotonic())
-        if self._busy.acquire(timeout=min(left_s, threading.TIMEOUT_MAX)):
-            self._busy.release()
-        elif self._thread is not None and self._thread.is_alive():
-            log.warning("task %s did not finish within grace_s=%g", self._name, self._grace_s)
+    def _list_running_threads(self) -> list[threading.Thread]:
+        thread = self._thread
+        return [thread] if thread is not None and thread.is_alive() else []
+
+    def _report_overrun(self) -> None:
+        log.warning("task %s did not finish within grace_s=%g", self._name, self._grace_s)
 
     def _try_claim_due_run(self, holder: TaskHolder) -> TaskRun | None:
         try:
@@ -166,7 +177,15 @@ class TaskRunner:
             run.fence,
         )
         thread.start()
-        thread.join(None if self._max_s is None else min(self._max_s, threading.TIMEOUT_MAX))
+        until_s = time.monotonic() + (math.inf if self._max_s is None else self._max_s)
+        must_announce = self._plan.is_repeated
+        while True:
+            thread.join(min(until_s - time.monotonic(), _POLL_INTERVAL_S))
+            is_over = not thread.is_alive() or time.monotonic() >= until_s
+            if must_announce and self._grace_ends_s < math.inf and not results:
+                must_announce = not self._announce_shutdown(run)
+            if is_over:
+                break
         if thread.is_alive():
             reason = f"the run took longer than {self._max_s:g} s"
             # This run may hang forever, so let another process take the next one.
@@ -175,6 +194,18 @@ class TaskRunner:
             self._abandon_timed_out_run(thread)
         elif results:
             self._record_run_result(run, results[0], lock)
+
+    def _announce_shutdown(self, run: TaskRun) -> bool:
+        """Ask the cluster not to count this attempt if it is lost. Return False to try again.
+
+        This does not wait for the end of the grace period, because the process may be killed first.
+        """
+        try:
+            self._service._record_stopping(self._name, run)
+        except HeroctlError as error:  # A node of release 0.9.0 refuses, and counts the attempt.
+            log.info("could not record that task %s is stopping: %s", self._name, error)
+            return not isinstance(error, _TRANSIENT_ERRORS)
+        return True
 
     def _abandon_timed_out_run(self, thread: threading.Thread) -> None:
         """Give a timed-out run a moment to end, then leave it behind: threads cannot be killed."""
@@ -199,9 +230,9 @@ class TaskRunner:
             if isinstance(error, LockLost) and not active_run.lock.is_held:
                 log.warning("task %s lost its lock in the middle of a run", self._name)
                 return
-            is_heroctl_error = isinstance(error, HeroctlError)  # Its message needs no traceback.
+            is_heroctl_error = isinstance(error, HeroctlError)
             message = str(error) if is_heroctl_error else f"{type(error).__name__}: {error}"
-            log.exception("task %s failed: %s", self._name, message, exc_info=not is_heroctl_error)
+            log.exception("task %s failed: %s", self._name, message)
             results.append(escape_surrogates(message))  # It may quote a path that is not UTF-8.
         else:
             results.append(None)
@@ -216,7 +247,7 @@ class TaskRunner:
         while True:
             try:
                 return self._service._record_end(self._name, run, state, error)
-            except (NotApplied, OutcomeUnknown, Unreachable) as failure:
+            except _TRANSIENT_ERRORS as failure:
                 log.info(
                     "could not record the result of task %s yet; retrying: %s", self._name, failure
                 )
@@ -226,12 +257,3 @@ class TaskRunner:
                     "could not record that task %s ended as %s: %s", self._name, state, failure
                 )
                 return lock.lose(failure.message)
-
-
-def stop_runners(runners: Collection[TaskRunner]) -> None:
-    """Start no further runs, and give those in progress their grace periods in parallel."""
-    stopped_s = time.monotonic()
-    for runner in runners:
-        runner.stop()
-    for runner in runners:
-        runner.wait_for_run(stopped_s)

@@ -26,6 +26,7 @@ from .schedules import OneTimeSchedule, TaskSchedule, find_schedule_error, parse
 
 ON_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
 MAX_ATTEMPTS: Final = 3  # The run itself may be what crashes one process after another.
+MAX_SPARED: Final = 20  # The run itself may also be why one process after another is restarted.
 MAX_BACKOFF_S: Final = 3600.0
 _MAX_IDLE_MS: Final = 30_000  # This bounds the delay after a missed change or a clock step.
 _FAST_CLOCK_ACTOR: Final = "a clock that was ahead"
@@ -157,6 +158,13 @@ def record_run_result(record: TaskRecord, run: TaskRun) -> TaskRecord:
     return replace(record, runs=tuple(runs))
 
 
+def record_shutdown(record: TaskRecord, fence: int) -> TaskRecord:
+    """Return the record with a note that the holder of `fence` is closing during its run."""
+    if record.find_active_run(fence) is None:
+        return record
+    return replace(record, stopping_fence=fence)
+
+
 def _finish_run(
     run: TaskRun, state: TaskRunState, ended_ms: int | None, error: str | None
 ) -> TaskRun:
@@ -239,7 +247,8 @@ def _start_next_run(
         record = record_run_result(
             record, replace(lost, state=TaskRunState.LOST, ended_ms=now_ms, error=reason)
         )
-        has_attempts_left = lost.attempt < MAX_ATTEMPTS + plan.retries
+        counted_attempts = lost.attempt - _count_spared_attempts(record, lost)
+        has_attempts_left = counted_attempts < MAX_ATTEMPTS + plan.retries
         if plan.is_repeated and has_attempts_left and record.paused_by is None:
             return _start_next_attempt(record, plan, lost, new)
     if (manual_run := record.requested) is not None:
@@ -274,6 +283,13 @@ def _get_next_retry_time_ms(record: TaskRecord) -> int | None:
     return record.runs[0].retry_ms
 
 
+def _count_spared_attempts(record: TaskRecord, run: TaskRun) -> int:
+    """Return how many attempts up to `run` do not count, because a shutdown has ended them."""
+    earlier = record.spared if run.attempt > 1 else 0  # Otherwise the count is another run's.
+    is_spared = run.state is TaskRunState.RUNNING and run.fence == record.stopping_fence
+    return min(earlier + is_spared, MAX_SPARED)
+
+
 def _start_next_attempt(
     record: TaskRecord, plan: TaskPlan, previous_run: TaskRun, new_run: TaskRun
 ) -> TaskRecord:
@@ -282,8 +298,9 @@ def _start_next_attempt(
     new_run = replace(
         new_run, due_ms=previous_run.due_ms, first_ms=previous_run.first_ms, by=previous_run.by
     )
-    new_run = replace(new_run, attempt=attempt, backoff_s=plan.compute_backoff_s(attempt))
-    return _add_run_to_history(record, new_run, noted_ms=new_run.noted_ms)
+    spared = _count_spared_attempts(record, previous_run)
+    new_run = replace(new_run, attempt=attempt, backoff_s=plan.compute_backoff_s(attempt - spared))
+    return _add_run_to_history(replace(record, spared=spared), new_run, noted_ms=new_run.noted_ms)
 
 
 def _mark_runs_unknown_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
@@ -360,7 +377,10 @@ def _find_first_and_last_due_times(record: TaskRecord, now_ms: int) -> tuple[int
 
 def _add_run_to_history(record: TaskRecord, run: TaskRun, *, noted_ms: int) -> TaskRecord:
     """Return the record with `run` added as the newest, dropping the oldest if it is full."""
-    return replace(record, runs=(run, *record.runs)[:RUNS_KEPT], noted_ms=noted_ms)
+    runs = (run, *record.runs)[:RUNS_KEPT]
+    if (requested := record.requested) is not None and requested not in runs:
+        runs = (*runs[:-1], requested)  # It has waited behind many attempts, and must still run.
+    return replace(record, runs=runs, noted_ms=noted_ms)
 
 
 def _get_run_key(run: TaskRun) -> tuple[int, int, int]:

@@ -7,6 +7,7 @@ import importlib
 from typing import Final
 
 from heroctl_cli.main import COMMANDS
+from heroctl_core import control_plane
 from heroctl_core.backup.continuous import service as continuous_service
 
 _MODULES: Final = (
@@ -36,4 +37,6 @@ for _name in _MODULES:
     importlib.import_module(_name)
 # Tests rely on the last upload of a stopping node, which can take seconds on a busy machine.
 vars(continuous_service)["_CLOSE_TIMEOUT_S"] *= 10
+for _name in ("_UPLOAD_ENDS_S", "_TRANSFER_ENDS_S", "_THREADS_END_S"):
+    vars(control_plane)[_name] += 18
 gc.freeze()  # A collection in a forked process would copy every page that holds an object.

@@ -82,6 +82,12 @@ class SegmentSender:
         """The destination's upload progress, or None before `set_progress` is called."""
         return self._sent
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the spool has a segment that is still to be uploaded."""
+        sent = self._sent
+        return sent is not None and find_next_segment(sent, self._spool.segments) is not None
+
     def set_progress(self, sent: UploadedChanges | None) -> None:
         """Set the progress from which uploads continue. None stops all uploads."""
         with self._lock:

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...errors import HeroctlError
 from ..health.lag import DestinationLag
 from .segment_writer import SegmentWriter
@@ -33,13 +32,17 @@ class ContinuousBackupService:
         self._writer = writer
         self._senders = senders
         self._closing = threading.Event()
+        self._flush_requested = threading.Event()
         self._final_flush_done = threading.Event()
         self._changed = {sender.name: threading.Event() for sender in senders}
-        jobs: dict[str, Callable[[], None]] = {"changes": self._run_writer}
-        jobs |= {f"changes-{sender.name}": partial(self._run_sender, sender) for sender in senders}
-        self._threads = [
-            create_library_thread(job, name=f"heroctl-{name}") for name, job in jobs.items()
-        ]
+        self._sender_threads = {
+            sender: create_library_thread(
+                self._run_sender, args=(sender,), name=f"heroctl-changes-{sender.name}"
+            )
+            for sender in senders
+        }
+        writer_thread = create_library_thread(self._run_writer, name="heroctl-changes")
+        self._threads = [writer_thread, *self._sender_threads.values()]
 
     @property
     def lags(self) -> tuple[DestinationLag, ...]:
@@ -60,17 +63,37 @@ class ContinuousBackupService:
         for thread in self._threads:
             thread.start()
 
-    def close(self) -> None:
-        """Upload pending changes if this node leads, and stop. Waits two seconds at most."""
+    def start_upload(self) -> None:
+        """Start to upload pending changes now if this node leads, without waiting for it."""
+        self._flush_requested.set()
+        self._writer.wakeup.set()
+
+    def stop(self) -> None:
+        """Start the final upload, after which the threads end."""
         self._closing.set()
         self._writer.wakeup.set()
-        _join_briefly(self._threads)
+
+    def close(self, extra_s: float = 0.0) -> None:
+        """Upload pending changes if this node leads, and stop.
+
+        This waits for up to two seconds, and for `extra_s` more if an upload is still in progress.
+        """
+        self.stop()
+        join_threads(self._threads, _CLOSE_TIMEOUT_S)
+        if self._is_uploading():
+            join_threads(self._threads, extra_s)
         for sender in self._senders:  # The next leader uploads whatever is left.
             sender.set_progress(None)
 
+    def _is_uploading(self) -> bool:
+        threads = self._sender_threads.items()
+        return any(thread.is_alive() and sender.has_backlog for sender, thread in threads)
+
     def _run_writer(self) -> None:
         while not self._closing.is_set():
-            if _call_logging_errors(self._writer.flush_if_due, True):
+            if is_requested := self._flush_requested.is_set():
+                self._flush_requested.clear()
+            if _call_logging_errors(partial(self._writer.flush_if_due, force=is_requested), True):
                 self._wake_senders()
             _call_logging_errors(self._writer.run_maintenance, None)
             _call_logging_errors(self._writer.update_lag, None)
@@ -79,8 +102,11 @@ class ContinuousBackupService:
         _call_logging_errors(partial(self._writer.flush_if_due, force=True), False)
         self._final_flush_done.set()
         self._wake_senders()
-        _join_briefly([each for each in self._threads if each is not threading.current_thread()])
-        _call_logging_errors(self._writer.record_final_progress, None)
+        is_uploading = True
+        while is_uploading:  # A slow destination must not delay the record of the others.
+            join_threads(self._sender_threads.values(), _CLOSE_TIMEOUT_S)
+            is_uploading = self._is_uploading()
+            _call_logging_errors(self._writer.record_final_progress, None)
 
     def _wake_senders(self) -> None:
         for changed in self._changed.values():
@@ -98,13 +124,6 @@ class ContinuousBackupService:
                 self._writer.wakeup.set()  # The writer recomputes the destination's lag.
             if not is_last:
                 changed.wait(wait_s)
-
-
-def _join_briefly(threads: Sequence[threading.Thread]) -> None:
-    deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
-    for thread in threads:
-        if thread.is_alive():
-            thread.join(max(0.0, deadline_s - time.monotonic()))
 
 
 def _call_logging_errors(task: Callable[[], T], fallback: T) -> T:

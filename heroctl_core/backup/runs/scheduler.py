@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 from ...base.schedule import Schedule
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import Copy, CopyState, Run, RunState, replace_archive_copy
 from ...catalogue.records.backup_store import Backups, read_restored_revision
@@ -222,17 +221,18 @@ class Scheduler:
         for thread in self._threads:
             thread.start()
 
-    def close(self) -> None:
-        """Stop the threads, waiting two seconds at most.
+    def stop(self) -> None:
+        """Make the threads stop, without waiting for them.
 
         A transfer that is still in progress stops at its next byte and resumes after a restart.
         """
         self._closing.set()
         self._wake_destination_threads()
-        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
-        for thread in self._threads:
-            if thread.is_alive():
-                thread.join(max(0.0, deadline_s - time.monotonic()))
+
+    def close(self) -> None:
+        """Stop the threads, waiting two seconds at most."""
+        self.stop()
+        join_threads(self._threads, _CLOSE_TIMEOUT_S)
 
     def request_timeline_check(self) -> None:
         """Make a destination thread check for conflicting timelines now. This does not block."""

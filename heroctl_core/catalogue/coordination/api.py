@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sized
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
+from ...base.deadlines import limit_waits_until
 from ...base.forks import detect_fork, register_fork_cleanup
 from ...base.properties import atomic_cached_property
 from ...base.quoting import quote
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from ...locks.groups import Groups
     from ...locks.lock import Lock
     from ...locks.session import LockService, LockSession
+    from ...locks.shutdown import StoppingWork
     from ...tasks.runner import ActiveRun, TaskRunner, TaskService
     from ...values.rows import Change
     from .declared_work import Declarations
@@ -356,6 +359,7 @@ class CoordinationMixin:
         if self._task_runners.setdefault(name, runner) is not runner:
             raise UsageError(f"task {name} is already registered in this process")
         election = self.elect(runner.lock, runner.run_while_held)
+        runner.election = election
 
         def retire_task() -> None:
             runner.stop()  # A run in progress continues, and then the lock is released.
@@ -425,21 +429,31 @@ class CoordinationMixin:
         )
         return abandon_if_cancelled(controller)
 
-    def _close_locks(self) -> None:
-        """Let controllers and task runs finish, close all elections and stop renewing lock leases.
-
-        Call this before the connection to the cluster is closed.
-        """
+    def _stop_starting_work(self) -> list[StoppingWork]:
+        """Start no further runs of tasks and controllers, and return all work to wait for."""
         detect_fork()
         self._is_closing = True
-        for controller in vars(self).get("_controllers", ()):
-            controller.close()
-        if self._task_runners:
-            from ...tasks.runner import stop_runners
+        works = [runner.begin_shutdown() for runner in list(self._task_runners.values())]
+        works += [each._begin_shutdown() for each in vars(self).get("_controllers", ())]
+        covered = {work.election for work in works}
+        return works + [each._describe_work() for each in self._elections if each not in covered]
 
-            stop_runners(list(self._task_runners.values()))
+    def _close_locks(self, on_overrun: Callable[[], None] = lambda: None) -> float:
+        """Let controllers and task runs finish, close all elections and stop renewing lock leases.
+
+        Call this before the connection to the cluster is closed. See `wait_for_work` for the
+        argument and the result.
+        """
+        works = self._stop_starting_work()
+        if not works and "_lock_session" not in vars(self):
+            return time.monotonic()
+        from ...locks.shutdown import RELEASE_LIMIT_S, wait_for_work
+
+        user_code_ended_s = wait_for_work(works, on_overrun)
         if "_lock_session" in vars(self):
-            from ...locks.election import close_all
-
-            close_all(self._elections)
-            self._lock_session.close()
+            for election in self._elections:
+                if election._is_open():  # The user's code has started it in the meantime.
+                    election._withdraw_candidacy()
+            with limit_waits_until(user_code_ended_s + RELEASE_LIMIT_S):
+                self._lock_session.close()
+        return user_code_ended_s

@@ -338,6 +338,14 @@ class Tasks(Resource[Task], kind="task"):
             name, lambda record: record_run_result(record, finished), actor, NoteTask
         )
 
+    def _record_stopping(self, name: str, run: TaskRun, *, actor: Actor = OPERATOR) -> None:
+        """Record that the process of a claimed run is closing. This is safe to retry."""
+        from ...tasks.scheduling import record_shutdown  # Loads croniter.
+
+        self._update_task_record(
+            name, lambda record: record_shutdown(record, run.fence), actor, NoteTask
+        )
+
     def _update_task_record(
         self,
         name: str,

@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import Final
 
 from ... import limits
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...errors import (
     CommandRejected,
     HeroctlError,
@@ -147,8 +147,8 @@ class CallQueue:
         self._is_closed = True
         thread = self._thread
         self._wakeups.put(None)
-        if thread is not None and thread is not threading.current_thread():
-            thread.join(WRITE_TIMEOUT_S)
+        if thread is not None:
+            join_threads([thread], WRITE_TIMEOUT_S)
 
     def _run(self) -> None:
         while True:

@@ -323,11 +323,13 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
     async def close(self) -> None:
         """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent.
 
-        It first waits for the writes that were passed to `submit`.
+        It waits for running tasks, controllers and elected work, and for the writes that were
+        passed to `submit`. After those, it takes at most eight seconds.
         """
-        if self._pipelines and (pipeline := self._pipelines.get(get_connection_owner())):
-            await pipeline.drain()
+        self._stop_starting_work()
+        await self._drain_pipeline()  # They must not arrive after the next leader's.
         await self._end_coordination()
+        await self._drain_pipeline()  # The work that has just ended may have added some.
         for reference in self._watches.keyrefs():  # Other threads may be opening watches.
             watch = reference()
             # After a fork, the parent still reads from the connection.
@@ -335,6 +337,10 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
                 watch.close()
         await self._calls.close()
         self._background_calls.close()
+
+    async def _drain_pipeline(self) -> None:
+        if self._pipelines and (pipeline := self._pipelines.get(get_connection_owner())):
+            await pipeline.drain()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._addresses}>"

@@ -283,6 +283,10 @@ class ClientCoordination:
 
         return register_task_function
 
+    def _stop_starting_work(self) -> None:
+        if "_blocking" in vars(self):
+            self._blocking._stop_starting_work()
+
     async def _end_coordination(self) -> None:
         if "_blocking" in vars(self):
             await await_in_thread(self._blocking._end_coordination)

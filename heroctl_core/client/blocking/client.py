@@ -324,11 +324,13 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
     def close(self) -> None:
         """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent.
 
-        It first waits for the writes that were passed to `submit`.
+        It waits for running tasks, controllers and elected work, and for the writes that were
+        passed to `submit`. After those, it takes at most eight seconds.
         """
-        if self._pipelines and (pipeline := self._pipelines.get(get_connection_owner())):
-            pipeline.drain()
+        self._stop_starting_work()
+        self._drain_pipeline()  # They must not arrive after the next leader's.
         self._end_coordination()
+        self._drain_pipeline()  # The work that has just ended may have added some.
         for reference in self._watches.keyrefs():  # Other threads may be opening watches.
             watch = reference()
             # After a fork, the parent still reads from the connection.
@@ -336,6 +338,10 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
                 watch.close()
         self._calls.close()
         self._background_calls.close()
+
+    def _drain_pipeline(self) -> None:
+        if self._pipelines and (pipeline := self._pipelines.get(get_connection_owner())):
+            pipeline.drain()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._addresses}>"

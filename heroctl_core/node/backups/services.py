@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import Clock
+from ...base.deadlines import limit_wait
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import LOCAL_PREFIX, RunState
 from ...catalogue.records.backup_store import Backups, read_damage
@@ -421,19 +422,31 @@ class NodeBackups:
                 "be restorable; call cp.backups.flush() before the program exits"
             )
 
-    def close(self) -> None:
-        """Stop scheduled backups, continuous backup and restore tests, and wait for them."""
-        with self._test_start_lock:
-            self._is_closed = True
+    def start_upload(self) -> None:
+        """Start to upload pending changes now if this node leads, without waiting for it."""
+        if (continuous := self._continuous) is not None:
+            continuous.start_upload()
+
+    def close(self, extra_upload_s: float = 0.0) -> None:
+        """Stop scheduled backups, continuous backup and restore tests together, and wait for them.
+
+        The final upload may take `extra_upload_s` longer than the usual two seconds.
+        """
+        self._is_closed = True
+        for service in (self._continuous, self._scheduler):
+            if service is not None:
+                service.stop()
+        if self._test_start_lock.acquire(timeout=limit_wait(threading.TIMEOUT_MAX)):
+            self._test_start_lock.release()
+        if self._restore_tests is not None:
+            self._restore_tests.close()
+            self._restore_tests = None
         if self._continuous is not None:
-            self._continuous.close()
+            self._continuous.close(extra_upload_s)
             self._continuous = None
         if self._scheduler is not None:
             self._scheduler.close()
             self._scheduler = None
-        if self._restore_tests is not None:
-            self._restore_tests.close()
-            self._restore_tests = None
 
     def _create_backup_config_comparison(self) -> BackupConfigCheck:
         block = self._config.backup

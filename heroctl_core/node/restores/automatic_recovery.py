@@ -18,7 +18,7 @@ from ...backup.inventory.catalog import Location, open_location
 from ...base.cancellation import cancellation_scope
 from ...base.clock import Clock, rfc3339
 from ...base.formatting import format_age
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
 from ...errors import HeroctlError, Interrupted, NodeFault
 from ...raft.generations import markers
@@ -89,10 +89,7 @@ class AutomaticRecovery:
     def close(self) -> None:
         """Stop the thread. Call this before closing the runtime."""
         self._closing.set()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(_CLOSE_TIMEOUT_S)
-            # The data directory must stay locked while a restore writes to it.
-            self._lifecycle._wait_for_running_restore()
+        join_threads([self._thread], _CLOSE_TIMEOUT_S)
 
     def wait(self) -> None:
         """Block until a restore is confirmed, there are no backups, or the node meets a cluster.

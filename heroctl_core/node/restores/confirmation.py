@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config
 from ...crypto.keys import BackupKey
 from ...errors import HeroctlError, Interrupted, RecoveryError
@@ -75,8 +75,7 @@ class Confirmer:
     def close(self) -> None:
         """Stop confirming, and withdraw a claim that is still waiting."""
         self._closing.set()
-        if self._thread.is_alive():
-            self._thread.join(_CLOSE_TIMEOUT_S)
+        join_threads([self._thread], _CLOSE_TIMEOUT_S)
 
     def confirm(self) -> list[str]:
         """Confirm for an operator, and return a warning for each unchecked destination.

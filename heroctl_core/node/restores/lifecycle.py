@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from threading import Lock
+from threading import Lock, RLock
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...base.clock import Clock
@@ -108,6 +108,10 @@ class Lifecycle(Service):
         self._conflicts = GenerationConflicts(runtime, config.cluster.name, clock)
         self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys.backup)
         self._restore_lock = Lock()
+        self._writing_lock = (
+            RLock()
+        )  # It is reentrant, because a signal handler may close the node.
+        self._is_closed = False
         self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
 
     def join(self, address: str) -> None:
@@ -197,9 +201,13 @@ class Lifecycle(Service):
         finally:
             self._restore_lock.release()
 
-    def _wait_for_running_restore(self) -> None:
-        with self._restore_lock:
-            pass
+    def _close(self) -> None:
+        """Wait for a restore that is writing to the data directory, and let no other one begin to.
+
+        A restore that is still planning may be waiting for a destination, so it is left behind.
+        """
+        with self._writing_lock:
+            self._is_closed = True
 
     def restore_online(
         self,
@@ -417,7 +425,11 @@ class Lifecycle(Service):
         freeze_node(self._runtime, check)
         before = self._data_dir.header
         try:
-            report = prepare().execute()
+            prepared = prepare()
+            with self._writing_lock:
+                if self._is_closed:
+                    raise Interrupted("this node is closing")
+                report = prepared.execute()
         finally:
             # The node serves whichever generation CURRENT names now, which may still be the old
             # one.
@@ -513,6 +525,8 @@ class Lifecycle(Service):
     def _wait_until_serving(self) -> None:
         deadline_s = time.monotonic() + _SERVING_TIMEOUT_S
         while time.monotonic() < deadline_s:
+            if self._is_closed:
+                return
             status = self._runtime.status()
             if status.mode in (Mode.NORMAL, Mode.DEGRADED) and status.role == "leader":
                 return

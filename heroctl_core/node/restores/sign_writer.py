@@ -15,7 +15,7 @@ from ...backup.storage.factory import CLAIMS, open_claim_storage
 from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.watchdog import Watchdog
 from ...base.clock import Clock
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
 from ...crypto.keys import BackupKey
 from ...errors import Busy, HeroctlError
@@ -61,8 +61,7 @@ class SignWriter:
     def close(self) -> None:
         """Stop the thread. A sign that arrived later would make a successor look like a copy."""
         self._closing.set()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join(_CLOSE_TIMEOUT_S)
+        join_threads([self._thread], _CLOSE_TIMEOUT_S)
 
     def _run(self) -> None:
         while not self._closing.wait(_POLL_S):

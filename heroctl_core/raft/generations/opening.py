@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from typing import Final
 
 from ...base.clock import Clock
+from ...base.deadlines import limit_wait
 from ...errors import HeroctlError, RecoveryError
 from ...state.extensions import Extension
 from ...state.machine import StateMachine
@@ -102,7 +103,7 @@ def transfer_leadership_and_drain(
     `call` runs a function on the engine thread. The caller must already be rejecting new requests.
     """
     clock = node.clock
-    timeout_s = min(_WAIT_MAX_S, _WAIT_TIMEOUTS * node.timing.election_timeout_s)
+    timeout_s = limit_wait(min(_WAIT_MAX_S, _WAIT_TIMEOUTS * node.timing.election_timeout_s))
     until_s = clock.monotonic_s() + timeout_s
     try:
         if call(lambda: node.leading and len(node.configuration.voters) > 1).result():

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ...backup.health.restore_test_history import is_awaiting_readable_destination, is_repeat_due
+from ...base.deadlines import limit_wait
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.schedule import Schedule
 from ...base.service import Service
@@ -24,6 +25,7 @@ from .restore_test_runner import RestoreTestRunner, find_due_test_ms
 from .started_record import StartedTestRecord
 
 _CLOSE_TIMEOUT_S: Final = 5.0
+_RECORD_S: Final = 1.0  # A closing node keeps this time to record that the test has ended.
 _POLL_S: Final = 0.1
 
 log: Final = logging.getLogger("heroctl.restore_test")
@@ -125,11 +127,13 @@ class RestoreTests(Service):
         """Stop any running test, which gets no verdict, and wait up to five seconds for it."""
         runner = self._runner
         thread = self._thread
-        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
+        deadline_s = time.monotonic() + limit_wait(_CLOSE_TIMEOUT_S + _RECORD_S) - _RECORD_S
+        if runner and thread and thread.is_alive():
+            runner.close()
         while runner and thread and thread.is_alive() and time.monotonic() < deadline_s:
+            thread.join(_POLL_S)
             # Repeat the call, because the work that it stops may only just be starting.
             runner.close()
-            thread.join(_POLL_S)
         if self._is_busy:  # Otherwise the thread has done this.
             self._release_started_record()
 

@@ -11,6 +11,7 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Final
 
+from ...base.deadlines import limit_wait
 from ...client import local_socket
 from ...config.model import Limits
 from ...errors import HeroctlError, UsageError
@@ -119,7 +120,8 @@ class ApiServer:
         """Stop accepting requests, finish those in progress and remove the Unix socket."""
         self._dispatcher.end_watches()
         if self._thread.is_alive():
-            asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result()
+            shutdown = self._shut_down(limit_wait(_SHUTDOWN_TIMEOUT_S))
+            asyncio.run_coroutine_threadsafe(shutdown, self._loop).result()
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
         self._loop.close()
@@ -202,7 +204,7 @@ class ApiServer:
             self._sockets.append(listener)
             await self._serve(listener, connections)
 
-    async def _shut_down(self) -> None:
+    async def _shut_down(self, timeout_s: float) -> None:
         if self._socket_keeper is not None:
             self._socket_keeper.cancel()
             await asyncio.wait([self._socket_keeper])
@@ -214,4 +216,4 @@ class ApiServer:
         for server in self._listeners.values():
             server.close()
         if self._connections is not None:
-            await self._connections.close_all(_SHUTDOWN_TIMEOUT_S)
+            await self._connections.close_all(timeout_s)

@@ -288,13 +288,11 @@ def test_second_close_grants_no_second_grace_period(
 ) -> None:
     cp.task("closed-twice", "@yearly", grace_s=100)(lambda: None)
     task_runner = cp._task_runners["closed-twice"]
-    timeouts = []
     cp.close()
-    busy = SimpleNamespace(acquire=lambda timeout: timeouts.append(timeout))
-    monkeypatch.setattr(task_runner, "_busy", busy)
-    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 100))
+    later_s = time.monotonic() + 100
+    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: later_s))
     cp.close()
-    assert timeouts == [0]
+    assert task_runner.begin_shutdown().grace_ends_s <= later_s
 
 
 def test_returned_future_of_another_event_loop_is_not_a_failure(cp: Client) -> None:

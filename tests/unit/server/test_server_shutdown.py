@@ -78,11 +78,11 @@ def test_connection_that_arrives_during_shutdown_is_closed(
 ) -> None:
     shut_down = stopping.server._shut_down
 
-    async def connect_and_shut_down() -> None:
+    async def connect_and_shut_down(timeout_s: float) -> None:
         client.connect(("127.0.0.1", stopping.port))
         for _ in range(loop_turns):
             await asyncio.sleep(0)
-        await shut_down()
+        await shut_down(timeout_s)
 
     monkeypatch.setattr(stopping.server, "_shut_down", connect_and_shut_down)
     with socket.socket() as client:

@@ -171,3 +171,13 @@ def test_run_aborted_by_losing_the_task_lock_records_no_result(lock: FakeLock) -
 def test_run_that_finishes_after_losing_the_lock_is_recorded(lock: FakeLock) -> None:
     service = FakeTaskService(lock, RUN, RUN)
     assert run_task(lock, service, lambda _: lock.lose("cut off")) == [(TaskRunState.DONE, None)]
+
+
+def test_heroctl_error_is_logged_with_its_traceback(
+    lock: FakeLock, caplog: pytest.LogCaptureFixture
+) -> None:
+    def read_price(_: ActiveRun) -> None:
+        raise NotApplied("no quorum")
+
+    assert run_task(lock, FakeTaskService(lock, RUN), read_price) == [("failed", "no quorum")]
+    assert "in read_price" in caplog.text

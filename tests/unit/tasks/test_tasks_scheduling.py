@@ -12,11 +12,13 @@ from heroctl_core.base.schedule import Schedule
 from heroctl_core.tasks.records import RUNS_KEPT, TaskRecord, TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import (
     MAX_ATTEMPTS,
+    MAX_SPARED,
     TaskHolder,
     TaskPlan,
     claim_next_run,
     get_next_due_ms,
     record_run_result,
+    record_shutdown,
     request_manual_run,
     resume_schedule,
 )
@@ -231,3 +233,51 @@ def test_record_limits_its_runs_and_ignores_unknown_fields(ran: TaskRecord) -> N
     stored = unpack(task.to_bytes())
     newer = {**stored, "new": 1, "runs": [{**run, "new": 2} for run in stored["runs"]]}
     assert TaskRecord.from_bytes(pack_canonical(newer)) == task
+
+
+def hand_over(task: TaskRecord, *, is_clean: bool, plan: TaskPlan = AGAIN) -> TaskRecord:
+    """End the process of the running attempt, and let another one claim."""
+    run = next(run for run in task.runs if run.state is TaskRunState.RUNNING)
+    if is_clean:
+        task = record_shutdown(task, run.fence)
+    stored = TaskRecord.from_bytes(task.to_bytes())
+    return claim_next_run(stored, plan, TaskHolder("next", run.fence + 1), run.noted_ms, 1)
+
+
+@pytest.mark.parametrize(
+    "are_clean",
+    [[True, False, True, True, False, True, False], [True] * (MAX_SPARED + MAX_ATTEMPTS)],
+    ids=["three crashes", "endless restarts"],
+)
+def test_shutdowns_do_not_count_as_attempts(ran: TaskRecord, are_clean: list[bool]) -> None:
+    task = claim_at(ran, "24 03:00", AGAIN)
+    for is_clean in are_clean:
+        task = hand_over(task, is_clean=is_clean)
+    assert (task.runs[0].state, task.runs[0].attempt) == ("lost", len(are_clean))
+
+    task = claim_at(task, "25 03:00", AGAIN, TaskHolder("next day", 100))
+    for _ in range(MAX_ATTEMPTS):
+        task = hand_over(task, is_clean=False)
+    assert (task.runs[0].state, task.runs[0].attempt) == ("lost", MAX_ATTEMPTS)
+
+
+def test_shutdown_uses_no_retry_unless_the_attempt_fails(ran: TaskRecord) -> None:
+    plan = replace(AGAIN, retries=1)
+    task = hand_over(claim_at(ran, "24 03:00", plan), is_clean=True, plan=plan)
+    assert (task.runs[0].attempt, task.runs[0].backoff_s) == (2, plan.backoff_s)
+    task = finish_run(record_shutdown(task, task.runs[0].fence), TaskRunState.FAILED)
+    task = claim_at(task, "24 03:05", plan, TaskHolder("next", 100))
+    assert (task.runs[0].attempt, task.runs[0].backoff_s) == (3, None)
+
+
+def test_late_announcement_of_a_former_holder_changes_nothing(ran: TaskRecord) -> None:
+    task = hand_over(claim_at(ran, "24 03:00", AGAIN), is_clean=False)
+    assert record_shutdown(task, HOLDER.fence) == task
+
+
+def test_manual_run_keeps_waiting_behind_many_attempts(ran: TaskRecord) -> None:
+    task = request_manual_run(claim_at(ran, "24 03:00", AGAIN), "operator", ms("24 03:00") + 1)
+    for _ in range(RUNS_KEPT):
+        task = hand_over(task, is_clean=True)
+    assert len(task.runs) == RUNS_KEPT
+    assert claim_at(finish_run(task), "24 03:05", AGAIN).runs[0].by == "operator"
