@@ -8,7 +8,8 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +19,8 @@ from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.checkouts import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.readme_program import build_environment, read_program, replace_once
-from tests.harness.servers.s3_server import S3Server
+from tests.harness.servers.s3_server import S3Server, s3_server
+from tests.harness.servers.webhook_receiver import run_webhook_receiver
 
 POLL_S: Final = 0.2
 _CALLBACK: Final = """
@@ -119,9 +121,13 @@ class ReadmeSite:
         for machine in others:
             shutil.copy(first.directory / "cluster.key", machine.directory)
 
+    def read_program(self) -> str:
+        """Return the README's program with the current peers."""
+        return read_program([member.address for member in self.members], self._bucket)
+
     def start(self, *machines: Machine) -> None:
         """Start the program with the current peers, a frequent schedule and an alert function."""
-        program = read_program([member.address for member in self.members], self._bucket)
+        program = self.read_program()
         program = replace_once(program, '"0 3 * * *"', "every=timedelta(seconds=5)")
         program = replace_once(program, "alerts=[", "alerts=[record_alert, ")
         for machine in machines:
@@ -159,6 +165,17 @@ class ReadmeSite:
         wait(lambda: all(map(is_whole, self.members)), every_s=POLL_S)
         for member in self.members:
             self.check_rows(member)
+
+
+@contextmanager
+def open_readme_site(directory: Path) -> Iterator[ReadmeSite]:
+    """Yield a site with its own S3 server and webhook. Its programs are not started yet."""
+    with (
+        s3_server(directory / "s3") as server,
+        run_webhook_receiver() as slack,
+        closing(ReadmeSite(directory, server, slack.url)) as site,
+    ):
+        yield site
 
 
 def read_rows(machine: Machine, consistency: Any = "linearizable") -> dict[str, object]:
