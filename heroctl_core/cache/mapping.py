@@ -7,6 +7,7 @@ from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import TypeVar
 
 from ..base.quoting import quote
+from ..base.signatures import accepts_argument_count
 from ..errors import UsageError
 from .contents import OnChange
 from .follower import CacheSource, CacheUpdater
@@ -22,13 +23,8 @@ def check_follow_arguments(prefix: object, on_change: object) -> None:
         raise UsageError(f"on_change is {quote(on_change)}, not a function")
     if inspect.iscoroutinefunction(on_change):
         raise UsageError("on_change must not be an async function", hint="pass a plain function")
-    try:
-        if on_change is not None:
-            inspect.signature(on_change).bind("name", "value")
-    except TypeError:
-        raise UsageError("on_change must accept two arguments: name and value") from None
-    except ValueError:
-        pass  # Some built-in functions, such as print, have no signature.
+    if on_change is not None and not accepts_argument_count(on_change, 2, is_unwrapped=True):
+        raise UsageError("on_change must accept two arguments: name and value")
 
 
 class CachedRows(Mapping[str, T]):

@@ -1,18 +1,51 @@
-"""Check and call the functions that users pass to the blocking `elect` and `task`."""
+"""Check and call the functions that users pass to `task`, `elect` and `control`."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
-from typing import Any
+import logging
+import re
+from collections.abc import Callable, Mapping, Sequence, Set
+from dataclasses import dataclass
+from datetime import date, time, timedelta
+from enum import Enum
+from functools import partial
+from numbers import Number
+from os import PathLike
+from typing import Any, Final
 
 from ..base.blocking_handles import ASYNC_CLIENT_HINT
 from ..base.coroutines import run_to_completion
 from ..base.quoting import quote
+from ..base.signatures import accepts_argument_count, iter_signatures
 from ..errors import UsageError
 
+_PLAIN_DATA: Final = (Number, Sequence, Set, Mapping, date, time, timedelta, PathLike, Enum)
 
-def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[Any], None]:
+log = logging.getLogger("heroctl.tasks")
+
+
+@dataclass(frozen=True, slots=True)
+class OfferedArgument:
+    """An object that a user's function may take: its class, and the names that request it."""
+
+    class_name: str
+    names: tuple[str, ...]
+
+    def is_requested_by(self, parameter: inspect.Parameter) -> bool:
+        """Check whether the parameter is named or annotated as this object."""
+        annotation = re.search(rf"\b(Async)?{self.class_name}\b", str(parameter.annotation))
+        return annotation is not None or parameter.name.strip("_") in self.names
+
+
+RUN: Final = OfferedArgument("ActiveRun", ("run", "active_run"))
+LOCK: Final = OfferedArgument("Lock", ("lock",))
+_CONTEXT: Final = OfferedArgument("Context", ("context", "ctx"))
+
+
+def adapt_blocking_work(
+    label: str, work: Callable[..., object], offered: OfferedArgument
+) -> Callable[[Any], None]:
     """Return a function that runs `work` to its end, passing it one argument if it takes one.
 
     Raises:
@@ -24,7 +57,7 @@ def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[An
             f"{label}: {quote(work)} is not a synchronous function",
             hint=f"{ASYNC_CLIENT_HINT}; or pass lambda x: asyncio.run(work(x))",
         )
-    call = adapt_arguments(label, work)
+    call = adapt_arguments(label, work, offered)
 
     def run_work_to_completion(argument: object) -> None:
         run_to_completion(label, call(argument))
@@ -32,33 +65,72 @@ def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[An
     return run_work_to_completion
 
 
-def adapt_arguments(label: str, work: Callable[..., Any]) -> Callable[[Any], Any]:
+def adapt_arguments(
+    label: str, work: Callable[..., Any], offered: OfferedArgument
+) -> Callable[[Any], Any]:
     """Wrap the user's function `work` so that it can always be called with one argument.
 
-    The argument is dropped if `work` takes none.
+    The argument is dropped if `work` takes none, or if it would replace a default such as
+    `dry_run=False`.
 
     Raises:
         UsageError: `work` needs more than one argument.
     """
     # A decorator that takes `*args` leaves the decision to the function that it wraps.
     for is_unwrapped in (False, True):
-        takes_none = _accepts_argument_count(work, 0) and _accepts_argument_count(
+        takes_none = accepts_argument_count(work, 0) and accepts_argument_count(
             work, 0, is_unwrapped=is_unwrapped
         )
-        if takes_none and not _accepts_argument_count(work, 1, is_unwrapped=is_unwrapped):
+        if takes_none and not accepts_argument_count(work, 1, is_unwrapped=is_unwrapped):
             return lambda _: work()
-    if not _accepts_argument_count(work, 1):
+    if not accepts_argument_count(work, 1):
         raise UsageError(f"{label}: {quote(work)} must take one argument or none")
-    return work
+    return work if _should_receive(label, work, offered) else lambda _: work()
 
 
-def _accepts_argument_count(
-    function: Callable[..., object], count: int, *, is_unwrapped: bool = False
-) -> bool:
-    try:
-        inspect.signature(function, follow_wrapped=is_unwrapped).bind(*[None] * count)
-    except TypeError:
+def adapt_reconcile(label: str, reconcile: Callable[..., Any]) -> Callable[[str, Any], Any]:
+    """Wrap a controller's function so that the context does not replace a plain default."""
+    if _should_receive(label, partial(reconcile, "key"), _CONTEXT):
+        return reconcile
+    return lambda key, _: reconcile(key)
+
+
+def _should_receive(label: str, work: Callable[..., object], offered: OfferedArgument) -> bool:
+    """Decide whether `work` is passed the object, and log a warning if that may be a mistake."""
+    parameters, is_decorated = _find_positional_parameters(work)
+    if not parameters or offered.is_requested_by(parameters[0]):
+        return True
+    first = parameters[0]
+    if isinstance(first.default, _PLAIN_DATA):
         return False
-    except ValueError:
-        pass  # Some built-in functions have no signature.
+    # A working `ctx=None` and a broken `user=None` look alike. A decorator may also supply the
+    # first arguments itself, such as a database session, and so shift the object to a later one.
+    for parameter in parameters if is_decorated else [first]:
+        if offered.is_requested_by(parameter):
+            break
+        if parameter.default is not parameter.empty:
+            log.warning(
+                "%s: the optional parameter `%s` %s the %s instead of its default; annotate the "
+                "parameter that should receive it, or pass a lambda that omits the argument",
+                label,
+                parameter.name,
+                "receives" if parameter is first else "may receive",
+                offered.class_name,
+            )
+            break
     return True
+
+
+def _find_positional_parameters(
+    work: Callable[..., object],
+) -> tuple[list[inspect.Parameter], bool]:
+    """Return the named parameters that an argument reaches, and whether it passes a decorator."""
+    for depth, signature in enumerate(iter_signatures(work)):
+        parameters = [
+            parameter
+            for parameter in signature.parameters.values()
+            if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
+        ]
+        if parameters:
+            return parameters, depth > 0
+    return [], False

@@ -9,6 +9,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sized
+from dataclasses import replace
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
@@ -241,7 +242,12 @@ class CoordinationMixin:
         )
 
     def elect(
-        self, name: str, work: Callable[[Lock], object], *, ttl_s: float = 15.0, note: str = ""
+        self,
+        name: str,
+        work: Callable[[Lock], object] | Callable[[], object],
+        *,
+        ttl_s: float = 15.0,
+        note: str = "",
     ) -> Election:
         """Join a leader election, and run `work` whenever this process is the leader.
 
@@ -252,7 +258,7 @@ class CoordinationMixin:
         Args:
             name: The name of the election's lock.
             work: A function that receives the lock. It may run indefinitely, but must return when
-                `lock.lost` is set.
+                `lock.lost` is set. An optional parameter is treated as in `task`.
             ttl_s: How long a dead leader keeps the lock, from 5 to 120 seconds.
             note: Free text that `leader()` returns while this process leads, such as its address.
 
@@ -267,10 +273,10 @@ class CoordinationMixin:
             raise UsageError(f"the election's work is {quote(work)}, not a function")
         from ...base.blocking_handles import abandon_if_cancelled
         from ...locks.election import Election
-        from ...locks.work import adapt_blocking_work
+        from ...locks.work import LOCK, adapt_blocking_work
         from .declared_work import Declaration
 
-        call = adapt_blocking_work(f"election {quote(name)}", work)
+        call = adapt_blocking_work(f"election {quote(name)}", work, LOCK)
         session = self._get_lock_session()
         get_lock = self._get_held_lock
         election = Election(session, name, call, ttl_s=ttl_s, note=note, get_lock=get_lock)
@@ -301,6 +307,10 @@ class CoordinationMixin:
         ActiveRun if it takes an argument. Pass exactly one of `cron`, `every` and `at`. If the
         function's definition runs again, as in a notebook, the new function replaces the old one.
 
+        An optional first parameter keeps a default that is plain data, such as `dry_run=False`,
+        unless it is named `run` or annotated as ActiveRun. The run replaces any other default,
+        including None; without that name or annotation, a warning is logged.
+
         ```python
         @cp.task("invoices", "0 3 * * *", zone="Europe/Berlin")
         def invoices(run):
@@ -327,7 +337,7 @@ class CoordinationMixin:
             UsageError: `max_s` or `grace_s` is not valid, the function is a coroutine function or
                 needs more arguments, the task is already registered, or `close()` was called.
         """
-        from ...locks.work import adapt_blocking_work
+        from ...locks.work import RUN, adapt_blocking_work
         from ...tasks.declaration import (  # This loads croniter.
             build_declared_task_plan,
             check_time_limits,
@@ -343,7 +353,7 @@ class CoordinationMixin:
         def register_task_function(work: W) -> W:
             if self._get_lock_session().is_closed:
                 raise UsageError(f"task {name} cannot be registered: this control plane is closed")
-            call = adapt_blocking_work(f"task {name}", work)
+            call = adapt_blocking_work(f"task {name}", work, RUN)
             service = self._get_task_service()
             runner = TaskRunner(name, call, plan, max_s, service, self._holder_name, grace_s)
             self._start_task(name, work, runner)
@@ -411,6 +421,7 @@ class CoordinationMixin:
         from ...base.blocking_handles import abandon_if_cancelled
         from ...controller.controller import Controller
         from ...controller.loop import ControllerSpec
+        from ...locks.work import adapt_reconcile
         from ..values import check_new_name
         from .declared_work import Declaration
 
@@ -418,6 +429,7 @@ class CoordinationMixin:
         if not isinstance(elect, bool):
             raise UsageError(f"elect of controller {name} must be True or False")
         spec = ControllerSpec(name, reconcile, keys, watch, resync_s, workers, _row_filters)
+        spec = replace(spec, reconcile=adapt_reconcile(f"controller {name}", reconcile))
         if self._is_closing:
             raise UsageError(f"controller {name} cannot be started: this control plane is closed")
         declarations = self._get_declarations(f"controller {name}")

@@ -213,7 +213,7 @@ class ClientCoordination:
     def elect(
         self,
         name: str,
-        work: Callable[[AsyncLock], Awaitable[object]],
+        work: Callable[[AsyncLock], Awaitable[object]] | Callable[[], Awaitable[object]],
         *,
         ttl_s: float = 15.0,
         note: str = "",
@@ -235,12 +235,14 @@ class ClientCoordination:
             UsageError: `work` is not a coroutine function, or no event loop is running.
         """
         from ...catalogue.coordination.declared_work import AdaptedFunction
+        from ...locks.work import LOCK, adapt_arguments
 
         _require_coroutine_function(work)
         loop = _get_running_loop(f"election {name}")
+        call = adapt_arguments(f"election {name}", work, LOCK)
 
         def run_as_leader(lock: Lock) -> None:
-            _run_while_lock_held(loop, lock, lambda: work(AsyncLock(lock)))
+            _run_while_lock_held(loop, lock, lambda: call(AsyncLock(lock)))
 
         adapted = AdaptedFunction(work, run_as_leader)
         election = self._get_blocking().elect(name, adapted, ttl_s=ttl_s, note=note)
@@ -264,7 +266,7 @@ class ClientCoordination:
             UsageError: The function is not a coroutine function, or no event loop is running.
         """
         from ...catalogue.coordination.declared_work import AdaptedFunction
-        from ...locks.work import adapt_arguments
+        from ...locks.work import RUN, adapt_arguments
         from ..async_run import AsyncActiveRun
 
         loop = _get_running_loop(f"task {name}")
@@ -272,7 +274,7 @@ class ClientCoordination:
 
         def register_task_function(work: W) -> W:
             _require_coroutine_function(work)
-            call = adapt_arguments(f"task {name}", work)
+            call = adapt_arguments(f"task {name}", work, RUN)
 
             def run_task(active: ActiveRun) -> None:
                 _run_while_lock_held(loop, active.lock, lambda: call(AsyncActiveRun(active)))
@@ -305,7 +307,8 @@ def _get_running_loop(subject: str) -> asyncio.AbstractEventLoop:
 def _require_coroutine_function(work: Callable[..., object]) -> None:
     # Before Python 3.12, only asyncio recognizes marked wrappers. Python 3.14 deprecates its check.
     is_async = (inspect if sys.version_info >= (3, 12) else asyncio).iscoroutinefunction
-    if not is_async(inspect.unwrap(work, stop=is_async)):
+    functions = (work, type(work).__call__)
+    if not any(is_async(inspect.unwrap(function, stop=is_async)) for function in functions):
         raise UsageError(f"cannot run the work: {work!r} is not a coroutine function")
 
 
