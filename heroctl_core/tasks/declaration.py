@@ -6,8 +6,9 @@ older programs.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
-from typing import Final
+import math
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Any, Final, TypeVar
 from zoneinfo import ZoneInfo
 
 from ..base.clock import is_valid_duration_s
@@ -17,8 +18,9 @@ from ..errors import CommandRejected, UsageError
 from .schedules import IntervalSchedule, OneTimeSchedule
 from .scheduling import TaskPlan, build_plan
 
-_SECOND: Final = timedelta(seconds=1)
-_TEN_YEARS: Final = timedelta(days=3650)
+T = TypeVar("T")
+
+_TEN_YEARS_S: Final = 3650 * 86_400
 _EARLIEST = datetime(2000, 1, 1, tzinfo=UTC)
 _LATEST = datetime(2999, 1, 1, tzinfo=UTC)
 _INTERVAL_HINT: Final = "for a fixed interval, use every=timedelta(...), or --every in a shell"
@@ -41,16 +43,37 @@ def build_declared_task_plan(
         line = _format_interval_schedule(every)
     else:
         line = _expand_cron_nickname(cron) if at is None else _format_one_time_schedule(at)
-    zone = zone.key if isinstance(zone, ZoneInfo) and zone.key else zone
-    return build_plan(line, "UTC" if zone is UTC else zone, late_s, on_lost, retries, backoff_s)
+    late_s = _to_seconds(late_s)
+    if isinstance(late_s, float) and late_s >= 0:  # Nodes accept only whole seconds.
+        late_s = None if math.isinf(late_s) else math.ceil(late_s)
+    return build_plan(line, _to_zone_name(zone), late_s, on_lost, retries, _to_seconds(backoff_s))
 
 
-def check_time_limits(max_s: object, grace_s: object) -> None:
-    """Raise UsageError unless `max_s` and `grace_s` are valid numbers of seconds."""
-    if max_s is not None and not (is_valid_duration_s(max_s) and max_s):
-        raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
-    if not is_valid_duration_s(grace_s):
-        raise UsageError(f"grace_s is {quote(grace_s)}, not a number of seconds")
+def parse_time_limits(
+    max_s: float | timedelta | None, grace_s: float | timedelta
+) -> tuple[float | None, float]:
+    """Return `max_s` and `grace_s` in seconds, or raise UsageError if one is not valid."""
+    limit_s: float | None = _to_seconds(max_s)
+    wait_s: float = _to_seconds(grace_s)
+    if limit_s is not None and not (is_valid_duration_s(limit_s) and limit_s):
+        raise UsageError(f"max_s is {quote(limit_s)}, not a number of seconds")
+    if not is_valid_duration_s(wait_s):
+        raise UsageError(f"grace_s is {quote(wait_s)}, not a number of seconds")
+    return limit_s, wait_s
+
+
+def _to_seconds(duration: T | timedelta) -> T | float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def _to_zone_name(zone: object) -> object:
+    """Return the name of a zoneinfo or pytz zone, and any other value unchanged."""
+    if zone is UTC:
+        return "UTC"
+    if not isinstance(zone, tzinfo):
+        return zone
+    name = zone.key if isinstance(zone, ZoneInfo) else getattr(zone, "zone", None)
+    return name or zone
 
 
 def _expand_cron_nickname(cron: object) -> str:
@@ -71,9 +94,11 @@ def _expand_cron_nickname(cron: object) -> str:
 
 
 def _format_interval_schedule(every: object) -> str:
-    if isinstance(every, timedelta) and not every % _SECOND and _SECOND <= every <= _TEN_YEARS:
-        return IntervalSchedule(every // _SECOND).line
-    allowed = "a timedelta of whole seconds, from one second to ten years"
+    seconds: Any = _to_seconds(every)
+    is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
+    if is_number and 1 <= seconds <= _TEN_YEARS_S and seconds % 1 == 0:
+        return IntervalSchedule(int(seconds)).line
+    allowed = "a number or a timedelta of whole seconds, from one second to ten years"
     raise CommandRejected("invalid", f"`every` must be {allowed}, got {quote(every)}")
 
 

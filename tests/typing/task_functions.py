@@ -2,7 +2,7 @@
 
 import subprocess
 from concurrent.futures import Executor
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from pathlib import Path
 
 from heroctl_core import ActiveRun, AsyncActiveRun, AsyncClient, Client, ControlPlane
@@ -33,6 +33,11 @@ def declare(node: ControlPlane, client: Client, aio: AsyncClient) -> None:
     node.task("a", "@daily")(coroutine)  # type: ignore[type-var]
     client.task("a", "@daily")(coroutine)  # type: ignore[type-var]
     aio.task("a", "@daily")(plain)  # type: ignore[type-var]
+
+
+def pass_durations(cp: ControlPlane | Client | AsyncClient, zone: tzinfo, span: timedelta) -> None:
+    cp.task("a", every=21600, late_s=300.0, zone=zone)
+    cp.task("a", every=span, late_s=span, backoff_s=span, max_s=span, grace_s=span)
 
 
 def declare_coroutines(aio: AsyncClient) -> None:

@@ -25,10 +25,9 @@ from ...values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 if TYPE_CHECKING:
     from concurrent.futures import Future
     from contextlib import AbstractContextManager
-    from datetime import date, datetime, timedelta, timezone
+    from datetime import date, datetime, timedelta, tzinfo
     from enum import Enum
     from subprocess import CompletedProcess
-    from zoneinfo import ZoneInfo
 
     from ...controller.context import Context
     from ...controller.controller import Controller
@@ -291,21 +290,22 @@ class CoordinationMixin:
         name: str,
         cron: str | None = None,
         *,
-        every: timedelta | None = None,
+        every: float | timedelta | None = None,
         at: datetime | None = None,
-        zone: str | ZoneInfo | timezone = "UTC",
-        late_s: int | None = None,
+        zone: str | tzinfo = "UTC",
+        late_s: float | timedelta | None = None,
         on_lost: Literal["leave", "again"] = "leave",
         retries: int = 0,
-        backoff_s: float = DEFAULT_BACKOFF_S,
-        max_s: float | None = None,
-        grace_s: float = DEFAULT_GRACE_S,
+        backoff_s: float | timedelta = DEFAULT_BACKOFF_S,
+        max_s: float | timedelta | None = None,
+        grace_s: float | timedelta = DEFAULT_GRACE_S,
     ) -> Callable[[W], W]:
         """Return a decorator that runs a function on a schedule, once across the cluster.
 
         One of the processes that register the task calls the function in a thread, with an
         ActiveRun if it takes an argument. Pass exactly one of `cron`, `every` and `at`. If the
         function's definition runs again, as in a notebook, the new function replaces the old one.
+        Each duration is a number of seconds or a timedelta.
 
         An optional first parameter keeps a default that is plain data, such as `dry_run=False`,
         unless it is named `run` or annotated as ActiveRun. The run replaces any other default,
@@ -322,7 +322,7 @@ class CoordinationMixin:
             cron: A cron expression, or "@hourly", "@daily", "@weekly", "@monthly" or "@yearly".
             every: An interval of whole seconds. Runs are due at its multiples since 1970.
             at: The time of a single run, with a time zone. A time in the past is due immediately.
-            zone: The time zone of `cron` and of `run.due`.
+            zone: The time zone of `cron` and of `run.due`: a name, a ZoneInfo or a pytz zone.
             late_s: How late a run may start, or None for no limit. One run catches up on all the
                 times that were missed.
             on_lost: What happens to a run whose process dies. "leave" does not repeat it, so
@@ -340,7 +340,7 @@ class CoordinationMixin:
         from ...locks.work import RUN, adapt_blocking_work
         from ...tasks.declaration import (  # This loads croniter.
             build_declared_task_plan,
-            check_time_limits,
+            parse_time_limits,
         )
         from ...tasks.runner import TaskRunner
         from ..values import check_new_name
@@ -348,7 +348,7 @@ class CoordinationMixin:
         check_new_name("task", name)
         check_new_name("lock", TASK_LOCK_PREFIX + name)
         plan = build_declared_task_plan(cron, every, at, zone, late_s, on_lost, retries, backoff_s)
-        check_time_limits(max_s, grace_s)
+        max_s, grace_s = parse_time_limits(max_s, grace_s)
 
         def register_task_function(work: W) -> W:
             if self._get_lock_session().is_closed:

@@ -21,8 +21,7 @@ from .locks import AsyncHandle, PendingEntry, acquire_lock, await_in_thread
 from .locks import AsyncLock as AsyncLock
 
 if TYPE_CHECKING:
-    from datetime import datetime, timedelta, timezone
-    from zoneinfo import ZoneInfo
+    from datetime import datetime, timedelta, tzinfo
 
     from ...locks.acquisition import LockRequest
     from ...locks.election import Election
@@ -44,15 +43,15 @@ _LOCK_CHECK_INTERVAL_S: Final = 0.25  # How often running work checks whether it
 class _TaskOptions(TypedDict, total=False):
     """The keyword arguments of `ControlPlane.task`."""
 
-    every: timedelta | None
+    every: float | timedelta | None
     at: datetime | None
-    zone: str | ZoneInfo | timezone
-    late_s: int | None
+    zone: str | tzinfo
+    late_s: float | timedelta | None
     on_lost: Literal["leave", "again"]
     retries: int
-    backoff_s: float
-    max_s: float | None
-    grace_s: float
+    backoff_s: float | timedelta
+    max_s: float | timedelta | None
+    grace_s: float | timedelta
 
 
 class AsyncElection(AsyncHandle):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,12 @@ def test_task_runs_and_writes_under_its_lock(plane: ControlPlane) -> None:
         done = next(item.value for item in watch if item.value.done_ms)
     assert [run.state for run in done.runs] == [TaskRunState.DONE]
     assert plane.settings.get("by").value == done.runs[0].fence
+
+
+def test_time_limits_may_be_timedeltas(plane: ControlPlane) -> None:
+    limit = timedelta(milliseconds=100)
+    plane.task("slow", "@yearly", max_s=limit, grace_s=limit)(lambda run: run.lock.lost.wait())
+    assert plane.tasks.run_and_wait("slow").state == TaskRunState.FAILED
 
 
 @pytest.mark.parametrize(

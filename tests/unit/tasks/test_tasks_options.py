@@ -8,6 +8,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+import pytz
 
 from heroctl_core import Invalid
 from heroctl_core.base.codec import pack_canonical, unpack
@@ -62,7 +63,14 @@ def live(
         ({"cron": "*/90 * * * *"}, "step above 60"),
         ({"cron": "0 0-23/48 * * *"}, "step above 24"),
         ({"cron": "@reboot"}, "not one of @hourly"),
-        ({"every": 30}, "a timedelta of whole seconds"),
+        ({"every": "30"}, "a timedelta of whole seconds"),
+        ({"every": True}, "whole seconds"),
+        ({"every": 1.5}, "whole seconds"),
+        ({"every": float("nan")}, "whole seconds"),
+        ({"every": 10**400}, "to ten years"),
+        ({"every": 5, "late_s": -0.5}, "late_s is -0.5"),
+        ({"every": 5, "late_s": float("nan")}, "late_s is nan"),
+        ({"every": 5, "zone": pytz.FixedOffset(60)}, "a name or a ZoneInfo"),
         ({"every": timedelta()}, "from one second"),
         ({"every": timedelta(seconds=1.5)}, "whole seconds"),
         ({"at": START.replace(tzinfo=None)}, "with a time zone"),
@@ -80,6 +88,25 @@ def test_misuse_is_rejected_at_declaration(options: dict[str, Any], message: str
 def test_nicknames_and_zone_objects_become_ordinary_schedules() -> None:
     plan = declare(cron="@hourly", zone=ZoneInfo("Europe/Berlin"))
     assert plan.schedule == Schedule("0 * * * *", "Europe/Berlin")
+
+
+@pytest.mark.parametrize(
+    ("option", "given", "meant"),
+    [
+        ("every", 21600, timedelta(hours=6)),
+        ("every", 30.0, timedelta(seconds=30)),
+        ("late_s", 300.0, 300),
+        ("late_s", 299.5, 300),
+        ("late_s", timedelta(minutes=5), 300),
+        ("late_s", float("inf"), None),
+        ("backoff_s", timedelta(milliseconds=500), 0.5),
+        ("zone", pytz.timezone("Europe/Berlin"), "Europe/Berlin"),
+        ("zone", pytz.utc, "UTC"),
+    ],
+)
+def test_equivalent_options_give_one_plan(option: str, given: object, meant: object) -> None:
+    options = {"every": timedelta(hours=1)}
+    assert declare(**options | {option: given}) == declare(**options | {option: meant})
 
 
 def test_oversized_step_of_an_older_program_still_runs() -> None:
