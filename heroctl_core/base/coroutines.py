@@ -17,8 +17,7 @@ def run_to_completion(label: str, result: object) -> None:
     Raises:
         UsageError: The function returned a generator, so its body has not run.
     """
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise UsageError(f"{label}: the function returned a generator instead of running")
+    _refuse_generator(label, result)
     if not inspect.isawaitable(result) or isinstance(result, BlockingHandle):
         return
     import asyncio  # This import is slow.
@@ -36,13 +35,28 @@ def run_to_completion(label: str, result: object) -> None:
 
 
 def refuse_coroutine(label: str, result: object) -> None:
-    """Raise UsageError if a callback that must not block has returned a coroutine."""
+    """Raise UsageError if a callback that must not block has returned a coroutine or generator."""
+    _refuse_generator(label, result)
     if inspect.iscoroutine(result):
         result.close()
         raise UsageError(
             f"{label} returned a coroutine, which was not run",
             hint="start it with asyncio.run_coroutine_threadsafe(coroutine, loop)",
         )
+
+
+def evaluate_filter_result(label: str, result: object) -> bool:
+    """Return whether a filter's result is true. Raise UsageError if the filter has not run."""
+    _refuse_generator(label, result)
+    if inspect.iscoroutine(result):
+        result.close()
+        raise UsageError(f"{label} must not be an async function", hint="pass a plain function")
+    return bool(result)
+
+
+def _refuse_generator(label: str, result: object) -> None:
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise UsageError(f"{label}: the function returned a generator instead of running")
 
 
 def _has_running_loop() -> bool:

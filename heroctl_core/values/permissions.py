@@ -112,7 +112,7 @@ class Policy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """The result of an authorization check.
+    """The result of an authorization check. It is true only if the action is allowed.
 
     Attributes:
         allowed: Whether the action is allowed.
@@ -127,6 +127,9 @@ class Decision:
     policy: str | None = None
     rule: int | None = None
     expired: bool = False
+
+    def __bool__(self) -> bool:
+        return self.allowed
 
     @property
     def why(self) -> str:

@@ -9,6 +9,7 @@ import base64
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast
 
+from ..base.truth_tests import log_misleading_truth_test
 from ..state.outcome import build_evicted_result_error
 from ..state.points import Sample
 from .value import serialize_value
@@ -41,6 +42,11 @@ class CallResult(Written, Generic[_T_co]):
 
     _result: Any = field(default=None, repr=False)
     _is_evicted: bool = field(default=False, repr=False)
+
+    def __bool__(self) -> bool:
+        if self._result is False:
+            log_misleading_truth_test(self, "the call returned False", "`.result`")
+        return True
 
     @property
     def result(self) -> _T_co:
@@ -181,6 +187,13 @@ class Setting:
     created_ms: int
     modified_ms: int
     problem: str | None = None
+
+    def __bool__(self) -> bool:
+        if self.value is False:
+            log_misleading_truth_test(
+                self, f"setting {self.name} is false", "`get_value(name, default)`"
+            )
+        return True
 
     def to_json(self) -> dict[str, Any]:
         """Return the setting as a JSON object. The API moves cluster-managed fields to `meta`."""

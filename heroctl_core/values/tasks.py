@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final
 
 from ..base.clock import format_timestamp, rfc3339_ms
+from ..base.truth_tests import log_misleading_truth_test
 from .value import serialize_value
 
 if TYPE_CHECKING:
@@ -60,6 +61,11 @@ class TaskRun:
     by: str | None = None
     error: str | None = None
     backoff_s: float | None = None
+
+    def __bool__(self) -> bool:
+        if self.state not in (TaskRunState.REQUESTED, TaskRunState.RUNNING, TaskRunState.DONE):
+            log_misleading_truth_test(self, f"the run's state is {self.state}", "`.state`")
+        return True
 
     @property
     def has_begun(self) -> bool:

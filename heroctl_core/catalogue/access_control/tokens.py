@@ -19,6 +19,7 @@ from typing import Final
 
 from ...base.cancellation import iter_cancellable
 from ...base.codec import unpack
+from ...base.coroutines import evaluate_filter_result
 from ...base.formatting import shell_quote
 from ...errors import CommandRejected
 from ...state.acl import BOOTSTRAP
@@ -333,7 +334,7 @@ class Tokens(AclResource[Token], kind="token"):
                 break
             if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
                 fields = unpack(row)
-                if fits is None or fits(fields):
+                if fits is None or evaluate_filter_result("fits", fits(fields)):
                     tokens.append(self._build_value(name, fields))
         return tokens[::step]
 

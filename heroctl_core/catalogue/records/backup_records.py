@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Any
 
 from ...base.quoting import escape_surrogates
+from ...base.truth_tests import log_misleading_truth_test
 from ...config.retention_policy import RetentionPolicy
 from ...values.value import build_dataclass
 
@@ -239,6 +240,11 @@ class Check:
     passed: bool
     told: str
 
+    def __bool__(self) -> bool:
+        if not self.passed:
+            log_misleading_truth_test(self, "the check failed", "`.passed`")
+        return True
+
 
 @dataclass(frozen=True, slots=True)
 class RestoreTest:
@@ -274,6 +280,11 @@ class RestoreTest:
     target: str | None = None
     checks: tuple[Check, ...] = ()
     seconds: Mapping[str, float] = field(default_factory=dict)
+
+    def __bool__(self) -> bool:
+        if self.verdict != Verdict.PASSED:
+            log_misleading_truth_test(self, "the restore test did not pass", "`.verdict`")
+        return True
 
     @property
     def name(self) -> str:

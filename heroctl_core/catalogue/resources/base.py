@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, ClassVar, Generic, overload
 
 from ...base.codec import unpack
+from ...base.coroutines import evaluate_filter_result
 from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import as_text
 from ...base.service import Service
@@ -170,7 +171,9 @@ class ReadOnlyResource(Service, Generic[V]):
             fields = unpack(row)
             if terms and not all(term.matches(fields["labels"]) for term in terms):
                 return None
-            if fits is not None and not fits({**fields, "name": name}):
+            if fits is not None and not evaluate_filter_result(
+                "fits", fits({**fields, "name": name})
+            ):
                 return None
             return self._build_value(name, fields)
 

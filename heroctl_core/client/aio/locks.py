@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, cast
 
+from ...base.truth_tests import log_misleading_truth_test
 from ...errors import UsageError
 from ..threads import start_in_thread
 
@@ -48,6 +49,11 @@ class PendingEntry(_LazyCoroutine[T]):
     """A lock or a group membership that is yet to be acquired. Use `async with` or `await`."""
 
     _is_awaited = False
+
+    def __bool__(self) -> bool:
+        if "_coroutine" not in vars(self):
+            log_misleading_truth_test(self, "nothing has been acquired yet", "`await`")
+        return True
 
     def __await__(self) -> Generator[Any, None, T]:
         # A second task would resume the first one's coroutine, and nothing would release its lock.

@@ -19,6 +19,7 @@ from ...backup.repair.reading import ObjectReader
 from ...backup.storage.base import BackupStorage, ProgressCallback, no_progress
 from ...base.cancellation import iter_cancellable
 from ...base.thread_pool import DaemonThreadPool
+from ...base.truth_tests import log_misleading_truth_test
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
@@ -78,6 +79,11 @@ class VerificationReport:
 
     destinations: tuple[VerifiedDestination, ...]
     warnings: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        if not self.ok:
+            log_misleading_truth_test(self, "the verification found problems", "`.ok`")
+        return True
 
     @property
     def ok(self) -> bool:

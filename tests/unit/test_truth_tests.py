@@ -1,0 +1,127 @@
+"""No negative result, and no callback that has not run, silently counts as true."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core import (
+    Applied,
+    AsyncClient,
+    CallResult,
+    Check,
+    Client,
+    ControlPlane,
+    Rejected,
+    RestoreTest,
+    RestoreTestVerdict,
+    Setting,
+    TaskRun,
+    TaskRunState,
+    UsageError,
+    VerificationReport,
+)
+from heroctl_core.base import truth_tests
+from heroctl_core.recovery.source.verification import BackupProblem, VerifiedDestination
+from tests.harness.polling import DEADLINE_S
+
+DAMAGED = VerifiedDestination("far", 0, 0, None, (BackupProblem("damaged", "a", "bad checksum"),))
+
+
+@pytest.fixture(autouse=True)
+def _forget_logged_lines() -> None:
+    truth_tests._logged_lines.clear()
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[ControlPlane]:
+    with ControlPlane.open(data_dir=tmp_path) as node:
+        yield node
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    ("positive", "negative", "advice"),
+    [
+        (Setting("a", True, 1, 1, 0, 0), Setting("a", False, 1, 1, 0, 0), "get_value"),
+        (CallResult(1), CallResult(1, False), ".result"),
+        (TaskRun(0, 0, 0, TaskRunState.DONE), TaskRun(0, 0, 0, TaskRunState.FAILED), ".state"),
+        (Applied(1), Rejected("conflict", "", 1), "isinstance"),
+        (VerificationReport(()), VerificationReport((DAMAGED,)), ".ok"),
+        (Check("a", True, ""), Check("a", False, ""), ".passed"),
+        (
+            RestoreTest(0, 0, RestoreTestVerdict.PASSED),
+            RestoreTest(0, 0, RestoreTestVerdict.FAILED),
+            ".verdict",
+        ),
+    ],
+)
+def test_negative_result_stays_true_and_is_logged_once_for_each_line(
+    positive: object, negative: object, advice: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert positive
+    assert not caplog.records
+    for _ in range(3):
+        assert negative
+        assert negative
+    assert len(caplog.messages) == 2
+    assert all(text.startswith(__file__) and advice in text for text in caplog.messages)
+
+
+@pytest.mark.process
+def test_existence_tests_of_the_library_are_not_logged(
+    node: ControlPlane, caplog: pytest.LogCaptureFixture
+) -> None:
+    node.task("a", "@yearly", retries=1, backoff_s=0)(lambda: 1 / 0)
+    assert node.tasks.run_and_wait("a").state == TaskRunState.FAILED
+    assert "always true" not in caplog.text
+
+
+@pytest.mark.process
+def test_denial_is_false(node: ControlPlane) -> None:
+    node.acl.policies.put("web", [{"actions": ["read"], "resource": "job", "name": "web"}])
+    node.acl.tokens.put("bot", ["web"])
+    with Client(node.address) as client:
+        for cp in (node, client):
+            assert cp.acl.can("bot", "read", "job", "web")
+            assert not cp.acl.can("bot", "write", "job", "web")
+
+
+@pytest.mark.process
+def test_lock_that_was_not_awaited_is_logged(
+    node: ControlPlane, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with AsyncClient(node.address) as cp:
+            async with await asyncio.create_task(cp.lock("a")):
+                assert "always true" not in caplog.text
+            assert cp.lock("a", wait_s=0)
+
+    asyncio.run(main())
+    assert "nothing has been acquired" in caplog.text
+
+
+@pytest.mark.process
+def test_async_filter_is_refused(node: Any) -> None:
+    node.settings.put("a", 1)
+    node.acl.tokens.put("bot")
+
+    async def reject(_: object) -> bool:
+        return False
+
+    for service in (node.settings, node.acl.tokens):
+        with pytest.raises(UsageError, match="fits must not be an async function"):
+            service.page(fits=reject)
+
+
+@pytest.mark.process
+def test_generator_as_callback_is_logged(
+    node: ControlPlane, caplog: pytest.LogCaptureFixture
+) -> None:
+    with node.settings.follow(on_change=lambda name, _: (yield name)) as cache:
+        cache.wait(node.settings.put("a", 1).revision, DEADLINE_S)
+    assert "returned a generator" in caplog.text
