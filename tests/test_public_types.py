@@ -209,4 +209,6 @@ def test_every_call_of_a_cluster_has_one_precise_result_type(
         if re.search(r"(?<!str, )\bAny\b", result)
         or ("|" in result.replace(" | None", "") and not RESULT_DIFFERS.match(call))
     }
+    # A setting holds any JSON value. tests/typing checks that the default's type is kept.
+    assert imprecise.pop("cp.settings.get_value(given, given)") == " -> Any"
     assert not imprecise, "\n".join(map(str, imprecise.items()))

@@ -12,7 +12,7 @@ settings = Client().settings.follow()
 @app.get("/order/<int:quantity>")
 def place_order(quantity: int) -> tuple[str, int]:
     """Check the order against the cached limit, without waiting for the cluster."""
-    limit = settings["shop/max-items"].value
+    limit = settings.get_value("shop/max-items", 100)
     if quantity > limit:
         return f"at most {limit} items\n", 400
     return f"ordered: {quantity}\n", 200

@@ -48,13 +48,18 @@ def _call_on_change(on_change: OnChange[T], name: str, value: T | None) -> None:
 
 
 async def open_cache(
-    noun: str, source: CacheSource[T], on_change: OnChange[T] | None, timeout_s: float = math.inf
+    noun: str,
+    source: CacheSource[T],
+    on_change: OnChange[T] | None,
+    timeout_s: float = math.inf,
+    prefix: str = "",
 ) -> AsyncLocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     if on_change is not None:
         schedule: Callable[..., object] = asyncio.get_running_loop().call_soon_threadsafe
         on_change = partial(schedule, _call_on_change, on_change)
     copy = AsyncLocalCopy(noun, source, on_change)
+    copy._prefix = prefix
     copy._follower.resumes_unread = False  # The callback's event loop does not survive a fork.
     try:
         for seconds in copy._follower.load_initial_rows(timeout_s):

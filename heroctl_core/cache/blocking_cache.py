@@ -50,10 +50,15 @@ class LocalCopy(CachedRows[T]):
 
 
 def open_cache(
-    noun: str, source: CacheSource[T], on_change: OnChange[T] | None, timeout_s: float = math.inf
+    noun: str,
+    source: CacheSource[T],
+    on_change: OnChange[T] | None,
+    timeout_s: float = math.inf,
+    prefix: str = "",
 ) -> LocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     copy = LocalCopy(noun, source, on_change)
+    copy._prefix = prefix
     try:
         for seconds in copy._follower.load_initial_rows(timeout_s):
             copy._follower.pause(seconds)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from ..base.quoting import quote
 from ..base.signatures import accepts_argument_count
 from ..errors import UsageError
+from ..values.rows import Setting, unwrap_setting
+from ..values.value import D
 from .contents import OnChange
 from .follower import CacheSource, CacheUpdater
 
@@ -34,6 +36,8 @@ class CachedRows(Mapping[str, T]):
     `dict(copy.items())` to keep one.
     """
 
+    _prefix = ""  # Set by `open_cache`.
+
     def __init__(
         self, noun: str, source: CacheSource[T], on_change: OnChange[T] | None = None
     ) -> None:
@@ -56,6 +60,29 @@ class CachedRows(Mapping[str, T]):
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._get_contents().rows.copy())
+
+    def get_value(self: CachedRows[Setting], name: str, default: D) -> Any | D:
+        """Return the plain value of a setting, or `default` if the cache has no such setting.
+
+        The cache has only the settings that the caller may see. Lists and maps are read-only.
+
+        Args:
+            name: The full name of the setting.
+            default: The result if it does not exist. A stored null is returned as None.
+
+        Raises:
+            UsageError: This is not a cache of settings, or `name` is outside its prefix.
+            Denied: The caller has lost its permission to see the settings.
+            HeroctlError: The stored value cannot be decoded.
+        """
+        if self._noun != "setting":
+            raise UsageError(f"get_value reads settings, not {self._noun} rows", hint="use get")
+        if not isinstance(name, str) or not name.startswith(self._prefix):
+            raise UsageError(
+                f"{quote(name)} is not a name with this cache's prefix {quote(self._prefix)}",
+                hint="pass the full name, or follow a shorter prefix",
+            )
+        return unwrap_setting(self._get_contents().rows.get(name), default)
 
     def keys(self) -> KeysView[str]:
         """Return a snapshot of the names."""

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast
 
 from ..base.truth_tests import log_misleading_truth_test
+from ..errors import HeroctlError
 from ..state.outcome import build_evicted_result_error
 from ..state.points import Sample
-from .value import serialize_value
+from .value import D, serialize_value
 
 if TYPE_CHECKING:
     from ..responses.common import WrittenJson
@@ -168,7 +169,7 @@ class Secret:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A named configuration value.
+    """A named configuration value. The object is always true; `get_value` returns the plain value.
 
     Attributes:
         name: The name of the setting.
@@ -198,6 +199,17 @@ class Setting:
     def to_json(self) -> dict[str, Any]:
         """Return the setting as a JSON object. The API moves cluster-managed fields to `meta`."""
         return serialize_value("setting", self)
+
+
+def unwrap_setting(setting: Setting | None, default: D) -> Any | D:
+    """Return a setting's value, or `default` for None. Raise HeroctlError if it is unreadable."""
+    if setting is None:
+        return default
+    if setting.problem is not None:
+        raise HeroctlError(
+            f"setting {setting.name}: {setting.problem}", hint="write the setting again"
+        )
+    return setting.value
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,11 +7,11 @@ from typing import Any
 from ...base.quoting import as_text
 from ...state.commands import Command, DeleteSetting, PutSetting, RevertSetting
 from ...values.rows import Setting as Setting
-from ...values.rows import Written
-from ...values.value import build_row_value
+from ...values.rows import Written, unwrap_setting
+from ...values.value import D, build_row_value
 from ..access_control.authorization import OPERATOR, Actor
 from ..access_control.command_permissions import check_write_permission
-from ..reads import Fields
+from ..reads import Consistency, Fields, document_read
 from ..values import check_new_name, decode_stored_field, encode_json, validate_expected_revision
 from ..writes import document_write
 from .versions import Versioned
@@ -23,6 +23,29 @@ class Settings(Versioned[Setting], kind="setting"):
     _deletion = DeleteSetting
     _value = Setting
     _reversion = RevertSetting
+
+    @document_read
+    def get_value(
+        self,
+        name: str,
+        default: D,
+        *,
+        consistency: Consistency = "linearizable",
+        actor: Actor = OPERATOR,
+    ) -> Any | D:
+        """Return the plain value of a setting, or `default` if the setting does not exist.
+
+        Args:
+            name: The name of the setting.
+            default: The result if it does not exist. A stored null is returned as None.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            HeroctlError: The stored value cannot be decoded.
+        """
+        setting = self.get(name, default=None, consistency=consistency, actor=actor)
+        return unwrap_setting(setting, default)
 
     @staticmethod
     def put_command(name: str, value: Any, *, expect: int | None = None) -> Command:

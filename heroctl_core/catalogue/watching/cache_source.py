@@ -44,7 +44,7 @@ class LocalCacheFactory:
         """Return a cache of the rows of `kind` under `prefix`, with `shown` applied to each."""
         check_follow_arguments(prefix, on_change)
         source = _LocalSource(self, f"{kind._collection}/{prefix}", shown)
-        return open_cache(kind._noun, source, on_change, limit_wait(math.inf))
+        return open_cache(kind._noun, source, on_change, limit_wait(math.inf), prefix)
 
 
 class _LocalSource(Generic[T]):

@@ -12,10 +12,11 @@ from ...base.quoting import as_text
 from ...catalogue.values import check_name, invalid_input, validate_labels, validate_text_map
 from ...errors import Denied
 from ...values.job_secrets import describe_unsharing
-from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written
+from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written, unwrap_setting
+from ...values.value import D
 from ..documents import Part, to_plain_json
 from ..wire import build_path
-from .resources import RemoteResource, RemoteVersionedResource
+from .resources import Consistency, RemoteResource, RemoteVersionedResource
 
 log = logging.getLogger("heroctl.secrets")
 
@@ -202,6 +203,25 @@ class Settings(RemoteVersionedResource[Setting]):
     _noun = "setting"
     _place = "settings"
     _value = Setting
+
+    async def get_value(
+        self, name: str, default: D, *, consistency: Consistency = "linearizable"
+    ) -> Any | D:
+        """Return the plain value of a setting, or `default` if the setting does not exist.
+
+        Args:
+            name: The name of the setting.
+            default: The result if it does not exist. A stored null is returned as None.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            Denied: The caller does not have permission.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+            HeroctlError: The stored value cannot be decoded.
+        """
+        setting = await self.get(name, default=None, consistency=consistency)
+        return unwrap_setting(setting, default)
 
     async def put(
         self,

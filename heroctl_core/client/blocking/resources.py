@@ -81,7 +81,7 @@ class RemoteService(Service):
         source = HttpCacheSource(self._client._background_calls, f"{collection}/{prefix}", parse)
         timeout_s = math.inf if self._client._has_default_timeout else self._client._timeout_s
         with source.explain_timeout():
-            return open_cache(noun, source, on_change, timeout_s)
+            return open_cache(noun, source, on_change, timeout_s, prefix)
 
 
 class RemoteCollection(RemoteService, Generic[V]):
