@@ -5,8 +5,9 @@ from flask import Flask
 from heroctl_core import Client
 
 app = Flask(__name__)
+cp = Client()
 # Load the cache once, before gunicorn forks. Each worker then keeps its own copy current.
-settings = Client().settings.follow()
+settings = cp.settings.follow()
 
 
 @app.get("/order/<int:quantity>")

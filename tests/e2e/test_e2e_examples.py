@@ -179,6 +179,32 @@ def test_embedded_node_serves_http_as_documented(tmp_path: Path) -> None:
     assert revisions[0] == json.loads(response)["revision"] < revisions[1]
 
 
+def test_tutorial_service_finishes_its_run_on_sigterm(tmp_path: Path) -> None:
+    page = (ROOT / "docs/tutorials/embedding.md").read_text()
+    program = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)[0]
+    terminate = "os.kill(os.getpid(), 15); run.lock.lost.wait(1); print("
+    program = program.replace("print(", terminate).replace('"0 3 * * *"', "at=datetime.now(UTC)")
+    command = [sys.executable, "-c", f"import os\nfrom datetime import UTC, datetime\n{program}"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=DEADLINE_S)
+    assert (done.returncode, done.stdout) == (0, b"Hi\n"), done.stderr
+    with ControlPlane.open(data_dir=tmp_path / "state") as plane:
+        assert [run.state for run in plane.tasks.get("greet").runs] == ["done"]
+
+
+def test_nightly_job_finishes_its_run_on_sigterm(tmp_path: Path) -> None:
+    folder = shutil.copytree(EXAMPLES / "nightly_job", tmp_path / "invoices")
+    generate_key_file(folder / "invoices.key")
+    raft, http = find_free_ports(2)
+    replace_peers(folder / "app.py", [raft])
+    url = f"http://127.0.0.1:{http}/invoices"
+    app = ("-m", "uvicorn", "app:app", "--port", http)
+    with run_service(folder, *app, N="1", SECONDS_EACH="0.3"):
+        wait(lambda: send_request("POST", url)[0] == 200)
+        wait(lambda: send_request("GET", url)[1])
+    with run_service(folder, *app, N="1"):
+        assert len(send_request("GET", url)[1]) == 6
+
+
 @pytest.mark.long
 def test_nightly_job_resumes_in_another_process_after_kill(tmp_path: Path) -> None:
     folder = tmp_path / "invoices"
