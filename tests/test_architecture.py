@@ -118,6 +118,7 @@ ORCHESTRATOR_PARTS = {"scheduler": (), "agent": ("drivers",), "drivers": (), "in
 
 # The modules that may import each library, at module level or inside a function.
 ADAPTERS: dict[str, tuple[str, ...]] = {
+    "annotationlib": ("base.signatures",),  # It is in the standard library since Python 3.14.
     "apprise": ("alerts.channels",),
     "boto3": ("backup.storage.s3_client",),
     "botocore": ("backup.storage.s3_client",),

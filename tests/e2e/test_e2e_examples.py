@@ -194,15 +194,22 @@ def test_tutorial_service_finishes_its_run_on_sigterm(tmp_path: Path) -> None:
 def test_nightly_job_finishes_its_run_on_sigterm(tmp_path: Path) -> None:
     folder = shutil.copytree(EXAMPLES / "nightly_job", tmp_path / "invoices")
     generate_key_file(folder / "invoices.key")
-    raft, http = find_free_ports(2)
-    replace_peers(folder / "app.py", [raft])
-    url = f"http://127.0.0.1:{http}/invoices"
-    app = ("-m", "uvicorn", "app:app", "--port", http)
-    with run_service(folder, *app, N="1", SECONDS_EACH="0.3"):
-        wait(lambda: send_request("POST", url)[0] == 200)
+    ports = find_free_ports(6)
+    replace_peers(folder / "app.py", ports[:3])
+    with ExitStack() as services:
+        urls = {}
+        for number, port in enumerate(ports[3:], 1):
+            app = ("-m", "uvicorn", "app:app", "--port", port)
+            service = run_service(folder, *app, N=str(number), SECONDS_EACH="0.3")
+            urls[services.enter_context(service)] = url = f"http://127.0.0.1:{port}/invoices"
+        name = wait(lambda: send_request("POST", url)[1].get("process"))
+        [holder] = [process for process in urls if name.endswith(f"pid {process.pid}")]
         wait(lambda: send_request("GET", url)[1])
-    with run_service(folder, *app, N="1"):
-        assert len(send_request("GET", url)[1]) == 6
+        holder.terminate()
+        holder.wait(DEADLINE_S)
+        del urls[holder]
+        writers = send_request("GET", urls.popitem()[1])[1]
+        assert list(writers.values()) == [name.partition(",")[0]] * 6
 
 
 @pytest.mark.long

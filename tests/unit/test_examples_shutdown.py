@@ -22,7 +22,9 @@ def test_every_program_has_a_handler_or_a_shutdown_hook() -> None:
             programs.append("".join(file.read_text() for file in files))
     for page in ROOT.glob("docs/tutorials/*.md"):
         programs += re.findall(r"^```python.*?^```", page.read_text(), re.S | re.M)
-    opens = re.compile(r"from heroctl_core .*(ControlPlane\.open|Client\(|connect\()", re.S)
+    opens = re.compile(
+        r"from heroctl_core .*(ControlPlane\.open|\b(Async)?Client\(|connect\()", re.S
+    )
     programs = list(filter(opens.search, programs))
     assert len(programs) > 8
     for program in programs:
