@@ -12,15 +12,19 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from . import limits
 from .base import portable
+from .base.files import chown_to_match_owner
 from .base.redaction import redact
 from .errors import HeroctlError, NodeFault
 from .interpreter import dedicate_process, freeze_gc, suspend_gc
+from .node.workers.environment import describe_environment
 from .node.workers.run_directory import NodeOutcome, NodeRequest, RunDirectory
 
 if TYPE_CHECKING:
@@ -118,6 +122,10 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
             if node._recovery is not None and not node._runtime.status().cluster_id:
                 empty_s = now_s
             since_signal_s = now_s - signals_s[0] if signals_s else None
+            if signals_s and directory.has_closing_users():
+                # A worker's task is finishing. If the node exited, the worker would start another,
+                # which would miss the signal and keep the service from stopping.
+                since_signal_s = None
             reason = decide_exit(now_s - used_s, since_signal_s, now_s - empty_s)
             if (directory.read_request() or request).fingerprint != request.fingerprint:
                 reason = "a caller needs another release, other arguments or newer code"
@@ -134,23 +142,49 @@ def _record_failure(directory: RunDirectory, request: NodeRequest, error: Except
     directory.write_outcome(NodeOutcome(request.fingerprint, time.time(), problem))
 
 
-def _main() -> None:
-    directory = RunDirectory(Path(sys.argv[1]))
+@contextmanager
+def _hand_over_files_on_exit(data_dir: Path) -> Iterator[None]:
+    """After the block, give root's files to the user who has meanwhile received `data_dir`."""
+    # That user may be able to replace a part of the path with a link, so resolve it beforehand.
+    fd = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield
+    finally:
+        if os.fstat(fd).st_uid != os.geteuid():
+            os.fchdir(fd)
+            chown_to_match_owner(os.curdir, os.curdir)
+        os.close(fd)
+
+
+def _handle_signals() -> list[float]:
+    """Return a list that receives the time of each request to stop."""
     signals_s: list[float] = []
-    if not _detach_as_node(directory) or (request := directory.read_request()) is None:
-        return
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda *_: signals_s.append(time.monotonic()))
+    # Blocked and ignored signals are inherited. Ignoring SIGCHLD hides a restore test's exit code.
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    return signals_s
+
+
+def _main() -> None:
+    directory = RunDirectory(Path(sys.argv[1]))
+    if not _detach_as_node(directory) or (request := directory.read_request()) is None:
+        return
+    signals_s = _handle_signals()
     directory.clear_outcome()
     handler = RotatingFileHandler(directory.log_file, maxBytes=_LOG_BYTES, backupCount=1)
     handler.setFormatter(_RedactingFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
-    logging.basicConfig(handlers=[handler])
+    # A launcher may have configured logging through `sitecustomize`.
+    logging.basicConfig(handlers=[handler], level=logging.WARNING, force=True)
     log.setLevel(logging.INFO)
-    try:
-        _serve(directory, request, signals_s)
-    except Exception as error:
-        _record_failure(directory, request, error)
-        raise
+    with _hand_over_files_on_exit(directory.path.parent):
+        try:
+            directory.write_environment(describe_environment(request))
+            _serve(directory, request, signals_s)
+        except Exception as error:
+            _record_failure(directory, request, error)
+            raise
 
 
 if __name__ == "__main__":

@@ -70,6 +70,12 @@ def list_unset_keys(path: str | os.PathLike[str]) -> list[str]:
     ]
 
 
+def list_variables(path: str | os.PathLike[str]) -> list[str]:
+    """Return the names of the environment variables that a configuration file uses."""
+    values = [value for _, value in walk_scalars(_read_document(path).value)]
+    return [name for value in values if isinstance(value, str) for name in _VARIABLE.findall(value)]
+
+
 def load_socket_path(path: str | os.PathLike[str]) -> Path:
     """Return the node's socket. Only the keys that determine it must be valid.
 

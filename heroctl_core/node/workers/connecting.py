@@ -8,11 +8,13 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from ...base.clock import is_valid_duration_s
 from ...base.files import wrap_os_errors
+from ...base.forks import detect_fork
 from ...base.group_access import RUN_DIRECTORY, reset_data_directory_modes
 from ...base.portable import require_posix
 from ...client import local_socket
@@ -31,7 +33,9 @@ from ..opening import (
     resolve_config,
 )
 from ..restores.restore_hooks import RestoreHooks
+from . import early_exit
 from .callers import choose_request, find_omitted
+from .environment import describe_environment, list_differences
 from .request import (
     check_no_module_is_hidden,
     describe_caller,
@@ -49,6 +53,7 @@ _LAUNCHES_MAX: Final = 5
 _REPLACEMENT_DELAY_S: Final = 60.0
 _POLL_S: Final = 0.05
 _PROBE_TIMEOUT_S: Final = 1.0
+_OWN_COMMANDS: Final = (["-P", "-m", NODE_PROGRAM], ["-P", "-m", "heroctl_core.scratch_process"])
 
 log = logging.getLogger("heroctl.workers")
 
@@ -73,16 +78,29 @@ class _WorkerClient(Client):
 class _SupervisingClient(_WorkerClient):
     """A client that keeps its node running until it is closed."""
 
-    def __init__(self, address: str, supervisor: NodeSupervisor) -> None:
+    def __init__(self, address: str, directory: RunDirectory, supervisor: NodeSupervisor) -> None:
         super().__init__(address)
+        self._directory = directory
         self._supervisor = supervisor
         # A recycled worker hands its tasks and elections over, instead of letting them expire.
         atexit.register(self.close)
+        early_exit.register(self._finish_runs)
+
+    def _finish_runs(self) -> None:
+        """Let task runs finish while thread pools work. `atexit` functions may need the client."""
+        detect_fork()
+        if self._task_runners:
+            from ...tasks.runner import stop_runners
+
+            with self._directory.announce_closing():
+                stop_runners(list(self._task_runners.values()))
 
     def close(self) -> None:
         atexit.unregister(self.close)
+        early_exit.unregister(self._finish_runs)
         try:
-            super().close()
+            with self._directory.announce_closing():
+                super().close()
         finally:
             self._supervisor.close()
 
@@ -112,7 +130,9 @@ def connect(
     or its process ended. A call with other arguments, another release, or a changed configuration
     file or extension code replaces the node. An argument or extension that the call omits is kept
     while a caller that passed it is connected, and a call that only omits some leaves the node as
-    it is. A node that something else started, such as `heroctl server`, is never restarted.
+    it is. A caller with another user or other `AWS_*` variables replaces the node only if no other
+    caller is connected. A node that something else started, such as `heroctl server`, is never
+    restarted.
 
     The call blocks until the node has started, and then until it has a quorum or `wait_s` has
     elapsed. It raises the errors of `ControlPlane.open`.
@@ -187,7 +207,7 @@ def connect(
             sealed.store(directory, key_file, filter(None, in_use))
             directory.write_request(request)
             supervisor = NodeSupervisor(directory, caller)
-        client = _SupervisingClient(f"unix:{socket_path}", supervisor)
+        client = _SupervisingClient(f"unix:{socket_path}", directory, supervisor)
         try:
             _start_node(directory, supervisor, request, socket_path)
             _wait_for_quorum(client, wait_s, lambda: _raise_recent_failure(directory, request))
@@ -200,10 +220,12 @@ def connect(
 
 
 def _check_call(config: object, wait_s: object) -> None:
-    if getattr(getattr(sys.modules["__main__"], "__spec__", None), "name", "") == NODE_PROGRAM:
+    # Unlike `__main__`, this is already set when `sitecustomize` imports the program's settings.
+    if sys.orig_argv[1:4] in _OWN_COMMANDS:
         raise UsageError(
-            "the module of an extension or alert function calls connect() when the node imports it",
-            hint="move the extension or function to a module of its own",
+            "a module calls connect() when the node imports it",
+            hint="give each extension and alert function a module of its own; if a launcher such "
+            "as opentelemetry-instrument imported this one, the node starts anyway",
         )
     if isinstance(config, Config):
         raise UsageError("connect() takes the path of a configuration file, not a Config")
@@ -251,6 +273,7 @@ def _choose_request(
     if current and outcome and outcome.problem and outcome.fingerprint == current.fingerprint:
         current = None
     request = choose_request(caller, others, current, directory.find_changed_modules())
+    request = _apply_environment(directory, request, is_alone=not others)
     if others and (current is None or request.fingerprint != current.fingerprint):
         for other in others:
             check_no_module_is_hidden(caller, other, directory.read_modules())
@@ -261,6 +284,27 @@ def _choose_request(
             raise missing
         if all(other.request.fingerprint != caller.request.fingerprint for other in others):
             _raise_failed_replacement(directory, request)
+    return request
+
+
+def _apply_environment(
+    directory: RunDirectory, request: NodeRequest, *, is_alone: bool
+) -> NodeRequest:
+    """Return a request that replaces an unused node which has another user or other variables."""
+    inherited = directory.read_environment() if directory.has_node() else None
+    if inherited is None or inherited.fingerprint != request.fingerprint:
+        return request  # Another node starts anyway, or this one is of 0.9.0.
+    differences = list_differences(describe_environment(request), inherited)
+    if differences and is_alone:
+        fingerprint = request.fingerprint.partition("+")[0]
+        return replace(request, fingerprint=f"{fingerprint}+{os.urandom(8).hex()}")
+    if differences:
+        log.warning(
+            "other callers are connected, so the node in %s keeps its own %s; to change that, "
+            "stop all of them and then start the service",
+            directory.path.parent,
+            ", ".join(differences),
+        )
     return request
 
 

@@ -6,11 +6,14 @@
     status.json    the outcome of the latest start
     failure.json   the outcome of the latest start that failed
     modules.json   the source files that a node with extensions or alert functions has imported
+    inherited.json the node's user, and digests of the environment variables that it uses
     callers/       what each caller has passed, in a file that it keeps locked, shared
     callers.lock   locked while a process reads or changes callers/
     node.lock      locked by the node process
     users.lock     locked, shared, by every process that uses the node
     node.log       the output of the node process
+
+A client locks the directory itself, shared, while it closes.
 
 The kernel releases the locks of a process that dies, so none of these files needs cleaning up.
 Several releases may use them at the same time, so their fields must stay compatible.
@@ -27,7 +30,7 @@ import stat
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -110,12 +113,21 @@ class NodeOutcome:
         return self.problem is not None and 0 <= now_s - self.time_s < delay_s
 
 
+@dataclass(frozen=True, slots=True)
+class NodeEnvironment:
+    """What the node of a request inherits. `digests` stands for its variables, by name."""
+
+    fingerprint: str
+    user_id: int
+    digests: dict[str, str]
+
+
 @contextmanager
-def _lock_directory(path: Path) -> Iterator[None]:
-    """Exclude other processes and threads for the duration of the block."""
+def _lock_directory(path: Path, *, shared: bool = False) -> Iterator[None]:
+    """Hold a lock against other processes and threads for the duration of the block."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        while not portable.try_lock(fd):
+        while not portable.try_lock(fd, shared=shared):
             time.sleep(_LOCK_POLL_S)
         yield
     finally:
@@ -155,6 +167,11 @@ class RunDirectory:
             self.path.mkdir(mode=0o700, exist_ok=True)
         log.warning("recreated %s, because its group could change it", self.path)
 
+    def check_owner(self) -> None:
+        """Raise UsageError if the directory now belongs to a user who could forge a request."""
+        if (owner := self.path.lstat().st_uid) not in (0, os.geteuid()):
+            raise UsageError(f"{self.path} now belongs to user {owner}")
+
     def read_request(self) -> NodeRequest | None:
         fields = self._read_json("request.json")
         return None if fields is None else NodeRequest(**fields)
@@ -184,6 +201,13 @@ class RunDirectory:
 
     def clear_outcome(self) -> None:
         (self.path / "status.json").unlink(missing_ok=True)
+
+    def read_environment(self) -> NodeEnvironment | None:
+        fields = self._read_json("inherited.json")
+        return None if fields is None else NodeEnvironment(**fields)
+
+    def write_environment(self, environment: NodeEnvironment) -> None:
+        self._write_json("inherited.json", asdict(environment))
 
     def write_modules(self, versions: dict[str, list[int] | None]) -> None:
         self._write_json("modules.json", versions)
@@ -267,6 +291,21 @@ class RunDirectory:
     def has_users(self) -> bool:
         return self._is_locked("users.lock")
 
+    @contextmanager
+    def announce_closing(self) -> Iterator[None]:
+        """Keep a node that has received a signal running for the duration of the block."""
+        with ExitStack() as stack:
+            with suppress(OSError):  # A client must close even if the directory is gone.
+                stack.enter_context(_lock_directory(self.path, shared=True))
+            yield
+
+    def has_closing_users(self) -> bool:
+        fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            return not portable.try_lock(fd)
+        finally:
+            os.close(fd)
+
     def _ensure_private(self) -> bool:
         """Create the directory if needed, and return whether only this user can change it."""
         self.path.mkdir(mode=0o700, exist_ok=True)
@@ -292,5 +331,8 @@ class RunDirectory:
     def _write_json(self, name: str, fields: object) -> None:
         # Unlike `write_atomic`, this allows concurrent writers. The last one wins.
         partial = self.path / f"{name}.{os.getpid()}.{threading.get_ident()}"
-        partial.write_text(json.dumps(fields), encoding="utf-8")
+        partial.unlink(missing_ok=True)
+        # Root's node must not follow a link after the directory was given to another user.
+        with partial.open("x", encoding="utf-8") as file:
+            file.write(json.dumps(fields))
         partial.replace(self.path / name)

@@ -12,6 +12,8 @@ import os
 import subprocess
 import threading
 import time
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from ...base.forks import register_fork_cleanup
@@ -26,6 +28,14 @@ _CHECK_INTERVAL_S: Final = 0.5
 _REGISTER_INTERVAL_S: Final = 0.001
 
 log = logging.getLogger("heroctl.workers")
+
+
+def _choose_working_directory(request: NodeRequest) -> str | None:
+    """Return None for the current one, which a user may be unable to enter again after `su`."""
+    with suppress(FileNotFoundError):  # A deployment has deleted the current directory.
+        if str(Path.cwd()) == request.working_directory:
+            return None
+    return request.working_directory
 
 
 class NodeSupervisor:
@@ -57,7 +67,7 @@ class NodeSupervisor:
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
-                    cwd=request.working_directory,
+                    cwd=_choose_working_directory(request),
                     env={**os.environ, "PYTHONPATH": os.pathsep.join(request.import_path)},
                     start_new_session=True,  # Ctrl-C must not stop the node before its users.
                 )
@@ -100,6 +110,7 @@ class NodeSupervisor:
     def _restart_if_gone(self) -> None:
         if self._directory.has_node():
             return
+        self._directory.check_owner()
         request = self._directory.read_request()
         outcome = self._directory.read_outcome()
         if outcome is not None and outcome.problem is not None:
