@@ -228,10 +228,18 @@ class HttpExchange:
         if not _log.isEnabledFor(level):
             return
         counts = {"writes": self.write_count, "failed": self.failed_count}
+        detail = ""
+        if needs_operator:  # Other errors may quote the request.
+            detail = f": {error}"
+        elif self.failed_count:
+            detail = f": {self.failed_count} of {self.write_count} writes failed"
         _log.log(
             level,
-            "%s" if needs_operator else "answered",
-            *((error,) if needs_operator else ()),
+            "answered %s %s with %s%s",
+            self.request.method,
+            self.route or "(no route)",
+            self.status,
+            detail,
             extra={
                 "request_id": self.id,
                 "caller": self.actor.name,

@@ -204,4 +204,5 @@ def test_request_is_logged_once_without_names_or_values(
     assert new_id_headers["X-Request-Id"] == get["request_id"] != "a b"
     assert (put["caller"], put["method"], put["status"]) == ("test", "PUT", 200)
     assert put["route"] == "/v1/jobs/{name}" and put["duration_ms"] > 0
+    assert missing["message"] == "answered GET /v1/jobs/{name} with 404"
     assert "hunter2" not in repr([put, get])
