@@ -104,7 +104,10 @@ class ApiServer:
         else:
             self._loop.close()
             message = "under gevent, a process can serve the socket or api.listen, but not both"
-            hint = "run the node in a process of its own with heroctl_core.connect()"
+            hint = (
+                "a node with peers or recover always serves the socket; run it in a process of "
+                "its own with heroctl_core.connect()"
+            )
             self._loop_started.set_exception(UsageError(message, hint=hint))
 
     def set_limits(self, limit: Limits) -> None:
