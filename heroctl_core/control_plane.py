@@ -355,7 +355,7 @@ class ControlPlane(NodeCoordination):
         data_dir: str | Path | None = None,
         key_file: str | Path | None = None,
         listen: str | None = None,
-        peers: Sequence[str] | None = None,
+        peers: str | Sequence[str] | None = None,
         name: str | None = None,
         advertise: str | None = None,
         backup: str | Path | Mapping[str, object] | None = None,
@@ -381,12 +381,12 @@ class ControlPlane(NodeCoordination):
 
         Args:
             config: A configuration, or the path of its file. Omit it to use the next arguments.
-            data_dir: The data directory.
+            data_dir: The data directory. Like the other paths, it may start with `~/`.
             key_file: The cluster key file. Every member needs the same key.
             listen: The HOST:PORT on which this member listens for its peers.
             peers: The addresses of all members, the same on every node. Exactly one is this node:
                 `advertise`, `listen`, or the one with this machine's host name. The cluster forms
-                once all of them have started.
+                once all of them have started. Pass a list, or one string with commas.
             name: The name of this member. By default it keeps a name that it was given before,
                 and is otherwise named after its entry in `peers`.
             advertise: This member's entry in `peers`, if it cannot be found otherwise.

@@ -28,6 +28,17 @@ def expand_home(path: str, hint: str = "set HOME") -> Path:
         raise UsageError(f"{path}: the user has no home directory", hint=hint) from None
 
 
+def expand_own_home(path: str | os.PathLike[str]) -> str:
+    """Expand a first component of ~, or raise UsageError if the user has no home directory.
+
+    `~name` stays a relative path, because a program may already have its data there.
+    """
+    text = os.fspath(path)
+    if text.replace(os.sep, "/").partition("/")[0] != "~":
+        return text
+    return str(expand_home("~").joinpath(*Path(text).parts[1:]))
+
+
 def find_temp_dir() -> Path:
     """Return the directory for temporary files, or raise FileFault if none is writable."""
     import tempfile  # This import is slow.

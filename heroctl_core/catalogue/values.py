@@ -173,14 +173,14 @@ def validate_not_ours(addresses: object) -> tuple[str, ...]:
 def parse_path_argument(name: str, value: object) -> Path:
     """Convert the argument `name` to a path, raising UsageError if it is likely a mistake.
 
-    An empty string would mean the working directory, and an unexpanded ~ would create a directory
-    of that name.
+    A leading ~ is the home directory. An empty string would mean the working directory, and ./~
+    would create a directory named ~.
     """
     from pathlib import Path  # It would add a tenth to the time that importing the library takes.
 
-    text = str(value) if isinstance(value, str | Path) else ""
+    from ..base.user import expand_own_home
+
+    text = expand_own_home(value) if isinstance(value, str | Path) else ""
     if not text or "\0" in text or Path(text).parts[:1] == ("~",):
-        raise UsageError(
-            f"{name} is {value!r}, not a path", hint="for a path with ~: Path(...).expanduser()"
-        )
+        raise UsageError(f"{name} is {value!r}, not a path")
     return Path(text)

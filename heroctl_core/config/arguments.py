@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ..base.redaction import is_plain_word
+from ..base.user import expand_own_home
 from ..errors import ConfigError, UsageError
 from .destinations import parse_destination, refuse_url_as_path
 from .model import AlertChannel, Backup, Config
@@ -164,8 +165,8 @@ def _expand_destination(entry: object, key: str) -> object:
     if not isinstance(entry, str):
         return entry
     error = ConfigError(f"{key}: is not a backup destination; allowed: {_DESTINATION_RULE}")
+    entry = expand_own_home(entry)
     if Path(entry).parts[:1] == ("~",):
-        error.hint = "for a path with ~: Path(...).expanduser()"
         raise error
     try:
         storage = parse_destination(entry)
@@ -183,10 +184,10 @@ def _to_json(value: object, key: str, depth: int = 0) -> Any:
     if value is None or isinstance(value, bool | int | float):
         return value
     if isinstance(value, str):
-        return str.__str__(value)  # The validator accepts no subclass, such as an enumeration.
+        text = str.__str__(value)  # The validator accepts no subclass, such as an enumeration.
+        return expand_own_home(text) if key.endswith((".path", "_file")) else text
     if isinstance(value, os.PathLike):
-        path = Path(os.fsdecode(value))
-        return str(path if path.parts[:1] == ("~",) else path.absolute())
+        return str(Path(expand_own_home(os.fsdecode(value))).absolute())
     if isinstance(value, list | tuple):
         return [_to_json(item, f"{key}[{index}]", depth + 1) for index, item in enumerate(value)]
     if not isinstance(value, Mapping):

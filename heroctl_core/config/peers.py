@@ -12,6 +12,13 @@ from ..base.addresses import split_address
 _NAME_LENGTH: Final = 63
 
 
+def split_peers(peers: str | Sequence[str]) -> Sequence[str]:
+    """Return the addresses in a comma-separated string, and a list as it is."""
+    if not isinstance(peers, str):
+        return peers
+    return [address for part in peers.split(",") if (address := part.strip())]
+
+
 def find_own_address(
     addresses: Sequence[str], listen: str, advertise: str | None, host_name: str
 ) -> str:

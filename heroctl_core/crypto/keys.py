@@ -31,6 +31,7 @@ from ..base.formatting import shell_quote
 from ..base.secret_files import find_paste_error, parse_secret
 from ..base.secret_files import resolve_credential_path as resolve_credential_path
 from ..base.text import from_base64
+from ..base.user import expand_own_home
 from ..errors import FileFault, NoKey, UsageError
 from . import recipients
 
@@ -238,7 +239,8 @@ def generate_key_file(path: Path | str) -> BackupKey:
         UsageError: The file already exists. A key is never overwritten.
         FileFault: The file cannot be written.
     """
-    key = generate_key(source=str(path))
+    path = expand_own_home(path)
+    key = generate_key(source=path)
     try:
         write_atomic(path, format_key_file(key), mode=0o600, overwrite=False)
     except UsageError as error:

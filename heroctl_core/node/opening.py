@@ -46,7 +46,7 @@ class MemberArguments(NamedTuple):
     """The arguments of `ControlPlane.open` that describe a cluster member."""
 
     listen: str | None = None
-    peers: Sequence[str] | None = None
+    peers: str | Sequence[str] | None = None
     name: str | None = None
     advertise: str | None = None
 
@@ -255,7 +255,7 @@ def _build_backup(keys: tuple[Path, ...], destination: object) -> Backup:
 
 def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup) -> Config:
     """Return the configuration of a member whose certificates are derived from its key."""
-    from ..config.peers import derive_node_name, find_own_address, name_peers
+    from ..config.peers import derive_node_name, find_own_address, name_peers, split_peers
 
     listen = member.listen
     advertise = member.advertise
@@ -264,9 +264,9 @@ def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup
     for label, text in (("listen", listen), ("name", member.name), ("advertise", advertise)):
         if text is not None and not isinstance(text, str):
             raise UsageError(f"{label} must be a string, not {type(text).__name__}")
-    peers = [advertise or listen] if member.peers is None else member.peers
+    peers = [advertise or listen] if member.peers is None else split_peers(member.peers)
     if not isinstance(peers, list | tuple) or not all(isinstance(peer, str) for peer in peers):
-        raise UsageError("peers must be a list of HOST:PORT strings")
+        raise UsageError("peers must be a list of HOST:PORT strings, or one string with commas")
     try:
         for address in (listen, advertise or listen, *peers):
             split_address(address)

@@ -676,7 +676,7 @@ def test_tokens_are_paged_by_name(cp: Any) -> None:
 def test_snapshot_calls_refuse_unusable_arguments(cp: Any, tmp_path: Path) -> None:
     """A pipe has no size, so a client cannot announce how much it will upload."""
     os.mkfifo(pipe := tmp_path / "pipe")
-    for source in ("", "a\0b", "~/now.tar.gz"):
+    for source in ("", "a\0b", "./~/now.tar.gz"):
         with pytest.raises(UsageError, match="not a path"):
             cp.snapshot.restore(source, confirm_cluster="x")
     for source in (tmp_path, pipe):

@@ -48,7 +48,7 @@ def test_data_dir_or_key_file_with_config_is_refused(tmp_path: Path, given: str)
     ("given", "names"),
     [
         ({"data_dir": ""}, "data_dir is ''"),
-        ({"data_dir": "~/state"}, "data_dir is '~/state'"),
+        ({"data_dir": "./~/state"}, "data_dir is './~/state'"),
         ({"data_dir": "a\0b"}, "data_dir is 'a"),
         ({"data_dir": "state", "key_file": b"key"}, "key_file is b'key'"),
         ({"config": {}}, "config is {}"),

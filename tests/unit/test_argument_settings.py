@@ -55,7 +55,7 @@ def test_mapping_takes_every_setting_and_mixes_kinds_of_destinations() -> None:
         ({"backup": {"retention_days": 0}}, "backup.retention_days: is 0"),
         ({"backup": {"storage": [f"s3://id:{SECRET}@bucket/"]}}, "backup.storage[0]: is not a"),
         ({"backup": {"storage": HOOK["url"]}}, "backup.storage: is not a"),
-        ({"backup": {"storage": [Path("~/far")]}}, "backup.storage[0]: is not a"),
+        ({"backup": {"storage": ["./~/far"]}}, "backup.storage[0]: is not a"),
         ({"backup": {"storage": ["/far", "/far"]}}, "backup.storage: local-1 and local-2 are"),
         ({"backup": {"storage": {SECRET}}}, "backup.storage: has the type set"),
         ({"backup": {SECRET: SECRET.encode()}}, "backup: has the type bytes"),
@@ -96,7 +96,7 @@ def test_invalid_setting_is_named_without_its_secret_and_changes_nothing(
     assert list(tmp_path.iterdir()) == [tmp_path / "key"]
 
 
-@pytest.mark.parametrize("backup", ["gs://bucket/", "s3://a b/", "~/far", "", 1, ["far"]])
+@pytest.mark.parametrize("backup", ["gs://bucket/", "s3://a b/", "./~/far", "", 1, ["far"]])
 def test_invalid_destination_is_also_a_usage_error(backup: object) -> None:
     with pytest.raises(ConfigError, match=r"^backup: ") as error:
         parse(backup)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.files import AtomicFile, wrap_os_errors
+from ...base.user import expand_own_home
 from ...catalogue.records import backup_records as records
 from ...catalogue.records.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
 from ...catalogue.records.backup_results import (
@@ -58,6 +59,8 @@ class Snapshots(RemoteService):
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
             raise UsageError(f"target is {target!r}, neither a path nor a file")
         check_binary_file("target", target)
+        if isinstance(target, str | Path):
+            target = expand_own_home(target)
         started_s = monotonic()
         query = {"unencrypted": not encrypted or None}
         with (

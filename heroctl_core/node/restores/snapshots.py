@@ -16,6 +16,7 @@ from ...backup.runs.save import SnapshotSaver as Saving
 from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.group_access import reset_data_directory_modes
 from ...base.service import Service
+from ...base.user import expand_own_home
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.values import (
     parse_path_argument,
@@ -75,6 +76,8 @@ class Snapshots(Service):
             NotApplied: The `before_save` hook of an extension failed.
         """
         check_binary_file("target", target)
+        if isinstance(target, str | Path):
+            target = expand_own_home(target)
         return self._saving.save(target, encrypted=encrypted, overwrite=overwrite, actor=actor)
 
     def restore(
@@ -150,7 +153,7 @@ def restore(
     data_dir: Path | str | None = None,
     key_file: Path | str | None = None,
     listen: str | None = None,
-    peers: Sequence[str] | None = None,
+    peers: str | Sequence[str] | None = None,
     name: str | None = None,
     advertise: str | None = None,
     confirm_cluster: str,

@@ -17,6 +17,7 @@ from ...base.files import wrap_os_errors
 from ...base.forks import detect_fork
 from ...base.group_access import RUN_DIRECTORY, reset_data_directory_modes
 from ...base.portable import require_posix
+from ...base.user import expand_own_home
 from ...client import local_socket
 from ...client.blocking.client import Client
 from ...client.wire import parse_problem
@@ -111,7 +112,7 @@ def connect(
     data_dir: str | Path | None = None,
     key_file: str | Path | None = None,
     listen: str | None = None,
-    peers: Sequence[str] | None = None,
+    peers: str | Sequence[str] | None = None,
     name: str | None = None,
     advertise: str | None = None,
     backup: str | Path | Mapping[str, object] | None = None,
@@ -196,6 +197,7 @@ def connect(
             client._start_restore_hooks(directory.path.parent, extensions)
             return client
         if key_file is not None:
+            key_file = expand_own_home(key_file)
             load_key_file(key_file)  # The request is stored, so it must not hold the key itself.
         _create_run_directory(directory)
         with directory.lock_callers() as others:

@@ -13,6 +13,8 @@ from pathlib import Path
 
 from ...base.files import wrap_os_errors
 from ...base.hosts import find_interpreter
+from ...base.user import expand_own_home
+from ...config.peers import split_peers
 from ...errors import UsageError
 from ...state.extensions import Extension
 from ...version import __version__
@@ -129,11 +131,13 @@ def list_new_modules(known: Mapping[str, object]) -> dict[str, list[int] | None]
 
 
 def _convert_argument(name: str, value: object) -> object:
-    """Make a path absolute, so that callers in different directories have the same request."""
+    """Normalize paths and peers, so that callers who mean the same have the same request."""
+    if name == "peers" and isinstance(value, str):
+        return split_peers(value)
     is_path = name in ("config", "data_dir", "key_file", "backup") and "://" not in str(value)
-    return (
-        str(Path(value).absolute()) if is_path and isinstance(value, str | os.PathLike) else value
-    )
+    if is_path and isinstance(value, str | os.PathLike):
+        return str(Path(expand_own_home(value)).absolute())
+    return value
 
 
 def _describe_file(name: object) -> tuple[str, str]:
