@@ -19,13 +19,7 @@ from tests.harness.worker_nodes import list_started_nodes, stop_node
 pytestmark = pytest.mark.system
 
 USER = 65534
-SERVICE = f"""
-import os, sys
-os.setgid({USER})
-os.setuid({USER})
-import heroctl_core
-heroctl_core.connect(data_dir=sys.argv[1]).settings.put("started", True)
-"""
+SERVICE = "import sys, heroctl_core; heroctl_core.connect(data_dir=sys.argv[1]).jobs.list()"
 
 
 @pytest.fixture
@@ -35,6 +29,14 @@ def state() -> Iterator[Path]:
         Path(name).chmod(0o755)
         yield Path(name, "state")
         stop_node(Path(name, "state"))
+
+
+def build_service_command(state: Path) -> list[str]:
+    as_user = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
+    probe = [*as_user, sys.executable, "-P", "-c", "import heroctl_core"]
+    if subprocess.call(probe):  # The checkout or Python is in root's home directory.
+        as_user += ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
+    return [*as_user, sys.executable, "-c", SERVICE, str(state)]
 
 
 def give_to_service(directory: Path) -> None:
@@ -49,8 +51,7 @@ def test_service_replaces_the_node_of_a_migration_by_root(state: Path) -> None:
     (state / "workers/link").symlink_to(private)
     (state / "workers/hard-link").hardlink_to(private / "file")
     (state / "workers/late").touch()
-    command = [sys.executable, "-c", SERVICE, str(state)]
-    subprocess.run(command, check=True, cwd=private, timeout=DEADLINE_S)
+    subprocess.run(build_service_command(state), check=True, cwd=private, timeout=DEADLINE_S)
     assert len(list_started_nodes(state)) == 2
     assert (state / "workers/late").stat().st_uid == USER
     assert [path.stat().st_uid for path in (private, private / "file")] == [0, 0]
