@@ -91,10 +91,10 @@ class _SupervisingClient(_WorkerClient):
         """Let task runs finish while thread pools work. `atexit` functions may need the client."""
         detect_fork()
         if self._task_runners:
-            from ...tasks.runner import stop_runners
+            from ...locks.shutdown import wait_for_work
 
             with self._directory.announce_closing():
-                stop_runners(list(self._task_runners.values()))
+                wait_for_work([each.begin_shutdown() for each in list(self._task_runners.values())])
 
     def close(self) -> None:
         atexit.unregister(self.close)
