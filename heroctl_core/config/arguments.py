@@ -7,7 +7,6 @@ like a file. Any value may be a secret, so an error here names only its key and 
 
 from __future__ import annotations
 
-import inspect
 import logging
 import os
 import re
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ..base.redaction import is_plain_word
+from ..base.signatures import accepts_argument_count
 from ..base.user import expand_own_home
 from ..errors import ConfigError, UsageError
 from .destinations import parse_destination, refuse_url_as_path
@@ -128,12 +128,8 @@ def load_alert_function(entry: object, key: str) -> Callable[..., object]:
     function = _import_reference(entry, key) if isinstance(entry, str) else entry
     if not callable(function):
         raise _build_type_error(key, function, "a channel's mapping, or a function")
-    try:
-        inspect.signature(function).bind("message")
-    except TypeError:
-        raise ConfigError(f"{key}: the function must take one argument, the message") from None
-    except ValueError:
-        pass  # Some built-in functions have no signature.
+    if not accepts_argument_count(function, 1, is_unwrapped=True):
+        raise ConfigError(f"{key}: the function must take one argument, the message")
     return function
 
 
