@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from ...base import codec
+from ...config.peers import derive_node_name
 
 KEPT_REMOVED: Final = 64  # How many removed members, and how many revocations, are remembered.
 _REMOVED: Final = "removed"  # Stored next to the member ids, which are hex and cannot clash.
@@ -108,6 +109,17 @@ class Configuration:
         if name_or_id in self.members:
             return name_or_id
         return next((m for m, s in self.members.items() if s.name == name_or_id), None)
+
+    def find_predecessor_id(self, name: str) -> str | None:
+        """Return the id of the member that a new node called `name` would replace, or None.
+
+        A member that has moved keeps its default name until it loses its disk, and then returns
+        with the default name of its new address. An equal address alone proves nothing, because
+        addresses are reused.
+        """
+        by_default_name = {derive_node_name(s.address): m for m, s in self.members.items()}
+        by_name = {s.name: m for m, s in self.members.items()}
+        return by_name.get(name) or by_default_name.get(name)
 
     def to_value(self) -> dict[str, dict[str, Any]]:
         """Return the configuration as plain dicts, for header.json and hello frames."""
@@ -226,7 +238,7 @@ def _iter_desired_membership_changes(
     """Yield the desirable membership changes in order of priority.
 
     A learner that is ready is promoted. A member with a new name or address keeps its id. A new
-    node joins as a learner. If its name belongs to a missing member, that member is removed first,
+    node joins as a learner. If its predecessor is a missing member, that member is removed first,
     because one disk cannot be both (docs/reference/data-directory.md, "Identity").
     A removed member never returns.
     """
@@ -247,11 +259,11 @@ def _iter_desired_membership_changes(
                 yield current.with_member(member_id, updated)
         elif member_id in current.removed or not candidate.address:
             continue
-        elif name_holder is None:
+        elif (predecessor_id := current.find_predecessor_id(candidate.name)) is None:
             spec = MemberSpec(candidate.name, candidate.address, voter=False)
             yield current.with_member(member_id, spec)
-        elif name_holder in missing_members:
-            yield current.without_member(name_holder, index)
+        elif predecessor_id in missing_members:
+            yield current.without_member(predecessor_id, index)
 
 
 class ConfigurationLog:

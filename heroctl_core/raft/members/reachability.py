@@ -207,19 +207,22 @@ def iter_duplicate_name_warnings(
     alive = node.connected | recently_heard
     running = {m: remote.name for m, remote in peers.items() if m in alive}
     running[node.member_id] = own_name
-    waiting = {name for m, name in running.items() if m not in members and name in by_name}
+    waiting = {name for m, name in running.items() if m not in members}
     if not _is_member(node):
         # Its configuration may predate the replacement of another member. It would then advise
         # removing a healthy voter.
         waiting &= {own_name}
     alive_or_self = alive | {node.member_id}
     for name in sorted(waiting):
-        if by_name[name] in alive_or_self:
+        predecessor_id = node.configuration.find_predecessor_id(name)
+        if predecessor_id is None or predecessor_id in alive_or_self:
             continue
+        old_name = members[predecessor_id].name
+        predecessor = "the member with that name" if old_name == name else f"member {old_name}"
         yield (
-            f"a new node named {name} will replace the member with that name once the member has "
+            f"a new node named {name} will replace {predecessor} once the member has "
             f"been silent for {node.timing.missing_s:g} s, but only if the cluster has a quorum; "
-            f"to replace it now, run on a voter: heroctl cluster remove {shell_quote(name)}"
+            f"to replace it now, run on a voter: heroctl cluster remove {shell_quote(old_name)}"
         )
     for member_id, remote in sorted(peers.items()):
         other = node.member_id if remote.name == own_name else by_name.get(remote.name, member_id)

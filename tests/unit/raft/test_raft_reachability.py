@@ -142,6 +142,10 @@ def test_duplicate_node_name_is_reported() -> None:
     reachability.update_warnings(node, peers, now_s)
     [waits] = reachability.warnings
     assert waits.startswith("a new node named node-c will replace the member with that name once")
+    reachability.update_warnings(node, {"d": replace(spare, name="c-1", address="c:1")}, now_s)
+    [waits] = reachability.warnings
+    assert waits.startswith("a new node named c-1 will replace member node-c once")
+    assert waits.endswith("heroctl cluster remove node-c")
 
 
 def test_replacement_is_not_promised_without_a_quorum() -> None:

@@ -68,3 +68,23 @@ def test_suspended_leader_replaces_no_member() -> None:
     assert leader.configuration == members("abc")
     bench.run(1.0)
     assert leader.configuration == members("abc")
+
+
+def test_default_name_of_its_address_replaces_a_moved_member() -> None:
+    bench = RaftBench()
+    leader = with_spare(bench)
+    leader.candidates = {"d": Candidate("c-1", "c:1")}
+    bench.stop("c")
+    bench.run(MISSING_S - 0.5)
+    assert leader.configuration == members("abc")
+    bench.run(2.0)
+    assert leader.configuration.voters == set("abd")
+
+
+def test_reused_address_replaces_no_member() -> None:
+    bench = RaftBench()
+    leader = with_spare(bench)
+    leader.candidates = {"d": Candidate("node-d", "c:1")}
+    bench.stop("c")
+    bench.run(MISSING_S + 2.0)
+    assert leader.configuration.voters == set("abcd")
