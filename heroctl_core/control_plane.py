@@ -125,6 +125,7 @@ class ControlPlane(NodeCoordination):
             old_backups = self._load_keys(config, clock, alone=alone, bootstrap=bootstrap)
             self._build_engine(config, clock, extensions, alone=alone, old_backups=old_backups)
             on_failure.callback(self._runtime.close)
+            self._runtime.check_not_copied()
             self._build_catalogue(config, extensions)
             # The shared configuration needs the catalog, and the later steps need its settings.
             self.config = self._add_shared_config(config)

@@ -291,7 +291,9 @@ def test_restore_is_unconfirmed_until_lost_disks_are_declared(three: Fenced) -> 
         three.nodes["n0"].lifecycle.yield_to("n1", confirm_cluster="test")
 
 
-def test_copied_directory_affects_only_its_own_member(three: Fenced) -> None:
+def test_copied_directory_affects_only_its_own_member(
+    three: Fenced, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Peers ignore both processes with the same member id until the copy stops."""
     three.begin()
     origin = three.followers()[0]
@@ -308,6 +310,8 @@ def test_copied_directory_affects_only_its_own_member(three: Fenced) -> None:
     )
     three.start(origin)
     three.wait_ready()
+    # The copy starts only because it cannot reach its original.
+    monkeypatch.setattr("heroctl_core.raft.members.copies.probe_addresses", lambda *_: [])
     copy = ControlPlane.open(config, wait_s=0)
     others = [name for name in three.nodes if name != origin]
     try:
