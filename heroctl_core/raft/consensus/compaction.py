@@ -2,7 +2,7 @@
 
 Background threads write and decode snapshots (see `DumpStore` in raft/dumps/install.py). This
 module handles the results on the event loop. The log refers to a snapshot only after it is durable
-and verified. A snapshot also replaces a part of the log that was damaged on disk.
+and verified. A snapshot also replaces a part of the log, or a snapshot, that was damaged on disk.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from ... import limits
 from ...errors import LogFull
 from ..dumps.install import DumpStore, InstallableDump
+from ..log.records import DumpRef
 from ..log.replay import LogState
 from ..members.membership import ConfigurationLog
 from ..members.roster import is_member_down
@@ -48,6 +49,7 @@ class Compaction:
         self._failed_install = (0, "")  # Applied index at the time, and the reason.
         self._retry_at_s = self._repair_at_s = 0.0
         self._polled_index = 0
+        self._dump_damage: str | None = None  # Why the log's snapshot cannot be read.
         self._saved_old_calls: dict[int, int] = {}
 
     @property
@@ -57,7 +59,7 @@ class Compaction:
         applied, reason = self._failed_install
         if (problem := self.dumps.write_error) is not None:
             warnings.append(f"the log cannot be compacted: {problem}")
-        if (damage := self._node.log.damage) is not None:
+        if (damage := self._node.log.damage or self._dump_damage) is not None:
             warnings.append(f"the log is damaged, so do not stop this node yet: {damage}")
         if reason and applied == self._node.core.applied_index:
             warnings.append(f"the leader's Raft snapshot cannot be loaded: {reason}")
@@ -74,6 +76,18 @@ class Compaction:
             or node.log.damage is not None
         )
 
+    @property
+    def usable_dump(self) -> DumpRef | None:
+        """The log's Raft snapshot, unless its file is known to be damaged."""
+        return self._node.log.dump if self._dump_damage is None else None
+
+    def replace_damaged_dump(self, damage: str) -> None:
+        """Stop sending the log's Raft snapshot, and schedule a new one from the state in memory."""
+        if self._dump_damage is None:
+            _logger.error("%s; writing a new Raft snapshot, but check the disk", damage)
+            self._dump_damage = damage
+            self._node.sender.stop()
+
     def poll(self) -> None:
         """Unload entries, process finished snapshots, and start one if it is due."""
         node = self._node
@@ -83,11 +97,12 @@ class Compaction:
         if written is not None:
             self._dump_duration_s = node.clock.monotonic_s() - self._dump_started_s
         # Ignore a local snapshot that a newer one from the leader has superseded (row 5).
-        if written is not None and (not node.log.dump or written.index > node.log.dump.index):
+        if written is not None and self._would_replace_dump(written.index):
             keep_from = max(node.log.first_index, written.index - self._kept_entries)
             node.configurations.compact_to(written.index)
             old = node.log.entries[: keep_from - node.log.first_index]
             node.log.compact(written, keep_from)
+            self._dump_damage = None
             self.dumps.delete_all_except(written)
             self.dumps.free_entries(old)
         loaded = self.dumps.poll_loaded_dump()
@@ -97,7 +112,7 @@ class Compaction:
             self.failed_installs += 1
             self._failed_install = (node.core.applied_index, loaded.reason)
             node.receiver.reset()
-        is_due = self._is_raft_snapshot_due()
+        is_due = self._dump_damage is not None or self._is_raft_snapshot_due()
         if node.log.damage is not None and not self.dumps.is_writing:
             if node.log.is_repairable:
                 self._repair_log()
@@ -107,6 +122,15 @@ class Compaction:
             is_due = node.clock.monotonic_s() >= self._retry_at_s
         if is_due and not self.dumps.is_writing:
             self.begin_dump()
+
+    def _would_replace_dump(self, index: int) -> bool:
+        """Check whether a snapshot at `index` is better than the one that the log has.
+
+        A damaged one is replaced even at its own index, because committing another entry may need
+        the follower that is waiting for the snapshot.
+        """
+        last_index = _get_last_dump_index(self._node.log)
+        return index > last_index or (index == last_index and self._dump_damage is not None)
 
     def _unload_entries(self) -> None:
         """Free the data of applied entries, and of a follower's backlog.
@@ -212,8 +236,7 @@ class Compaction:
         """Start a Raft snapshot of the current state; compact the log once it is durable."""
         node = self._node
         applied = node.core.applied_index
-        last_dump_index = _get_last_dump_index(node.log)
-        if applied == last_dump_index or self.dumps.is_writing:
+        if not self._would_replace_dump(applied) or self.dumps.is_writing:
             return
         self.bytes_since_dump = 0
         self.applying_s = 0.0
@@ -251,6 +274,7 @@ class Compaction:
     def _replace_log_with_snapshot(self, loaded: InstallableDump) -> None:
         node = self._node
         node.log.install(loaded.ref)
+        self._dump_damage = None
         loaded.machine.register(node.machine.extensions)
         loaded.machine.is_incomplete = node.machine.is_incomplete
         node.machine = loaded.machine

@@ -208,14 +208,7 @@ class Leadership:
             self._confirm_linearizable_reads(now)
         node.admin_executor.process_requests(now, due=due)
         if due or node.replication.needs_snapshot:
-            snapshot_recipients = select_snapshot_recipients(
-                node.replication,
-                node.connected,
-                node.log.dump,
-                now,
-                is_writing_dump=node.compaction.dumps.is_writing,
-            )
-            node.sender.send_chunks(snapshot_recipients, node.log.dump, node.core.term)
+            self._send_raft_snapshot(now)
         if due:
             node.replication.record_acknowledged_indexes()
             # A leader that has excused its own stall may have been replaced in the meantime.
@@ -224,6 +217,20 @@ class Leadership:
             self._change_membership(now)
             if self.may_append():
                 node.divergence.append_check_if_due(now)
+
+    def _send_raft_snapshot(self, now: float) -> None:
+        node = self._node
+        dump = node.compaction.usable_dump
+        recipients = select_snapshot_recipients(
+            node.replication,
+            node.connected,
+            dump,
+            now,
+            is_writing_dump=node.compaction.dumps.is_writing,
+        )
+        damage = node.sender.send_chunks(recipients, dump, node.core.term)
+        if damage is not None:
+            node.compaction.replace_damaged_dump(damage)
 
     def _confirm_linearizable_reads(self, now: float) -> None:
         node = self._node

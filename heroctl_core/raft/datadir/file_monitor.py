@@ -11,7 +11,7 @@ from typing import Final
 
 from ...base import files
 from ...errors import NodeFault
-from ..log.entry_log import RaftLog
+from ..consensus.node import RaftNode
 from ..log.segments import describe_lost_file
 from .directory import DataDirectory
 from .identity import IDENTITY_FILE
@@ -29,19 +29,20 @@ class FileMonitor:
         self._lock_id = _get_file_id(self._lock_path)
         self._next_check_s = 0.0
 
-    def check_if_due(self, log: RaftLog | None, now_s: float) -> None:
-        """Check the directory and, while `log` is open, every file that a restart needs.
+    def check_if_due(self, node: RaftNode | None, now_s: float) -> None:
+        """Check the directory and, while `node` is open, every file that a restart needs.
 
         Raises:
-            FileLost: A file is gone.
+            FileLost: A file is gone, and the node cannot write it again.
             NodeFault: The directory itself is gone.
         """
         if now_s < self._next_check_s:
             return
         self._next_check_s = now_s + _CHECK_EVERY_S
         self.check_directory_not_replaced()
-        if log is None:
+        if node is None:
             return
+        log = node.log
         log.check_open_segment_not_replaced()
         if _get_file_id(self._lock_path) != self._lock_id:
             raise describe_lost_file(self._lock_path)
@@ -53,11 +54,11 @@ class FileMonitor:
             generation / "header.json",
             *log.segment_paths,
         ]
-        if log.dump is not None:
-            needed.append(generation / "dumps" / log.dump.name)
         for path in needed:
             if _get_file_id(path) is None:
                 raise describe_lost_file(path)
+        if log.dump is not None:
+            _check_raft_snapshot(node, generation / "dumps" / log.dump.name)
 
     def check_directory_not_replaced(self) -> None:
         """Raise NodeFault if the path no longer leads to the directory that this node locked."""
@@ -68,6 +69,21 @@ class FileMonitor:
                 hint="move it back and start the node; if it is lost, start a cluster member with "
                 "an empty directory, or restore a backup: heroctl snapshot restore FILE",
             )
+
+
+def _check_raft_snapshot(node: RaftNode, path: Path) -> None:
+    """Have a missing Raft snapshot written again, or raise FileLost.
+
+    A member that withdrew instead could cost its cluster the quorum. A node without other members
+    does withdraw, because no disk could recover the writes that it acknowledged in the meantime.
+    """
+    if _get_file_id(path) is not None:
+        return
+    error = describe_lost_file(path)
+    can_write = node.suspended is None and node.compaction.dumps.write_error is None
+    if not can_write or len(node.configuration.members) == 1:
+        raise error
+    node.compaction.replace_damaged_dump(error.message)
 
 
 def _get_file_id(path: Path) -> tuple[int, int] | None:

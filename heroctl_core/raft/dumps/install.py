@@ -15,8 +15,10 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from ... import limits
 from ...base.clock import Clock
+from ...errors import Damaged
 from ..log.entries import Entry
 from ..log.records import DumpRef
+from ..log.unloading import ReadPostponed
 from ..members.membership import Configuration
 from ..network import frame_types
 
@@ -26,7 +28,7 @@ _BROKEN_TRANSFER_KEPT_S: Final = 60.0
 
 
 class DumpSource(Protocol):
-    """A Raft snapshot that is being sent."""
+    """A Raft snapshot that is being sent. Opening or reading may raise Damaged or ReadPostponed."""
 
     size: int
 
@@ -116,16 +118,19 @@ class DumpSender:
         self._send = send
         self._transfers: dict[str, _OutgoingTransfer] = {}
 
-    def send_chunks(self, members: set[str], ref: DumpRef | None, term: int) -> None:
+    def send_chunks(self, members: set[str], ref: DumpRef | None, term: int) -> str | None:
         """Send the next Raft snapshot chunks to each follower in `members`.
 
         Only a few unacknowledged chunks are in flight per follower. A transfer to a follower that
         is no longer in `members` is kept for a minute, so that the transfer can resume after a
         reconnect. A transfer that makes progress continues even if there is a newer snapshot, or a
         follower on a slow link would never get a complete one.
+
+        Returns:
+            The reason why the file of `ref` is damaged, or None if no damage was found.
         """
         if not members and not self._transfers:
-            return
+            return None
         now = self._clock.monotonic_s()
         for absent_id in sorted(set(self._transfers) - members):
             interrupted = self._transfers[absent_id]
@@ -134,28 +139,43 @@ class DumpSender:
             if interrupted.is_complete or now - interrupted.last_s > _BROKEN_TRANSFER_KEPT_S:
                 self._transfers.pop(absent_id).source.close()
         if ref is None:
-            return
+            return None
         for member_id in sorted(members):
-            transfer = self._transfers.get(member_id)
-            if transfer is None:
-                transfer = _OutgoingTransfer(
-                    ref, self._dumps.open_dump_for_sending(ref), last_s=now
-                )
-                self._transfers[member_id] = transfer
-            elif transfer.is_away:
-                transfer.last_s = now
-                transfer.is_away = False
-            elif now - transfer.last_s > _RESEND_S:
-                # Start over if the snapshot arrived but was unusable, or if it is outdated: a
-                # follower that already has its entries ignores it, and the log now starts after it.
-                if transfer.is_complete or transfer.ref != ref:
-                    transfer.source.close()
-                    transfer = self._transfers[member_id] = _OutgoingTransfer(
-                        ref, self._dumps.open_dump_for_sending(ref)
-                    )
-                transfer.sent = transfer.acknowledged
-                transfer.last_s = now
-            self._send_chunks_until_window_full(member_id, transfer, term)
+            try:
+                transfer = self._prepare_transfer(member_id, ref, now)
+                self._send_chunks_until_window_full(member_id, transfer, term)
+            except ReadPostponed:
+                continue  # The next heartbeat tries again.
+            except Damaged as error:
+                failed = self._transfers.pop(member_id, None)
+                if failed is not None:
+                    failed.source.close()
+                if failed is None or failed.ref == ref:
+                    return error.message
+        return None
+
+    def _prepare_transfer(self, member_id: str, ref: DumpRef, now: float) -> _OutgoingTransfer:
+        """Return the transfer to a follower, after starting, resuming or rewinding it."""
+        transfer = self._transfers.get(member_id)
+        if transfer is None:
+            return self._start_transfer(member_id, ref, now)
+        if transfer.is_away:
+            transfer.last_s = now
+            transfer.is_away = False
+        elif now - transfer.last_s > _RESEND_S:
+            # Start over if the snapshot arrived but was unusable, or if it is outdated: a
+            # follower that already has its entries ignores it, and the log now starts after it.
+            if transfer.is_complete or transfer.ref != ref:
+                self._transfers.pop(member_id).source.close()
+                return self._start_transfer(member_id, ref, now)
+            transfer.sent = transfer.acknowledged
+            transfer.last_s = now
+        return transfer
+
+    def _start_transfer(self, member_id: str, ref: DumpRef, now: float) -> _OutgoingTransfer:
+        transfer = _OutgoingTransfer(ref, self._dumps.open_dump_for_sending(ref), last_s=now)
+        self._transfers[member_id] = transfer
+        return transfer
 
     def _send_chunks_until_window_full(
         self, member_id: str, transfer: _OutgoingTransfer, term: int
@@ -214,7 +234,8 @@ class DumpReceiver:
         if self.loading_for is not None:
             return self._offset
         # The checksum is compared too: another leader's snapshot of this index has other bytes.
-        if ref != self._ref:
+        # The size differs if the leader has rewritten a damaged file.
+        if (ref, size) != (self._ref, self._size):
             if offset != 0:
                 return 0
             self.abort_transfer()

@@ -6,10 +6,12 @@ each slow operation runs on its own thread.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,14 +19,16 @@ from threading import Thread
 from typing import Final, Generic, TypeVar
 
 from ...base import portable
+from ...base.file_limit import EXHAUSTED
 from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
 from ...base.threads import create_library_thread
-from ...errors import FileFault, HeroctlError, NodeFault
+from ...errors import Damaged, FileFault, HeroctlError, NodeFault
 from ...interpreter import yield_gil
 from ...state.machine import StateMachine, View
 from ..interface import Lineage
 from ..log.entries import Entry
 from ..log.records import DumpRef
+from ..log.unloading import ReadPostponed
 from ..members import membership
 from ..members.membership import Configuration
 from .install import DumpSink, InstallableDump, LoadFailed
@@ -46,17 +50,35 @@ log = logging.getLogger("heroctl.raft")
 
 
 class FileSource:
-    """A snapshot file that is open for sending."""
+    """A snapshot file that is open for sending, and is verified while it is read.
 
-    def __init__(self, path: Path) -> None:
+    A follower does not report a snapshot that it rejects, so the sender must find damage itself.
+    A transfer that resumes in the middle is not verified, but it starts over if it is rejected.
+    """
+
+    def __init__(self, path: Path, sha256: str) -> None:
         self._path = path
-        with wrap_os_errors(path):
+        self._sha256 = sha256
+        self._digest = hashlib.sha256()
+        self._hashed_bytes = 0
+        with _classify_read_errors(path):
             self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             self.size = os.fstat(self._fd).st_size
+        if self.size == 0:
+            self.close()
+            raise Damaged(f"{path} is empty")
 
     def read(self, offset: int, length: int) -> bytes:
-        with wrap_os_errors(self._path):
-            return os.pread(self._fd, length, offset)
+        with _classify_read_errors(self._path):
+            data = os.pread(self._fd, min(length, self.size - offset), offset)
+        if not data:
+            raise Damaged(f"{self._path} was truncated")
+        if offset == self._hashed_bytes:
+            self._digest.update(data)
+            self._hashed_bytes += len(data)
+        if self._hashed_bytes == self.size and self._digest.hexdigest() != self._sha256:
+            raise Damaged(f"{self._path} is corrupt: its sha256 does not match")
+        return data
 
     def close(self) -> None:
         if self._fd >= 0:
@@ -253,7 +275,7 @@ class DiskDumpStore:
 
     def open_dump_for_sending(self, ref: DumpRef) -> FileSource:
         """Open a snapshot for sending. It stays readable even if the file is deleted."""
-        return FileSource(self._directory / ref.name)
+        return FileSource(self._directory / ref.name, ref.sha256)
 
     def open_dump_for_receiving(self, ref: DumpRef, size: int) -> FileSink:
         """Create the file for an incoming snapshot. Raise ValueError if its name is invalid."""
@@ -294,6 +316,17 @@ class DiskDumpStore:
             return future.result()
         except HeroctlError as error:
             return LoadFailed(str(error))
+
+
+@contextmanager
+def _classify_read_errors(path: Path) -> Iterator[None]:
+    """Convert an OSError to ReadPostponed if the process lacks resources, or else to Damaged."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in EXHAUSTED:
+            raise ReadPostponed(error.errno, error.strerror, str(path)) from error
+        raise Damaged(f"{path}: {error.strerror}") from error
 
 
 def _is_partial_dump(path: Path) -> bool:

@@ -7,17 +7,19 @@ import os
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from heroctl_core import interpreter
-from heroctl_core.errors import FileFault
+from heroctl_core.errors import Damaged, FileFault
 from heroctl_core.raft.dumps import store
 from heroctl_core.raft.dumps.install import InstallableDump, LoadFailed
 from heroctl_core.raft.dumps.store import DiskDumpStore
 from heroctl_core.raft.dumps.writer import load_dump
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.records import DumpRef
+from heroctl_core.raft.log.unloading import ReadPostponed
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
@@ -176,6 +178,22 @@ def test_received_snapshot_is_synced_before_rename(
     monkeypatch.setattr(os, "rename", noted_rename)
     assert isinstance(other.load(ref, (node.folder / ref.name).read_bytes()), InstallableDump)
     assert done == [ref.name + ".incoming", "rename", "other"]
+
+
+def test_truncation_during_a_transfer_is_damage(node: Node) -> None:
+    ref = node.written(7)
+    source = node.dumps.open_dump_for_sending(ref)
+    os.truncate(node.folder / ref.name, 64)
+    with pytest.raises(Damaged, match="was truncated"):
+        source.read(64, 64)
+    source.close()
+
+
+def test_lack_of_file_descriptors_is_not_damage(node: Node) -> None:
+    ref = node.written(7)
+    shortage = OSError(errno.EMFILE, "Too many open files")
+    with patch.object(os, "open", side_effect=shortage), pytest.raises(ReadPostponed):
+        node.dumps.open_dump_for_sending(ref)
 
 
 def test_open_source_survives_deletion_of_its_file(node: Node) -> None:

@@ -11,7 +11,7 @@ from heroctl_core.raft.dumps.install import DumpReceiver, DumpSender, Installabl
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.state.machine import StateMachine
 from tests.harness.clock import ManualClock
-from tests.harness.in_memory.raft_bench import members
+from tests.harness.in_memory.raft_bench import RaftBench, members
 from tests.harness.simulation.disk import DumpDisk, SimulatedDumps
 
 
@@ -173,3 +173,25 @@ def test_more_bytes_than_declared_are_rejected() -> None:
     ends = Ends()
     with pytest.raises(ValueError, match="longer than its declared size"):
         ends.receiver.receive("a", [9, 1, "00", "9-1.dump", 10], 0, bytes(11))
+
+
+def test_snapshot_that_was_rewritten_with_another_size_starts_over() -> None:
+    receiver = Ends().receiver
+    assert receiver.receive("a", [9, 1, "aa", "9-1.dump", 20], 0, bytes(15)) == 15
+    assert receiver.receive("a", [9, 1, "aa", "9-1.dump", 10], 0, bytes(5)) == 5
+
+
+def test_damaged_snapshot_is_replaced_at_its_index_once_the_disk_has_space() -> None:
+    bench = RaftBench()
+    leader = bench.start_cluster("a")
+    ref = bench.write_dump("a")
+    bench.disks["a"].full = True
+    leader.compaction.replace_damaged_dump("bad sector")
+    bench.run(1.0)
+    assert leader.compaction.usable_dump is None
+    assert "do not stop this node yet: bad sector" in str(leader.warnings)
+    bench.disks["a"].full = False
+    bench.clock.advance(60.0)
+    bench.run(1.0)
+    assert leader.compaction.usable_dump == ref
+    assert not leader.warnings
