@@ -189,6 +189,8 @@ class CallQueue:
         for queued in expired:
             if not queued.future.done():
                 cause = "the rows kept changing" if queued.was_stale else "calls are too slow"
+                if self._replicator.machine.is_incomplete:
+                    cause = "this node has not caught up with the cluster yet"
                 _fail(queued, NotApplied(f"no outcome within {WRITE_TIMEOUT_S:g} s: {cause}"))
 
     def _start_round(self, batch: list[QueuedWrite]) -> float | None:
@@ -217,6 +219,9 @@ class CallQueue:
 
     def _run_calls(self, batch: list[QueuedWrite]) -> list[tuple[QueuedWrite, PreparedWrite]]:
         """Answer the repeated requests in `batch`, and run as many others as fit into a round."""
+        if self._replicator.machine.is_incomplete:
+            # A joining node has no rows yet, and still lists the member that it replaces.
+            self._reader.wait_for_barrier("linearizable")
         status = self._replicator.status()
         old_members = list_members_with_older_schema(status, CommitEffects.since_schema)
         if old_members:
