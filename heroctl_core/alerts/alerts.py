@@ -5,7 +5,8 @@ notifications. Operators are therefore normally notified once, and are still not
 node is left.
 
 Nodes do not coordinate deliveries, because the network may be what has failed. As a result, a
-notification may be sent twice if the leader changes within two minutes of it.
+notification may be sent twice if the leader changes within two minutes of it. Only joins are
+exempt from this; see join_receipts.py.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
 from ..values.alerts import Alert, Severity
 from .acknowledgements import TOKEN_ALERTS, Acknowledgements
+from .join_receipts import JoinReceipts
 from .message import QUIET_MS, AlertMessage, Event, NotificationChannel, to_single_line
 from .notifier import Delivery, Evaluation, Notifier
 from .visibility import redact_alert, visible_alerts
@@ -98,6 +100,7 @@ class Alerts(Service):
         cluster: str,
         node: str,
         every_s: float = INTERVAL_S,
+        _receipts: JoinReceipts | None = None,
     ) -> None:
         """Set up alert evaluation and one notifier per channel.
 
@@ -112,10 +115,12 @@ class Alerts(Service):
             cluster: The cluster name to show in notifications.
             node: The node name to show in notifications.
             every_s: The interval between evaluations.
+            _receipts: The store through which members share the joins that they have announced.
         """
         self._replicator = replicator
         self._gather_facts = facts
         self._acknowledgements = acknowledged
+        self._receipts = _receipts
         self._clock = clock
         self._started_s = self._leader_seen_s = clock.monotonic_s()
         self._log_notifier = Notifier(LogChannel(), cluster, node)
@@ -307,9 +312,20 @@ class Alerts(Service):
     def _make_delivery_task(self, notifier: Notifier) -> PeriodicTask:
         def deliver_due() -> None:
             if self._last_evaluation.now_ms and not self._replicator.machine.is_rehearsal:
-                notifier.notify(self._last_evaluation)
+                self._deliver(notifier, self._last_evaluation)
 
         return deliver_due
+
+    def _deliver(self, notifier: Notifier, evaluation: Evaluation) -> None:
+        if self._receipts is None:
+            notifier.notify(evaluation)
+            return
+        channel = notifier.channel.name
+        notifier.notify(evaluation, self._receipts.read_senders(channel))
+        if self._replicator.status().leader_id is None:
+            return  # Waiting for a write would delay the alerts about the outage.
+        for episode in notifier.list_episodes_sent_by(evaluation.own_id):
+            self._receipts.record(channel, episode)
 
     def _find_failing_channels(self) -> Mapping[str, str]:
         """Return the error of each notification channel that has failed for FAILING_MS or more.

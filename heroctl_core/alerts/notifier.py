@@ -13,7 +13,7 @@ import logging
 import math
 import threading
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -109,13 +109,24 @@ class Notifier:
         with self._lock:
             self._is_closed = True
 
-    def notify(self, evaluation: Evaluation) -> None:
+    def notify(
+        self, evaluation: Evaluation, senders: Mapping[tuple[str, str], str] | None = None
+    ) -> None:
         """Send the alert notifications that are due according to `evaluation`.
 
         Notifications that cannot be delivered are not queued: a later call finds that they are
-        still due.
+        still due. `senders` has the member that is known to have announced an alert, by its key.
         """
         episodes = update_alert_episodes(self._episodes, evaluation.alerts, evaluation.now_ms)
+        senders = senders or {}
+        announced = [
+            n
+            for n in find_due_notices(episodes, evaluation.now_ms)
+            if n.event is Event.BEGINS and n.alert.key in senders
+        ]
+        for notice in announced:
+            sender_id = senders[notice.alert.key]
+            episodes = mark_delivered(episodes, [notice], evaluation.now_ms, sender_id)
         notices = find_due_notices(episodes, evaluation.now_ms)
         own_notices = tuple(
             n
@@ -134,8 +145,13 @@ class Notifier:
         )
         delivered = self._deliver(own_notices, evaluation.now_ms)
         self._episodes = mark_delivered(episodes, delivered, evaluation.now_ms, evaluation.own_id)
-        if delivered_by_peers or delivered:
+        if announced or delivered_by_peers or delivered:
             self._save_delivery_state()
+
+    def list_episodes_sent_by(self, member_id: str) -> list[Episode]:
+        """Return the episodes of the active alerts that a member has announced."""
+        episodes = self._episodes.values()
+        return [e for e in episodes if e.notified_by == member_id and e.gone_ms is None]
 
     @property
     def recent_alert_keys(self) -> Collection[tuple[str, str]]:

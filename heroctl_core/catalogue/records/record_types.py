@@ -231,10 +231,14 @@ class TrustingTokens(TypedDict):
 
 
 class KnownMembers(TypedDict):
-    """The ids of the known members, and when the unexpected ones joined, by name."""
+    """The ids of the known members, and when the unexpected ones joined, by name.
+
+    `notified_by` has the id of the member that announced each join, by name and then by channel.
+    """
 
     ids: list[str]
     joined_ms: dict[str, int]
+    notified_by: NotRequired[dict[str, dict[str, str]]]
 
 
 class FileReport(TypedDict):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from ...alerts.acknowledgements import Acknowledgements
 from ...alerts.alerts import Alerts
 from ...alerts.function_channel import AlertFunction, open_function_channels
+from ...alerts.join_receipts import JoinReceipts
 from ...alerts.message import NotificationChannel
 from ...base.formatting import shell_quote
 from ...base.memory_limit import get_memory_limit
@@ -48,6 +49,7 @@ def open_alerts(
         node.clock,
         cluster=current.cluster.name,
         node=current.node.name,
+        _receipts=JoinReceipts(node.catalogue.backups),
     )
 
 

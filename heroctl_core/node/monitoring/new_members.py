@@ -63,7 +63,12 @@ class NewMemberRecorder:
             joined_ms |= {member.name: now_ms for member in new}
         replacements = find_replacements(status, self._configured_peers, joined_ms)
         joined_ms = {name: at for name, at in joined_ms.items() if name not in replacements}
-        MEMBERS.write(backups, {"ids": ids, "joined_ms": joined_ms})
+        notified_by = {
+            name: senders
+            for name, senders in known.get("notified_by", {}).items()
+            if joined_ms.get(name) == known["joined_ms"].get(name)
+        }
+        MEMBERS.write(backups, {"ids": ids, "joined_ms": joined_ms, "notified_by": notified_by})
         if len(ids) >= expected_size:
             FORMER_SIZE.delete(backups)
 

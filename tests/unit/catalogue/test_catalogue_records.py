@@ -36,7 +36,8 @@ def test_released_record_is_written_back_unchanged(catalogue: Catalogue, name: s
     catalogue.writer.write(PutBackupRecord(name, released), LEADER)
     value = record.read(catalogue.backups)
     if is_typeddict(record.kind) and value:
-        added = {"progress"} if name == "flush" else set()  # It is optional, and 0.7.0 ignores it.
+        # These fields are optional, and older releases ignore them.
+        added = {"flush": {"progress"}, "members": {"notified_by"}}.get(name, set())
         assert value.keys() | added == get_type_hints(record.kind).keys()
 
     record.delete(catalogue.backups)
