@@ -276,12 +276,19 @@ def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup
         own = find_own_address(peers, listen, advertise, socket.gethostname())
     except ValueError as error:
         raise ConfigError(f"peers: {error}") from error
+    others = name_peers(peer for peer in peers if peer != own)
     name = member.name
     if name is None:
         name = _read_stored_node_name(data_dir) or derive_node_name(own)
+        if name in others and name != derive_node_name(own):
+            raise ConfigError(
+                f"{data_dir} has the data of member {name}, which is another entry in peers",
+                hint="start a new member with an empty directory, never with a copy; if that "
+                "member has moved here, remove its old address from peers",
+            )
     return Config(
         node=Node(name, data_dir),
-        raft=Raft(listen, own, name_peers(peer for peer in peers if peer != own)),
+        raft=Raft(listen, own, others),
         tls=Tls(auto=True),
         backup=backup,
     )

@@ -217,3 +217,11 @@ def test_invalid_arguments_change_nothing(
     with pytest.raises((UsageError, ConfigError), match=expected) as error:
         ControlPlane.open(**valid | arguments)
     assert "hush" not in str(error.value) and not (tmp_path / "state").exists()
+
+
+def test_directory_of_another_listed_member_is_named_as_the_cause(tmp_path: Path) -> None:
+    generate_key_file(key := tmp_path / "copied.key")
+    peers = [f"127.0.0.1:{port}" for port in find_free_ports(2)]
+    ControlPlane.open(data_dir=tmp_path / "state", key_file=key, listen=peers[0]).close()
+    with pytest.raises(ConfigError, match="has the data of member"):
+        ControlPlane.open(data_dir=tmp_path / "state", key_file=key, listen=peers[1], peers=peers)
