@@ -22,7 +22,12 @@ log = logging.getLogger("schedules")
 
 def set_schedule(cp: Cluster, name: str, cron: str, zone: str = "UTC") -> None:
     """Add or change a schedule, from any process. Raise ValueError if it is not valid."""
-    cp.settings.put(PREFIX + name, advance({"cron": cron, "zone": zone, "due": 0}))
+    value = advance({"cron": cron, "zone": zone, "due": 0})
+    stored = cp.settings.get_value(PREFIX + name, None)
+    with suppress(ValueError):  # The row is missing or malformed.
+        if stored == {**value, "due": read_due(stored)}:
+            return  # Saving it again, as at each start, must not drop a call that is due.
+    cp.settings.put(PREFIX + name, value)
 
 
 def serve_schedules(cp: Cluster, work: Work, every_s: int = 10) -> LocalCopy[Setting]:

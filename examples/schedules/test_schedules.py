@@ -62,6 +62,14 @@ def test_malformed_rows_are_logged_once_and_can_be_fixed(
     assert f"({len(MALFORMED)})" in message
 
 
+def test_only_a_change_moves_the_due_time(control_plane: ControlPlane) -> None:
+    control_plane.settings.put("schedules/ann", DUE)
+    set_schedule(control_plane, "ann", "0 3 1 1 *", "Europe/Berlin")
+    assert control_plane.settings.get_value("schedules/ann", None) == DUE
+    set_schedule(control_plane, "ann", "0 4 1 1 *", "Europe/Berlin")
+    assert control_plane.settings.get_value("schedules/ann", DUE)["due"] > time.time()
+
+
 def test_invalid_input_is_refused(control_plane: ControlPlane) -> None:
     with pytest.raises(ValueError, match="never fires"):
         set_schedule(control_plane, "ann", "0 0 30 2 *")
