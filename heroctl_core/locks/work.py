@@ -98,6 +98,13 @@ def adapt_reconcile(label: str, reconcile: Callable[..., Any]) -> Callable[[str,
 def _should_receive(label: str, work: Callable[..., object], offered: OfferedArgument) -> bool:
     """Decide whether `work` is passed the object, and log a warning if that may be a mistake."""
     parameters, is_decorated = _find_positional_parameters(work)
+    if not parameters and _takes_any_arguments(work):
+        log.warning(
+            "%s: the function takes any arguments, so it receives the %s, which may replace a "
+            "default of a function that it calls; pass a lambda with the arguments that it needs",
+            label,
+            offered.class_name,
+        )
     if not parameters or offered.is_requested_by(parameters[0]):
         return True
     first = parameters[0]
@@ -119,6 +126,13 @@ def _should_receive(label: str, work: Callable[..., object], offered: OfferedArg
             )
             break
     return True
+
+
+def _takes_any_arguments(work: Callable[..., object]) -> bool:
+    """Check for `(*args, **kwargs)`, as in a wrapper that does not say which function it calls."""
+    innermost = list(iter_signatures(work))[-1:]
+    kinds = {each.kind for signature in innermost for each in signature.parameters.values()}
+    return {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD} <= kinds
 
 
 def _find_positional_parameters(

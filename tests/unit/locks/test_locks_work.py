@@ -113,6 +113,7 @@ def test_parameter_named_lock_gets_the_lock() -> None:
         (lambda user=None: user, "`user` receives the ActiveRun"),
         (forward(lambda output=print: output), "`output` receives"),
         (wraps(send_to)(lambda *args: send_to("ann", *args)), "`dry_run` may receive"),
+        (lambda *args, **kwargs: send(*args, **kwargs), "takes any arguments"),
     ],
 )
 def test_doubtful_case_is_logged(work: Any, warning: str, caplog: pytest.LogCaptureFixture) -> None:
