@@ -222,6 +222,8 @@ def test_invalid_arguments_change_nothing(
 def test_directory_of_another_listed_member_is_named_as_the_cause(tmp_path: Path) -> None:
     generate_key_file(key := tmp_path / "copied.key")
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(2)]
-    ControlPlane.open(data_dir=tmp_path / "state", key_file=key, listen=peers[0]).close()
+    ControlPlane.open(
+        data_dir=tmp_path / "state", key_file=key, listen=peers[0], bootstrap=True
+    ).close()
     with pytest.raises(ConfigError, match="has the data of member"):
         ControlPlane.open(data_dir=tmp_path / "state", key_file=key, listen=peers[1], peers=peers)
