@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -24,8 +25,10 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.base.threads import is_library_thread, join_threads
 from heroctl_core.client.threads import start_in_thread
 from heroctl_core.locks import shutdown
+from tests.harness.checkouts import ROOT
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.readme_program import replace_once
 from tests.harness.servers.s3_server import s3_server
 
 PAST = datetime(2001, 1, 1, tzinfo=UTC)
@@ -128,6 +131,28 @@ def test_exit_from_a_signal_handler_lets_the_run_finish(
         finally:
             main.kill()
     with ControlPlane.open(data_dir=tmp_path / "state") as cp:
+        assert [run.state for run in cp.tasks.get("invoices").runs] == ["done"]
+
+
+def test_asyncio_program_of_the_manual_lets_the_run_finish(tmp_path: Path) -> None:
+    blocks = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/how-to/embedding.md").read_text())
+    [program] = [block for block in blocks if "add_signal_handler" in block]
+    task = """
+        @cp.task("invoices", "0 3 29 2 *")
+        async def send_invoices(run):
+            signal.raise_signal(signal.SIGTERM)
+            await stopping.wait()
+            await asyncio.to_thread(run.check)
+    """
+    program = replace_once(program, "# Declare your tasks here.", task)
+    with ControlPlane.open(data_dir=tmp_path) as cp:
+        environment = os.environ | {"HEROCTL_ADDR": cp.address}
+        with subprocess.Popen([sys.executable, "-c", program], env=environment) as main:
+            try:
+                wait(lambda: cp.tasks.run("invoices"))
+                assert main.wait(DEADLINE_S) == 0
+            finally:
+                main.kill()
         assert [run.state for run in cp.tasks.get("invoices").runs] == ["done"]
 
 

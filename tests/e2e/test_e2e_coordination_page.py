@@ -21,11 +21,11 @@ PAGE = (Path(__file__).parents[2] / "docs/how-to/coordination.md").read_text("ut
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 # This imitates gunicorn: it forks workers, and each one calls the hook.
 ARBITER = """
-import os, runpy, signal
+import os, runpy, signal, sys, types
 hooks = runpy.run_path("gunicorn.conf.py")
 for _ in range(hooks["workers"]):
     if os.fork() == 0:
-        hooks["post_worker_init"](None)
+        hooks["post_worker_init"](types.SimpleNamespace(handle_exit=lambda *_: sys.exit()))
         signal.pause()
 signal.pause()
 """

@@ -73,15 +73,20 @@ def deploy_readme_program(directory: Path) -> tuple[Task, str]:
         return wait(lambda: survivor.client.tasks.get("invoices")), read_output()
 
 
-def deploy_server(command: str, directory: Path) -> tuple[Task, str]:
+def deploy_server(command: str, directory: Path, workers: int = 4) -> tuple[Task, str]:
     host = Host(directory, NEVER)
     host.edit("service.py", SIGNATURE, SIGNATURE + WORK)
     if command.startswith("celery"):
         host.use_celery()
+    if "--pool" in command:
+        host.edit("worker.py", "worker_process_init", "worker_ready")
+        host.edit("worker.py", "worker_process_shutdown", "worker_shutdown")
+    if "UvicornWorker" in command:
+        host.edit("asgi.py", "lifespan=lifespan", "")
     data_dir = directory / "state"
     with host.run(command) as process:
         # Some servers lose a signal that reaches a worker while it starts.
-        host.collect("level", "0", 4)
+        host.collect("level", "0", workers)
         start_run(host.client, host.read_output)
         stop_main_process(process)
         for pid in (-process.pid, *find_node_processes(data_dir)):
@@ -98,8 +103,12 @@ RECIPES = {
     "gunicorn": partial(deploy_server, f"{GUNICORN} app:application"),
     "django": partial(deploy_server, f"{GUNICORN} wsgi:application --preload"),
     **{name: partial(deploy_server, COMMANDS[name]) for name in COMMANDS if name != "django"},
+    "gunicorn-uvicorn": partial(
+        deploy_server, f"{GUNICORN} asgi:app -k uvicorn.workers.UvicornWorker"
+    ),
+    "celery-threads": partial(deploy_server, COMMANDS["celery"] + " --pool threads", workers=1),
 }
-VARIANTS = ("uwsgi-lazy-apps", "gunicorn-preload", "gunicorn-gevent")
+VARIANTS = [name for name in RECIPES if "-" in name]
 
 
 @pytest.mark.parametrize(
