@@ -58,6 +58,7 @@ if TYPE_CHECKING:
 _WAIT_POLL_S: Final = 0.1
 # The seconds after the end of the user's code by which each step of `close` ends. A step may use
 # the time that the earlier ones have left, but one that hangs leaves time for the later ones.
+# Releasing locks comes first and may use all of it, but only without the quorum that these need.
 _REQUESTS_END_S: Final = 4.0
 _UPLOAD_ENDS_S: Final = 6.0
 _TRANSFER_ENDS_S: Final = 7.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -40,6 +41,7 @@ class Controller(BlockingHandle):
         self._mutex = threading.Lock()
         self._fork_count = detect_fork()
         self._is_closed = False
+        self._grace_ends_s = math.inf  # Only the first shutdown starts the grace period.
         self._loop: ReconcileLoop | None = None
         self._election = None if elect is None else elect(LOCK_PREFIX + spec.name, self._lead)
         if elect is None and not is_reloader_parent():
@@ -78,13 +80,14 @@ class Controller(BlockingHandle):
         """Start no further call of `reconcile`, and start the grace period of the running ones."""
         with self._mutex:
             self._is_closed = True
+            self._grace_ends_s = min(self._grace_ends_s, time.monotonic() + _CLOSE_TIMEOUT_S)
             loop = self._loop
         if loop is not None:
             loop.stop()
         return StoppingWork(
             self._election,
             self._list_workers,
-            time.monotonic() + _CLOSE_TIMEOUT_S,
+            self._grace_ends_s,
             needs_lock=lambda: bool(self._list_workers()),
             report_overrun=self._report_overrun,
         )

@@ -267,8 +267,8 @@ class LockSession:
                 del self._held_by_name[lock.name]
         try:
             outcome = self._service.release(lock.name, lock.lease).result(timeout_s)
-        except (HeroctlError, TimeoutError) as error:  # The lock then expires after its TTL.
-            outcome = error
+        except (HeroctlError, TimeoutError, CancelledError) as error:
+            outcome = error  # The lock then expires after its TTL.
         if getattr(outcome, "reason", None) == "not_found":  # No renewal had noticed it yet.
             lock.lose(_REVOKED)
 

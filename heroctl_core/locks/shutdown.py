@@ -19,7 +19,8 @@ from time import monotonic
 from typing import Final, Protocol
 
 # How long after the user's code the cluster may take to accept results and released locks.
-RELEASE_LIMIT_S: Final = 6.0
+# Replacing an embedded leader that has frozen takes more than six seconds.
+RELEASE_LIMIT_S: Final = 7.5
 _POLL_S: Final = 0.05
 
 log = logging.getLogger("heroctl.locks")

@@ -251,7 +251,8 @@ class TaskRunner:
                 log.info(
                     "could not record the result of task %s yet; retrying: %s", self._name, failure
                 )
-                time.sleep(_POLL_INTERVAL_S)
+                # Hurry while the lock lasts, because a closing process has only seconds left.
+                time.sleep(_POLL_INTERVAL_S / 10 if lock.is_held else _POLL_INTERVAL_S)
             except HeroctlError as failure:
                 log.warning(
                     "could not record that task %s ended as %s: %s", self._name, state, failure

@@ -117,6 +117,11 @@ def close_and_print_time(cp: ControlPlane | Client) -> None:
     print(f"close() took {time.monotonic() - began_s:.2f} s")
 
 
+def test_deadlines_are_within_the_documented_eight_seconds() -> None:
+    steps = [getattr(control_plane, name) for name in STEP_DEADLINES]
+    assert max(shutdown.RELEASE_LIMIT_S, *steps) < 8
+
+
 @pytest.mark.parametrize("is_process_one", [False, pytest.param(True, marks=pytest.mark.system)])
 def test_exit_from_a_signal_handler_lets_the_run_finish(
     tmp_path: Path, is_process_one: bool

@@ -108,9 +108,8 @@ class Lifecycle(Service):
         self._conflicts = GenerationConflicts(runtime, config.cluster.name, clock)
         self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys.backup)
         self._restore_lock = Lock()
-        self._writing_lock = (
-            RLock()
-        )  # It is reentrant, because a signal handler may close the node.
+        # This lock is reentrant, because a signal handler may close the node.
+        self._writing_lock = RLock()
         self._is_closed = False
         self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
 
