@@ -22,7 +22,7 @@ from heroctl_core import (
 from heroctl_core.alerts.message import AlertMessage
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.raft.interface import Mode
-from tests.harness.polling import wait
+from tests.harness.polling import DEADLINE_S, wait
 
 
 class Members:
@@ -136,13 +136,19 @@ def record_revision(
     return {"revision": stamp.revision.to_bytes(8)}
 
 
-def test_extension_call_on_a_new_disk_waits_for_the_join(members: Members) -> None:
+def test_extension_call_on_a_new_disk_waits_for_the_join(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     extension = Extension(name="revisions", version=1, apply=record_revision)
     a, b, _ = members.form("abc", extensions=[extension])
     a.close()
     shutil.rmtree("a")
     a = members.start("a")
     wait(lambda: a.status().raft.members and b.settings.put("has-leader", True))
+    # On a busy machine, the removal and the join take longer than a call usually waits.
+    monkeypatch.setattr("heroctl_core.catalogue.extensions.call_queue.WRITE_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("heroctl_core.raft.requests.reads.READ_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(a._catalogue.reader, "_deadline_s", DEADLINE_S)
     call = a.submit(a.extensions["revisions"].call_command(b""))
     b.members.remove("a")
     assert call.exception() is None

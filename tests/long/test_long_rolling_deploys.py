@@ -68,14 +68,14 @@ def test_rolling_deploys_lose_no_run_and_no_write(tmp_path: Path) -> None:
             member.start(program)
         site.wait_until_whole()
         stopped = threading.Event()
-        states = set()
+        history = set()
         with Client([member.client.address for member in site.members]) as client:
             writing = pool.submit(write_until, stopped, client, site)
             try:
                 wait(lambda: list_runs(site, "begins"))
                 for member in site.members * ROLLS:
                     restart(member, program)
-                    states |= {run.state for run in client.tasks.get("invoices").runs}
+                    history.update(client.tasks.get("invoices").runs)
             finally:
                 stopped.set()
             writing.result()
@@ -83,13 +83,17 @@ def test_rolling_deploys_lose_no_run_and_no_write(tmp_path: Path) -> None:
             wait(lambda: len(list_runs(site, "begins")) > count)
             client.tasks.pause("invoices")
             wait(lambda: client.tasks.get("invoices").runs[0].state == "done")
+            history.update(client.tasks.get("invoices").runs)
             stored = client.settings.list(prefix="runs/")
         site.wait_until_whole()
         begun = list_runs(site, "begins")
-        assert begun == list(range(begun[0], begun[-1] + 1, INTERVAL_S))
+        # After a stall, one run covers several due times.
+        first_due = {run.due_ms // 1000: run.first_ms // 1000 for run in history}
+        covered = [time for due in begun for time in range(first_due[due], due + 1, INTERVAL_S)]
+        assert covered == list(range(covered[0], begun[-1] + 1, INTERVAL_S))
         assert list_runs(site, "ends") == begun
         assert [row.name for row in stored] == [f"runs/{due}" for due in begun]
-        assert states <= {"running", "done"}
+        assert {run.state for run in history} <= {"running", "done"}
         interrupted = sum(row.value for row in stored)
         assert interrupted
         print(f"{len(begun)} runs, {interrupted} of them during a stop; {len(site.rows)} writes")
