@@ -23,6 +23,7 @@ from heroctl_core.catalogue.writes import CommandWriter
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.health.status import StatusSample
 from heroctl_core.raft.interface import RaftStatus
+from heroctl_core.raft.requests.calls import make_failed_future
 from heroctl_core.state.commands import CallExtension, CommitEffects, StageChanges
 from heroctl_core.state.compatibility import STAGED_EFFECTS_VERSION
 from heroctl_core.state.envelope import SCHEMA, read_request_id
@@ -169,6 +170,10 @@ class _Replicator:
         future: Future[T] = Future()
         future.set_result(function())
         return future
+
+    def read_barrier(self) -> Future[int]:
+        """Time out, because a joining node cannot catch up while the only thread waits."""
+        return make_failed_future(NotApplied("this node has not caught up"))
 
     def status(self) -> RaftStatus:
         return StatusSample.without_node(self._node.clock).value
