@@ -13,6 +13,8 @@ def describe_lock_pause(status: StatusJson) -> str | None:
     remaining_s = status.get("lock_pause_s", 0)
     if remaining_s == 0:
         return None
+    if remaining_s is None and status["fencing"] in ("serving", "contested"):
+        return "unavailable while another node may have replaced this one"
     if remaining_s is None:
         return "available two minutes after the restored cluster is confirmed"
     return f"available in {remaining_s} s, when the leases from before the restore have expired"

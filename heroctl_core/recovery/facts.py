@@ -183,6 +183,25 @@ class StoredEnds:
 
 
 @dataclass(frozen=True, slots=True)
+class FinalState:
+    """What the only member of a cluster says in its final sign, after it has stopped.
+
+    Attributes:
+        revision: The last revision, which every destination has.
+        has_locks: Whether a lock was still held.
+        lock_pause_ms: What remained of the lock pause after the node's own recovery.
+        intact_epoch: The first epoch since whose start no write has been lost.
+        lost_until_ms: A time by which the writes that earlier restores have lost were made.
+    """
+
+    revision: int
+    has_locks: bool
+    lock_pause_ms: int
+    intact_epoch: int
+    lost_until_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class RestoreOptions:
     """The options of a restore.
 
@@ -254,6 +273,10 @@ class RestoreOptions:
     _config_file: str | None = field(default=None, compare=False, repr=False, kw_only=True)
     # The `heroctl dev` command that starts this node together with its empty peers, if any.
     _dev_command: str | None = field(default=None, compare=False, repr=False, kw_only=True)
+    # Whether `cluster.recover` restores, and so has seen that the old cluster has stopped.
+    _is_automatic: bool = field(default=False, compare=False, repr=False, kw_only=True)
+    # The old node's final state, if the archive has exactly that state.
+    _final: FinalState | None = field(default=None, compare=False, repr=False, kw_only=True)
     # The writes that the selected state may be missing, for the audit report.
     _possible_loss: tuple[str, ...] = field(default=(), compare=False, repr=False, kw_only=True)
 

@@ -23,6 +23,19 @@ PLACEHOLDER_CRON: Final = "59 23 29 2 *"
 
 
 @dataclass(frozen=True, slots=True)
+class LastLoss:
+    """The last restore that may have lost the record of a run.
+
+    Attributes:
+        intact_epoch: The epoch that it began. Later restores have lost nothing.
+        until_ms: A time by which the cluster that it replaced was gone.
+    """
+
+    intact_epoch: int
+    until_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class TaskRecord:
     """The stored schedule and run history of one task.
 

@@ -21,7 +21,7 @@ from ..base.quoting import quote
 from ..base.schedule import find_cron_error, find_timezone_error
 from ..errors import CommandRejected
 from ..values.tasks import DEFAULT_BACKOFF_S, TaskRun, TaskRunState
-from .records import PLACEHOLDER_CRON, RUNS_KEPT, TaskRecord
+from .records import PLACEHOLDER_CRON, RUNS_KEPT, LastLoss, TaskRecord
 from .schedules import OneTimeSchedule, TaskSchedule, find_schedule_error, parse_schedule
 
 ON_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
@@ -93,13 +93,19 @@ class TaskHolder:
 
 
 def claim_next_run(
-    record: TaskRecord | None, plan: TaskPlan, holder: TaskHolder, now_ms: int, epoch: int
+    record: TaskRecord | None,
+    plan: TaskPlan,
+    holder: TaskHolder,
+    now_ms: int,
+    epoch: int,
+    loss: LastLoss | None = None,
 ) -> TaskRecord:
     """Return the task record with the next due run claimed for `holder`.
 
     The record is unchanged if there is nothing to do. After writing the record, the holder must
     start the run that is marked RUNNING with its fencing token. That run may also come from an
-    earlier claim whose response was lost.
+    earlier claim whose response was lost. Without `loss`, any run before `now_ms` may have been
+    lost with an earlier epoch.
     """
     line = plan.schedule.line
     zone = plan.schedule.timezone
@@ -117,7 +123,9 @@ def claim_next_run(
         record = _add_run_to_history(record, run, noted_ms=now_ms)
         record = replace(record, cron=line, zone=zone, settled_ms=max(record.settled_ms, now_ms))
     if record.epoch != epoch:
-        record = replace(_mark_runs_unknown_after_restore(record, now_ms), epoch=epoch)
+        if loss is None or not loss.intact_epoch <= record.epoch < epoch:
+            record = _mark_runs_unknown_after_restore(record, now_ms, loss)
+        record = replace(record, epoch=epoch)
     if (record.cron, record.zone) != (line, zone):
         is_new_line = record.cron != line
         reason = f'its schedule was changed to "{line}" ({zone})'
@@ -303,21 +311,26 @@ def _start_next_attempt(
     return _add_run_to_history(replace(record, spared=spared), new_run, noted_ms=new_run.noted_ms)
 
 
-def _mark_runs_unknown_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
+def _mark_runs_unknown_after_restore(
+    record: TaskRecord, now_ms: int, loss: LastLoss | None
+) -> TaskRecord:
     """Mark unfinished runs and past scheduled times as unknown after a restore.
 
     These runs may have happened between the backup and the restore.
     """
     reason = "the cluster was restored, so it is unknown whether this run took place"
-    open_states = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
-    runs = tuple(
-        replace(run, state=TaskRunState.UNKNOWN, error=reason) if run.state in open_states else run
-        for run in record.runs
-    )
-    runs = tuple(replace(run, backoff_s=None) for run in runs)  # The retry may have run, too.
-    return _record_skipped_due_times(
-        replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, reason
-    )
+
+    def mark_run(run: TaskRun) -> TaskRun:
+        start_ms = run.due_ms if run.state is TaskRunState.REQUESTED else run.retry_ms
+        if loss is not None and start_ms is not None and start_ms > loss.until_ms:
+            return run  # The old cluster was gone before it could start the run or its retry.
+        if run.state in (TaskRunState.REQUESTED, TaskRunState.RUNNING):
+            run = replace(run, state=TaskRunState.UNKNOWN, error=reason)
+        return replace(run, backoff_s=None)  # The retry may have run, too.
+
+    record = replace(record, runs=tuple(map(mark_run, record.runs)))
+    until_ms = now_ms if loss is None else min(now_ms, loss.until_ms)
+    return _record_skipped_due_times(record, until_ms, TaskRunState.UNKNOWN, reason)
 
 
 def _undo_decisions_of_fast_clock(record: TaskRecord, now_ms: int) -> TaskRecord:

@@ -31,6 +31,7 @@ from ...values.tasks import TaskRun, TaskRunState
 from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_actor_type
 from ..reads import LOCAL, Consistency, Fields, StateReader
+from ..records.last_loss import read_last_loss
 from ..resources.base import Resource
 from ..values import check_new_name, invalid_input
 from ..writes import (
@@ -247,8 +248,6 @@ class Tasks(Resource[Task], kind="task"):
         Returns:
             The run to start now, or None if none is due.
         """
-        from ...tasks.scheduling import claim_next_run  # Loads croniter.
-
         self._authorize_and_validate_write("write", name, None, actor)
         status = self._replicator.status()
         machine = self._replicator.machine
@@ -256,7 +255,7 @@ class Tasks(Resource[Task], kind="task"):
             return None
         row = self._reader.find(self._table, name, LOCAL)
         before = None if row is None else _decode_task_record(name, row)
-        record = claim_next_run(before, plan, holder, self._reader.clock_ms(), machine.epoch)
+        record = self._decide_next_run(before, plan, holder, self._reader.clock_ms())
         if record != before:
             if row is None:
                 check_new_name(self._noun, name)
@@ -295,7 +294,7 @@ class Tasks(Resource[Task], kind="task"):
         Returns:
             The revision and the wait in seconds, or None if the holder must keep calling `claim`.
         """
-        from ...tasks.scheduling import claim_next_run, compute_idle_s  # Loads croniter.
+        from ...tasks.scheduling import compute_idle_s  # Loads croniter.
 
         self._authorize_and_validate_write("write", name, None, actor)
         row = self._reader.find(self._table, name, LOCAL)
@@ -303,11 +302,21 @@ class Tasks(Resource[Task], kind="task"):
         if row is None or not actor.may_see(self._right, name):
             return None
         record = _decode_task_record(name, row)
-        epoch = self._replicator.machine.epoch
-        has_work = claim_next_run(record, plan, holder, now_ms, epoch) != record
+        has_work = self._decide_next_run(record, plan, holder, now_ms) != record
         if has_work or record.find_active_run(holder.fence):
             return None
         return row["revision"], compute_idle_s(record, now_ms)
+
+    def _decide_next_run(
+        self, record: TaskRecord | None, plan: TaskPlan, holder: TaskHolder, now_ms: int
+    ) -> TaskRecord:
+        from ...tasks.scheduling import claim_next_run  # Loads croniter.
+
+        machine = self._replicator.machine
+        epoch = machine.epoch
+        is_restored = record is not None and record.epoch != epoch
+        loss = read_last_loss(machine) if is_restored else None
+        return claim_next_run(record, plan, holder, now_ms, epoch, loss)
 
     def _record_end(
         self,

@@ -151,11 +151,17 @@ class FlushRequest(TypedDict):
 
 
 class RestoreOrigin(TypedDict):
-    """The restore that started `epoch`: a forced bootstrap, or one from the cluster `source`."""
+    """The restore that started `epoch`: a forced bootstrap, or one from the cluster `source`.
+
+    An automatic recovery records that no write has been lost since `intact_epoch` began, and that
+    the writes which were lost before had been made by `lost_until_ms`.
+    """
 
     epoch: int
     forced: NotRequired[bool]
     source: NotRequired[str]
+    intact_epoch: NotRequired[int]
+    lost_until_ms: NotRequired[int]
 
 
 class ReplacedTimelines(TypedDict):

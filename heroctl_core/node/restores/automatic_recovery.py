@@ -20,11 +20,12 @@ from ...base.clock import Clock, rfc3339
 from ...base.formatting import format_age
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
-from ...errors import HeroctlError, Interrupted, NodeFault
+from ...errors import HeroctlError, Interrupted, NodeFault, RecoveryError
 from ...raft.generations import markers
 from ...raft.generations.rules import Hold
 from ...raft.network.handshake import Relation
 from ...recovery.automatic import destinations
+from ...recovery.automatic.latest_state import fetch_latest_state
 from ...recovery.automatic.observations import DestinationReading, LatestState
 from ...recovery.automatic.procedure import RecoveryProcedure
 from ...recovery.automatic.rules import (
@@ -34,12 +35,8 @@ from ...recovery.automatic.rules import (
     RecoveryAction,
     RecoveryDecision,
 )
-from ...recovery.facts import Claim, RestoreOptions, StoredEnds
-from ...recovery.planning.confirmation_rules import find_open_claims
-from ...recovery.source.downloads import Reporter
-from ...recovery.source.repository import BackupRepository, RecoveredState
-from ...recovery.source.request import RecoveryRequest
-from ...snapshot.archive import outline
+from ...recovery.facts import FinalState, RestoreOptions
+from ...recovery.source.repository import RecoveredState
 from .engine_calls import call_on_engine
 
 if TYPE_CHECKING:
@@ -137,7 +134,8 @@ class AutomaticRecovery:
                 if procedure is None or configured != self._get_config().backup.storage:
                     storages = self._get_config().backup.storage
                     self._locations = [open_location(storage) for storage in storages]
-                    procedure = RecoveryProcedure(self, self._clock)
+                    offsite = {storage.name for storage in storages if storage.offsite}
+                    procedure = RecoveryProcedure(self, self._clock, offsite)
                     configured = storages
                 self._record_decision(procedure.advance())
             except Interrupted:
@@ -220,61 +218,46 @@ class AutomaticRecovery:
         call_on_engine(self._runtime, lambda: self._runtime.set_hold(hold))
 
     def restore_latest(
-        self, destinations: Sequence[str], approve: Callable[[LatestState], None]
+        self, destinations: Sequence[str], approve: Callable[[LatestState], FinalState | None]
     ) -> None:
         """Restore the latest state at these destinations, unless `approve` raises."""
-        config = self._get_config()
-        storages = tuple(each for each in config.backup.storage if each.name in destinations)
-        repository = BackupRepository.open(
-            replace(config, backup=replace(config.backup, storage=storages)),
-            keys=self._keys.backup,
-            spool_dir=self._data_dir.spool,
+        self._has_held = True
+        fetching = fetch_latest_state(
+            self._get_config(), destinations, self._keys.backup, self._data_dir.spool
         )
-        reporter = _LossCollector()
-        # With `allow_older`, every loss is reported instead of raised, and the rules refuse it.
-        request = RecoveryRequest(allow_older=True)
-        with (
-            cancellation_scope(self._raise_if_needless),
-            repository.recover(request, reporter) as state,
-        ):
-            latest = LatestState(state.timeline, state.time_ms, tuple(reporter.losses))
+        with cancellation_scope(self._raise_if_needless), fetching as (state, latest):
+            final = approve(latest)
+            self._raise_if_needless()
 
-            def approve_with_claims(claims: Sequence[Claim]) -> None:
-                timelines = tuple(claim.timeline for claim in claims)
-                approve(replace(latest, claimed_timelines=timelines))
+            def approve_plan(plan: RestorePlan) -> None:
+                claimed = tuple(claim.timeline for claim in plan.stored.claims)
+                if approve(replace(latest, claimed_timelines=claimed)) != final:
+                    raise RecoveryError("the sign of life has changed during the restore")
                 self._raise_if_needless()
 
-            approve_with_claims(_list_open_claims(state))
             options = RestoreOptions(
-                newest=True, archive_name=state.name, by="recover", others_destroyed=True
+                newest=True,
+                archive_name=state.name,
+                by="recover",
+                others_destroyed=True,
+                _is_automatic=True,
+                _final=final,
             )
             # The node gets its cluster in this block, which must not cancel the last steps.
             with cancellation_scope(lambda: None):
-                report = self._lifecycle._restore_empty_node(
-                    state.path, options, lambda plan: approve_with_claims(plan.stored.claims)
-                )
-        log.warning("%s", describe_recovery(state, report.plan))
-
-
-class _LossCollector(Reporter):
-    """A reporter that keeps the warnings about writes that the state may be missing."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.losses: list[str] = []
-
-    def report_possible_loss(self, text: str, *, is_stored_end: bool = False) -> None:
-        self.losses.append(text)
-
-
-def _list_open_claims(state: RecoveredState) -> Sequence[Claim]:
-    header = outline(state.path).manifest.header
-    return find_open_claims(state.stored_ends or StoredEnds(), header.cluster_id, header.lineage)
+                report = self._lifecycle._restore_empty_node(state.path, options, approve_plan)
+        level = logging.WARNING if final is None else logging.INFO
+        log.log(level, "%s", describe_recovery(state, report.plan))
 
 
 def describe_recovery(state: RecoveredState, plan: RestorePlan) -> str:
-    """Return the warning about what a recovery may have lost, and which tokens it has revived."""
+    """Describe the recovered state, what the recovery may have lost, and any revived tokens."""
     age = format_age(max(0, plan.now_ms - state.time_ms) // 1000)
+    if plan.options._final is not None:
+        return (
+            f"recovered the cluster from {state.name}. The old node stopped at revision "
+            f"{state.revision}, which is {age} old, and no write is lost"
+        )
     text = (
         f"recovered the cluster from {state.name}. The state is of {rfc3339(state.time_ms)}, "
         f"{age} ago, and any later writes are lost"

@@ -11,15 +11,15 @@ destinations, waits, and confirms only if they show no rival.
 from __future__ import annotations
 
 import logging
+import math
 import random
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config
-from ...crypto.keys import BackupKey
 from ...errors import HeroctlError, Interrupted, RecoveryError
 from ...raft.datadir.checks import RECEIPT_FILE, read_receipt
 from ...raft.datadir.identity import write_json
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
     from ...recovery.applying.confirmation import ConfirmationAttempt
+    from ..keys.loading import NodeKeys
 
 # In this time, a slow listing shows a rival's claim, and a running cluster stores its changes.
 CLAIM_WAIT_S: Final = 3.0
@@ -50,7 +51,7 @@ class Confirmer:
         data_dir: DataDirectory,
         conflicts: GenerationConflicts,
         get_config: Callable[[], Config],
-        keys: Sequence[BackupKey],
+        keys: NodeKeys,
     ) -> None:
         self._runtime = runtime
         self._data_dir = data_dir
@@ -71,6 +72,11 @@ class Confirmer:
             self._contest_if_overridden()
         if self._is_intended():
             self._thread.start()
+
+    def wait(self) -> None:
+        """Give an automatic confirmation that has met no objection the time to finish."""
+        if (self._runtime.generations.confirmation_note or _CHECKING).startswith(_CHECKING):
+            join_threads([self._thread], CLAIM_WAIT_S + _CLOSE_TIMEOUT_S)
 
     def close(self) -> None:
         """Stop confirming, and withdraw a claim that is still waiting."""
@@ -210,7 +216,7 @@ class Confirmer:
         return confirmation.ConfirmationAttempt(
             own,
             destinations,
-            self._keys,
+            self._keys.backup,
             is_attended=is_attended,
             note=self._show_progress,
             skips_write_only=self._get_config().cluster.recover,
@@ -221,17 +227,50 @@ class Confirmer:
         if self._closing.wait(CLAIM_WAIT_S):
             raise Interrupted("this node is closing")
 
+    def _check_final_sign(self, attempt: ConfirmationAttempt, restore_id: str) -> float:
+        """Read the final sign again if the restore relied on one, and return the lock pause.
+
+        Raises:
+            RecoveryError: The sign has changed, which makes this node read-only, or is unreadable.
+        """
+        from ...backup.inventory.catalog import open_location
+        from ...recovery.applying.former_generations import read_final_state
+        from ...recovery.automatic import destinations, succession
+
+        if (final := read_final_state(self._data_dir.generation_directory)) is None:
+            return math.inf
+        config = self._get_config()
+        locations = [open_location(storage) for storage in config.backup.storage]
+        readings = destinations.read_destinations(
+            locations, config.cluster.name, self._keys.all_keys
+        )
+        refusal = succession.find_objection_to_succession(final, readings)
+        if refusal is succession.SIGN_REPLACED:
+            self._has_lost = self._conflicts.contest(
+                restore_id, f"{refusal.message}; {refusal.hint}"
+            )
+        if refusal is not None:
+            raise RecoveryError(refusal.message, hint=refusal.hint)
+        return succession.compute_lock_pause_s(final, readings, attempt.is_published_at)
+
     def _claim_and_confirm(self, *, is_attended: bool) -> list[str]:
         header = self._data_dir.header
         backup = self._get_config().backup
         assert header is not None
         attempt = self._open_attempt(is_attended=is_attended)
+        lock_pause_s = math.inf
         try:
+            if not is_attended:
+                self._check_final_sign(attempt, header.restore_id)
             problems = attempt.check()
             if backup.enabled and backup.storage:  # Otherwise it never writes there.
                 self._publish_and_wait(attempt)
                 problems = attempt.check()
-            self._conflicts.confirm(header.restore_id, overrides_conflict=is_attended)
+            if not is_attended:
+                lock_pause_s = self._check_final_sign(attempt, header.restore_id)
+            self._conflicts.confirm(
+                header.restore_id, overrides_conflict=is_attended, lock_pause_s=lock_pause_s
+            )
         except (RecoveryError, Interrupted) as error:
             attempt.withdraw()
             if attempt.has_found_running_cluster and not is_attended:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -49,10 +50,13 @@ class GenerationConflicts:
         """Return whether this node's generation needs no confirmation."""
         return self._on_engine(lambda: self._runtime.generations.confirmed)
 
-    def confirm(self, restore_id: str, *, overrides_conflict: bool) -> None:
+    def confirm(
+        self, restore_id: str, *, overrides_conflict: bool, lock_pause_s: float = math.inf
+    ) -> None:
         """Confirm the generation `restore_id`, or raise RecoveryError and change nothing.
 
-        `overrides_conflict` also ends a conflict with nodes that no longer respond.
+        `overrides_conflict` also ends a conflict with nodes that no longer respond. `lock_pause_s`
+        is a known limit for the locks of the previous cluster.
         """
         from ...raft.generations import operator_decisions
 
@@ -68,6 +72,7 @@ class GenerationConflicts:
                 operator_decisions.resume_generation(
                     generations, self._clock.monotonic_s(), others_destroyed=True
                 )
+            generations.shorten_lock_pause(lock_pause_s, self._clock.monotonic_s())
 
         self._probe_conflicting_nodes()
         self._on_engine(confirm_on_engine)

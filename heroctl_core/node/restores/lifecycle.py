@@ -106,7 +106,7 @@ class Lifecycle(Service):
         self._config = config
         self._clock = clock
         self._conflicts = GenerationConflicts(runtime, config.cluster.name, clock)
-        self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys.backup)
+        self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys)
         self._restore_lock = Lock()
         # This lock is reentrant, because a signal handler may close the node.
         self._writing_lock = RLock()

@@ -22,7 +22,7 @@ RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
     *("left", "frozen", "suspect", "contested", "confirmed", "parent_left", "separate"),
-    *("join", "removed", "capabilities", "locks", "copy"),
+    *("join", "removed", "capabilities", "locks", "copy", "final_sign"),
 )
 _CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")
 _KNOWN_NAMES: Final = {

@@ -51,6 +51,7 @@ _PER_GENERATION_MARKERS: Final = (
     "removed",
     "locks",
     "separate",
+    "final_sign",
 )
 
 

@@ -201,7 +201,22 @@ class GenerationActions:
             if node.machine.leases:
                 pause.shorten(0.0, now_s)
             pause.advance(now_s, node.time_ms())
-        node.locks.grants_from_s = pause.ends_s
+        node.locks.grants_from_s = math.inf if self.has_final_sign else pause.ends_s
+
+    def shorten_lock_pause(self, remaining_s: float, now_s: float) -> None:
+        """Record that the locks of the previous cluster end within `remaining_s`."""
+        self._lock_pause.shorten(remaining_s, now_s)
+        self.refresh_peer_state(now_s)
+
+    @property
+    def has_final_sign(self) -> bool:
+        """Whether a successor may take this node for stopped, so that it must grant no locks."""
+        return self.settings.recovers and self.directory.read_marker(markers.FINAL_SIGN) is not None
+
+    def clear_final_sign(self, now_s: float) -> None:
+        """Grant locks again, because no successor can rely on the final sign any longer."""
+        self.directory.clear_marker(markers.FINAL_SIGN)
+        self.refresh_peer_state(now_s)
 
     def handle_hello(
         self, address: str | None, remote: Hello, judgement: PeerClassification, now_s: float

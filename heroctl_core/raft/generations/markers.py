@@ -15,6 +15,8 @@ from .rules import DepartureRecord
 
 # An empty node with `cluster.recover` has seen another cluster use its backup destination.
 COPY: Final = "copy"
+# The node may have stored a final sign, which tells a successor that it grants no more locks.
+FINAL_SIGN: Final = "final_sign"
 
 log = logging.getLogger("heroctl.raft")
 

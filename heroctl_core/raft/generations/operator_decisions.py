@@ -40,7 +40,7 @@ def resume_generation(
     """Reopen a node that a split-brain conflict suspended, so that it checks its peers again.
 
     With `others_destroyed`, also record permanently that the cluster from before the restore is
-    gone.
+    gone. A node that could not replace its final sign grants locks again.
 
     Raises:
         RecoveryError: A conflicting node is still running, or there is nothing to resume.
@@ -64,6 +64,8 @@ def resume_generation(
     if others_destroyed and not generations.confirmed:
         markers.confirm_generation(generations.directory, "the other nodes were declared destroyed")
         generations.directory.clear_marker("contested")
+    elif generations.has_final_sign:
+        generations.clear_final_sign(now_s)
     elif not contested:
         if generations.confirmed:
             hint = "its generation is confirmed, so this step is done; check it with heroctl status"

@@ -212,8 +212,8 @@ def find_lock_conflict(
 def _make_locks_unavailable_error(remaining_s: float) -> NotApplied:
     if remaining_s == math.inf:
         return NotApplied(
-            "this cluster was restored and is not confirmed yet: it grants no locks, because the "
-            "previous cluster may still have lock holders",
+            "this cluster is not confirmed yet as the only one with its state: it grants no locks, "
+            "because another one may have lock holders",
             hint="run heroctl status to see how to confirm it",
         )
     return NotApplied(

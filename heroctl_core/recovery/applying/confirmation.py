@@ -158,6 +158,10 @@ class ConfirmationAttempt:
         results = self._call_destinations(store_objects)
         self._unpublished = {name: str(error) for name, error in results.items() if error}
 
+    def is_published_at(self, destination: str) -> bool:
+        """Return whether `publish` has stored the claim at this destination."""
+        return self._is_published and destination not in self._unpublished
+
     def withdraw(self) -> None:
         """Delete what was published where that is possible. The attempt must not confirm then."""
 

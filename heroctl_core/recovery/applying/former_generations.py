@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
 from ...raft.datadir.identity import read_json, write_json
-from ..facts import StoredEnds
+from ..facts import FinalState, StoredEnds
 
 _SEEN_FILE: Final = "stored.json"
 _CLAIMS_FILE: Final = "claims.json"
+_FINAL_FILE: Final = "predecessor.json"
 
 
 def write_seen_revisions(generation_dir: Path, stored: StoredEnds) -> None:
@@ -19,6 +21,18 @@ def write_seen_revisions(generation_dir: Path, stored: StoredEnds) -> None:
         write_json(generation_dir / _SEEN_FILE, seen)
     if paths := sorted({claim.path for claim in stored.claims}):
         write_json(generation_dir / _CLAIMS_FILE, {"paths": paths})
+
+
+def write_final_state(generation_dir: Path, final: FinalState | None) -> None:
+    """Record the final sign that a restore relies on, so that it is checked after a restart too."""
+    if final is not None:
+        write_json(generation_dir / _FINAL_FILE, asdict(final))
+
+
+def read_final_state(generation_dir: Path) -> FinalState | None:
+    """Return what `write_final_state` recorded."""
+    path = generation_dir / _FINAL_FILE
+    return FinalState(**read_json(path)) if path.exists() else None
 
 
 def read_named_claims(generation_dir: Path) -> frozenset[str]:

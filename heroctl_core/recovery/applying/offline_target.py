@@ -37,7 +37,7 @@ from ..planning.content import replace_shared_config
 from ..planning.copies import is_copy
 from ..planning.plan import RestorePlan
 from ..shared_config import StoredRow, read_copy, rebind_row, write_copy
-from .former_generations import write_seen_revisions
+from .former_generations import write_final_state, write_seen_revisions
 from .target import TargetState
 
 FIRST_TERM: Final = 1
@@ -287,6 +287,7 @@ class DataDirTarget:
         RaftLog.create(staged / "log", dump=ref).close()
         write_json(staged / GENERATION_RECEIPT_FILE, plan.receipt())
         write_seen_revisions(staged, plan.stored)
+        write_final_state(staged, plan.options._final)
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
         files.chown_to_match_owner(staged, self._data_dir.path)
 

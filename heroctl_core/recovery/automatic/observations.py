@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from ...errors import HeroctlError, PermissionMissing
+from ..facts import FinalState
 from .sign_of_life import SignOfLife
 
 # A longer time between two readings does not count as silence. The node may have been paused, or
@@ -39,6 +40,16 @@ class DestinationReading:
         """Whether the credentials are not meant to read this destination."""
         return isinstance(self.error, PermissionMissing)
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether neither a snapshot nor a sign was found."""
+        return not self.has_snapshot and self.sealed is None
+
+    @property
+    def final(self) -> FinalState | None:
+        """The final state, if the destination shows a final sign."""
+        return None if self.sign is None else self.sign.final
+
 
 @dataclass(frozen=True, slots=True)
 class LatestState:
@@ -48,6 +59,7 @@ class LatestState:
     time_ms: int
     possible_loss: tuple[str, ...] = ()
     claimed_timelines: tuple[str, ...] = ()
+    revision: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +70,7 @@ class SignHistory:
         signs: The last known bytes at each destination, or None where there was no sign.
         read_s: The monotonic time of the last reading, if it was complete.
         silent_s: For how long the signs have been seen to stay the same.
-        has_changed: Whether the last reading found a new sign.
+        has_changed: Whether the last reading found a new sign that is not final.
     """
 
     signs: Mapping[str, bytes | None] = field(default_factory=dict)
@@ -75,6 +87,27 @@ def list_unreadable(readings: Sequence[DestinationReading]) -> list[DestinationR
     return [reading for reading in failed if not reading.is_write_only]
 
 
+def list_sources(readings: Sequence[DestinationReading], offsite: Collection[str]) -> list[str]:
+    """Return the names of the destinations from which the latest state is restored.
+
+    An empty one that is not `offsite` was probably lost with the site. It is skipped if an offsite
+    one is complete, because it would count as a possible loss.
+    """
+    readable = [reading for reading in readings if reading.error is None]
+    if any(each.name in offsite and each.has_snapshot and each.sign for each in readable):
+        return [each.name for each in readable if each.name in offsite or not each.is_empty]
+    return [each.name for each in readable]
+
+
+def find_final_state(readings: Sequence[DestinationReading]) -> FinalState | None:
+    """Return the final state if every destination shows it, except the write-only ones.
+
+    An empty destination may be an unmounted disk, where the old node has replaced its final sign.
+    """
+    shown = {each.final for each in readings if each.error is None or each.sealed is not None}
+    return shown.pop() if len(shown) == 1 and not list_unreadable(readings) else None
+
+
 def record_readings(
     history: SignHistory, readings: Sequence[DestinationReading], now_s: float
 ) -> SignHistory:
@@ -87,8 +120,9 @@ def record_readings(
     signs = {**history.signs, **current}
     # A disk that is mounted late shows the sign that the other destinations have already shown.
     has_changed = any(
-        name in history.signs and sealed is not None and sealed not in history.signs.values()
-        for name, sealed in current.items()
+        each.name in history.signs and each.sealed not in (None, *history.signs.values())
+        for each in known
+        if each.final is None
     )
     if list_unreadable(readings):
         return SignHistory(signs, has_changed=has_changed)

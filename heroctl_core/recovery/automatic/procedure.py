@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
 from ...base.clock import Clock
 from ...errors import HeroctlError, Interrupted
 from ...raft.generations.rules import Hold
+from ..facts import FinalState
 from . import observations, rules
 from .observations import DestinationReading, LatestState, SignHistory
 from .rules import PeerSurvey, RecoveryAction, RecoveryDecision, RecoveryInputs
@@ -43,11 +44,12 @@ class EmptyNode(Protocol):
         """Keep the node from forming a cluster and from answering reads, or allow both."""
 
     def restore_latest(
-        self, destinations: Sequence[str], approve: Callable[[LatestState], None]
+        self, destinations: Sequence[str], approve: Callable[[LatestState], FinalState | None]
     ) -> None:
         """Restore the latest state, and declare the old machines destroyed.
 
-        `approve` is called last before the first change, and raises to prevent it.
+        `approve` is called last before the first change, and raises to prevent it. It returns
+        the old node's final state if that is exactly what is being restored.
         """
 
 
@@ -60,10 +62,13 @@ class _NotApproved(Exception):
 class RecoveryProcedure:
     """The recovery of one empty node. Call `advance` every few seconds, from one thread."""
 
-    def __init__(self, node: EmptyNode, clock: Clock) -> None:
+    def __init__(self, node: EmptyNode, clock: Clock, offsite: Collection[str] = ()) -> None:
+        """Prepare the recovery. `offsite` names the destinations that outlive the site."""
         self._node = node
         self._clock = clock
+        self._offsite = offsite
         self._history = SignHistory()
+        self._seen_finals: set[FinalState | None] = set()  # None stands for any ordinary sign.
         self._is_copy = node.has_copy_marker()
         self._skipped: set[str] = set()
         self._refusal: RecoveryDecision | None = None  # The result of the last restore attempt.
@@ -96,16 +101,28 @@ class RecoveryProcedure:
         now_s = self._clock.monotonic_s()
         self._history = observations.record_readings(self._history, readings, now_s)
         self._is_copy |= self._history.has_changed
+        self._seen_finals |= {each.final for each in readings if each.sealed is not None}
         if not observations.list_unreadable(readings):
             self._warn_about_skipped(readings)
         # The peers are surveyed last, because reading may take long.
         survey = self._node.survey_peers()
-        return RecoveryInputs(survey, readings, self._history.silent_s, self._is_copy)
+        return RecoveryInputs(
+            survey,
+            readings,
+            self._history.silent_s,
+            self._is_copy,
+            may_skip_silence=len(self._seen_finals) == 1 and None not in self._seen_finals,
+        )
 
     def _warn_about_skipped(self, readings: Sequence[DestinationReading]) -> None:
-        skipped = {reading.name for reading in readings if reading.is_write_only}
-        for name in sorted(skipped - self._skipped):
-            log.warning("destination %s is write-only, so the recovery skips its backups", name)
+        sources = observations.list_sources(readings, self._offsite)
+        skipped = {reading.name for reading in readings}.difference(sources)
+        for reading in readings:
+            if reading.name in skipped - self._skipped:
+                state = "write-only" if reading.is_write_only else "empty"
+                log.warning(
+                    "destination %s is %s, so the recovery skips its backups", reading.name, state
+                )
         self._skipped = skipped
 
     def _restore_if_due(self, inputs: RecoveryInputs, fetch: RecoveryDecision) -> RecoveryDecision:
@@ -114,9 +131,9 @@ class RecoveryProcedure:
             self._node.set_hold(fetch.hold)
         elif self._clock.monotonic_s() < self._fetch_from_s:
             return self._refusal
-        readable = [reading.name for reading in inputs.readings or () if reading.error is None]
+        sources = observations.list_sources(inputs.readings or (), self._offsite)
         try:
-            self._node.restore_latest(readable, self._approve)
+            self._node.restore_latest(sources, self._approve)
         except Interrupted:
             raise
         except _NotApproved as refusal:
@@ -130,8 +147,12 @@ class RecoveryProcedure:
         self._fetch_delay_s = min(2 * self._fetch_delay_s, _FETCH_DELAY_S[1])
         return self._refusal
 
-    def _approve(self, latest: LatestState) -> None:
+    def _approve(self, latest: LatestState) -> FinalState | None:
         """Decide again with new readings, because the old cluster may return during a download."""
-        decision = rules.decide_recovery(replace(self._read_inputs(), latest=latest))
+        inputs = replace(self._read_inputs(), latest=latest)
+        if inputs.final is None and observations.find_final_state(inputs.readings or ()):
+            self._seen_finals.add(None)  # Until the silence ends, another download is useless.
+        decision = rules.decide_recovery(inputs)
         if decision.action is not RecoveryAction.RESTORE:
             raise _NotApproved(decision)
+        return inputs.final

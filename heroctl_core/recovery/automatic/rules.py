@@ -14,8 +14,9 @@ from typing import Final
 from ...errors import HeroctlError, WrongKey
 from ...raft.generations.rules import HELLO_VALID_S, PEERS_WAIT_S, Hold, RuleInputs
 from ...raft.network.handshake import Hello, Relation
+from ..facts import FinalState
 from ..planning.confirmation_rules import CONFIRM_COMMAND
-from .observations import DestinationReading, LatestState, list_unreadable
+from .observations import DestinationReading, LatestState, find_final_state, list_unreadable
 from .sign_of_life import SignOfLife, build_sign_name
 
 SILENCE_S: Final = 90.0
@@ -84,6 +85,7 @@ class RecoveryInputs:
         silent_s: For how long the sign of life has not changed.
         is_copy: Whether this node has ever seen it change.
         latest: The latest stored state, or None before FETCH.
+        may_skip_silence: Whether every sign that this process has read was the same final one.
     """
 
     survey: PeerSurvey
@@ -91,6 +93,15 @@ class RecoveryInputs:
     silent_s: float = 0.0
     is_copy: bool = False
     latest: LatestState | None = None
+    may_skip_silence: bool = False
+
+    @property
+    def final(self) -> FinalState | None:
+        """The final state that the destinations show, unless the backups end elsewhere."""
+        final = find_final_state(self.readings or ())
+        if final is None or self.latest is None or self.latest.revision == final.revision:
+            return final
+        return None
 
 
 CONTACTING_PEERS: Final = RecoveryDecision(RecoveryAction.WAIT, Hold())
@@ -112,7 +123,7 @@ def decide_recovery(inputs: RecoveryInputs) -> RecoveryDecision:
         return RecoveryDecision(RecoveryAction.READ)
     if hold := find_unreadable_destination(readings):
         return RecoveryDecision(RecoveryAction.WAIT, hold)
-    if not any(reading.has_snapshot or reading.sealed is not None for reading in readings):
+    if all(reading.is_empty for reading in readings):
         return RecoveryDecision(RecoveryAction.FOUND)
     if hold := find_running_original(inputs) or find_unusable_sign(readings, survey):
         return RecoveryDecision(RecoveryAction.WAIT, hold)
@@ -239,8 +250,8 @@ def find_missing_peer(survey: PeerSurvey) -> Hold | None:
 
 
 def find_short_silence(inputs: RecoveryInputs) -> Hold | None:
-    """Hold until a running cluster would have written its sign three times."""
-    if inputs.silent_s >= SILENCE_S:
+    """Hold until a running cluster would have written its sign three times, or it has stopped."""
+    if inputs.silent_s >= SILENCE_S or (inputs.may_skip_silence and inputs.final is not None):
         return None
     reason = f"it restores the backups once the old cluster has been silent for {SILENCE_S:g} s"
     return Hold(reason, "no action is needed")
@@ -279,6 +290,12 @@ def find_doubt_about_state(latest: LatestState, sign: SignOfLife) -> Hold | None
             f"the last sign of life is of timeline {sign.timeline}, but the latest backup is of "
             f"{latest.timeline}",
             MANUAL_HINT,
+        )
+    if sign.final is not None and latest.revision < sign.final.revision:
+        return Hold(
+            f"the old node stored revision {sign.final.revision}, but the backups end at "
+            f"{latest.revision}",
+            _ACCEPT_LOSS_HINT,
         )
     if latest.time_ms > sign.time_ms + _SIGN_AGE_MAX_MS:
         reason = "the old cluster stored backups after its last sign of life, so it may still run"

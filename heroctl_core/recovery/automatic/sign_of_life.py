@@ -14,6 +14,7 @@ from ...base.codec import pack, unpack
 from ...crypto.keys import BackupKey
 from ...crypto.sealed import decrypt_with_key, encrypt_with_key
 from ...errors import Damaged
+from ..facts import FinalState
 
 SIGN_BYTES_MAX: Final = 65_536
 _LABEL: Final = "heroctl alive v1"
@@ -21,17 +22,19 @@ _LABEL: Final = "heroctl alive v1"
 
 @dataclass(frozen=True, slots=True)
 class SignOfLife:
-    """What a running member says about its cluster.
+    """What a member says about its cluster.
 
     Attributes:
         timeline: The id of the timeline that it serves.
         voters: The sorted Raft addresses of the voters. A standalone node's address is empty.
         time_ms: The cluster's time when the sign was written.
+        final: The state in which the only member has stopped, if this is a final sign.
     """
 
     timeline: str
     voters: tuple[str, ...]
     time_ms: int
+    final: FinalState | None = None
 
 
 def build_sign_name(cluster: str) -> str:
@@ -42,6 +45,14 @@ def build_sign_name(cluster: str) -> str:
 def seal_sign(sign: SignOfLife, cluster: str, key: BackupKey) -> bytes:
     """Encrypt a sign. The bytes differ with every call, even if the clock stands still."""
     value = {"timeline": sign.timeline, "voters": list(sign.voters), "time_ms": sign.time_ms}
+    if (final := sign.final) is not None:
+        value |= {
+            "final_revision": final.revision,
+            "has_locks": final.has_locks,
+            "lock_pause_ms": final.lock_pause_ms,
+            "intact_epoch": final.intact_epoch,
+            "lost_until_ms": final.lost_until_ms,
+        }
     return encrypt_with_key(pack(value), key, _LABEL, build_sign_name(cluster).encode())
 
 
@@ -57,6 +68,15 @@ def open_sign(sealed: bytes, cluster: str, keys: Sequence[BackupKey]) -> SignOfL
     try:
         value = unpack(plaintext)
         voters = tuple(map(str, value["voters"]))
-        return SignOfLife(str(value["timeline"]), voters, int(value["time_ms"]))
+        final = None
+        if "final_revision" in value:
+            final = FinalState(
+                int(value["final_revision"]),
+                bool(value["has_locks"]),
+                int(value["lock_pause_ms"]),
+                int(value["intact_epoch"]),
+                int(value["lost_until_ms"]),
+            )
+        return SignOfLife(str(value["timeline"]), voters, int(value["time_ms"]), final)
     except (KeyError, TypeError, ValueError) as error:
         raise Damaged(f"{name} has an unknown format") from error

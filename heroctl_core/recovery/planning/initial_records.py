@@ -29,7 +29,11 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
     if is_copy(plan.archive.header, plan.present):
         # This replaces the timelines of an earlier copy to which 0.6.0 gave the source's id.
         origin["source"] = plan.archive.header.cluster_id
-    if "forced" in origin or "source" in origin:
+    if plan.options._is_automatic:
+        final = plan.options._final
+        origin["intact_epoch"] = plan.epoch if final is None else final.intact_epoch
+        origin["lost_until_ms"] = plan.now_ms if final is None else final.lost_until_ms
+    if origin != RestoreOrigin(epoch=plan.epoch):
         records[ORIGIN.name] = ORIGIN.encode(origin)
     if (missed := _choose_missed_writes_record(plan, replaced)) is not None:
         records[MISSED_WRITES.name] = MISSED_WRITES.encode(missed)

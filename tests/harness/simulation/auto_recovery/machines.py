@@ -233,7 +233,7 @@ class Process:
         self.generations.set_hold(hold)
 
     def restore_latest(
-        self, destinations: Sequence[str], approve: Callable[[LatestState], None]
+        self, destinations: Sequence[str], approve: Callable[[LatestState], object]
     ) -> None:
         world = self._world
         buckets = [bucket for bucket in self.buckets if bucket.name in destinations]

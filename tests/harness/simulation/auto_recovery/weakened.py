@@ -26,10 +26,10 @@ def _list_nothing(_: Sequence[DestinationReading]) -> list[DestinationReading]:
     return []
 
 
-def _approve_without_reading(procedure: RecoveryProcedure, latest: LatestState) -> None:
+def _approve_without_reading(procedure: RecoveryProcedure, latest: LatestState) -> object:
     """Decide with the history from before the download, whatever the signs are now."""
     with patch.object(observations, "record_readings", lambda history, *_: history):
-        _approve(procedure, latest)
+        return _approve(procedure, latest)
 
 
 def _ignore_possible_loss(latest: LatestState, sign: SignOfLife) -> object:

@@ -1,0 +1,64 @@
+"""Decide between a node that has stopped or stalled and the successor that replaces it.
+
+This module is pure. A successor stores its claim and then reads the final sign again, while the old
+node replaces that sign and then lists the claims. So at least one of them notices the other.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from ...values.timeline_ids import parse_timeline_id
+from ..facts import FinalState, RestoreRefusal
+from ..planning.confirmation_rules import CONFIRM_COMMAND
+from .observations import DestinationReading, find_final_state
+
+SIGN_REPLACED: Final = RestoreRefusal(
+    "another node has started with this destination during the recovery",
+    "stop this node and delete its data directory; start it again after the other one has "
+    "stopped, or with its own destination",
+)
+
+
+def is_successor(timeline: str, own_timeline: str) -> bool:
+    """Return whether `timeline` is a later generation of the cluster of `own_timeline`."""
+    other = parse_timeline_id(timeline)
+    own = parse_timeline_id(own_timeline)
+    return other.cluster_id == own.cluster_id and other.generation > own.generation
+
+
+def describe_replacement(timeline: str) -> str:
+    """Return why a node is read-only after it has given way to `timeline`, and what to do."""
+    return (
+        f"another node has recovered this cluster as timeline {timeline}; to continue with that "
+        "state, stop this node and move its data directory away; to keep this node's state "
+        "instead, stop the other one and run: heroctl cluster resume"
+    )
+
+
+def find_objection_to_succession(
+    final: FinalState, readings: Sequence[DestinationReading]
+) -> RestoreRefusal | None:
+    """Return why a restore that relied on a final sign must not confirm itself, or None."""
+    if any(reading.sealed is not None and reading.final != final for reading in readings):
+        return SIGN_REPLACED
+    if find_final_state(readings) == final:
+        return None
+    names = ", ".join(reading.name for reading in readings if reading.sealed is None)
+    return RestoreRefusal(
+        f"the old node may have started again: its final sign cannot be read at {names}",
+        f"restore access, or make sure that it has not and run: {CONFIRM_COMMAND}",
+    )
+
+
+def compute_lock_pause_s(
+    final: FinalState, readings: Sequence[DestinationReading], is_claimed: Callable[[str], bool]
+) -> float:
+    """Return for how long the locks from before a final sign may last, or infinity if unknown.
+
+    The old node may list the claims at any one destination, so each must have this node's.
+    """
+    is_announced = all(is_claimed(reading.name) for reading in readings if reading.error is None)
+    return final.lock_pause_ms / 1000 if is_announced and not final.has_locks else math.inf
