@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from ... import limits
 from ...errors import Damaged
-from ..log.entries import DATA, Entry
+from ..log.entries import DATA, EMPTY_LOG_INDEX, Entry
 from ..log.entry_log import RaftLog
 from ..log.unloading import ReadPostponed, get_data_size
 from ..members.compatibility import Extensions, find_unsupported_call
@@ -339,6 +339,8 @@ class Replication:
     def _is_caught_up(self, member_id: str) -> bool:
         log = self._log
         matched = self._core.match_index(member_id)
+        if matched <= EMPTY_LOG_INDEX:
+            return False  # It may still abandon its join, so no quorum may depend on it.
         withheld_index = self.followers[member_id].withheld_index
         if matched < max(log.first_index, log.last_index - CAUGHT_UP_ENTRIES, withheld_index):
             return False

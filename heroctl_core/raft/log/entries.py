@@ -19,6 +19,8 @@ from ...base import codec
 
 Entry = tuple[bytes, int, int]
 
+EMPTY_LOG_INDEX: Final = 1  # A new log has only a placeholder, at this index.
+
 # The positions in an `Entry`.
 DATA: Final = 0
 INDEX: Final = 1
