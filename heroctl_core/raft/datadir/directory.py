@@ -270,6 +270,21 @@ class DataDirectory:
         self._reset_to_empty_node()
         return target
 
+    def discard_empty_generation(self) -> None:
+        """Undo `adopt_generation` for a node whose log is still empty, and take a new member id.
+
+        Each step leaves a valid directory, so a crash needs no repair. The node is still joining
+        until CURRENT is deleted, and empty from then on.
+        """
+        generation = self.generation_directory
+        self.identity = replace(self.identity, member_id=self.new_id(), cluster_id=None)
+        write_identity(self.path, self.identity)
+        with files.wrap_os_errors(self.path):
+            (self.path / "CURRENT").unlink()
+        files.fsync_dir(self.path)
+        self.reload()
+        shutil.rmtree(generation, ignore_errors=True)
+
     def _reset_to_empty_node(self) -> None:
         with files.wrap_os_errors(self.path):
             (self.path / "CURRENT").unlink(missing_ok=True)

@@ -20,6 +20,7 @@ from ...version import __version__
 from ..consensus.node import RaftNode
 from ..datadir.directory import DataDirectory
 from ..datadir.header import parse_header
+from ..log.entries import EMPTY_LOG_INDEX
 from ..log.unloading import ReadPostponed, iter_loaded_entries
 from ..members import compatibility
 from ..members.membership import CERTIFICATE_PREFIX, EMPTY, Candidate
@@ -74,6 +75,7 @@ class GenerationActions:
         self._address = address
         self._decide = decide
         self._nonce = os.urandom(8).hex()
+        self._opened_s = 0.0
         self._queried_s = 0.0
         self._quorum_s = -math.inf
         self.was_contested = False
@@ -86,6 +88,8 @@ class GenerationActions:
         # It keeps an empty node from forming a cluster, and so its peers of any release too.
         self.hold = Hold() if settings.recovers and directory.header is None else None
         self.is_restoring = False  # A forced bootstrap is writing to this empty node's directory.
+        # The node has `recover`, and is empty or may become so again. Any thread may read this.
+        self.may_need_recovery = settings.recovers
         self._split_brain_warning: str | None = None
         self._separate_peer: Hello | None = None  # A configured peer that has its own cluster.
         self._is_new = False  # This node bootstrapped the cluster.
@@ -100,6 +104,7 @@ class GenerationActions:
             if self.directory.read_marker(markers.COPY) is not None:
                 self.directory.clear_marker(markers.COPY)
         self.was_contested = self.directory.read_marker("contested") is not None
+        self._opened_s = now_s
         self._queried_s = now_s
         self._quorum_s = -math.inf
         self._lock_pause = LockPause(self.directory)
@@ -109,6 +114,7 @@ class GenerationActions:
             )
             self._update_lock_pause(self.host.node, now_s)
             self.host.node.key_id = self.settings.key_id
+        self._record_final_join(now_s)
         self.neighbours.query_all(self.get_peer_addresses())
         self.reachability.restart_grace_period(now_s)
 
@@ -174,12 +180,30 @@ class GenerationActions:
             node.candidates[node.member_id] = own
         if self.directory.read_marker("join") and node.member_id in node.configuration.members:
             self.directory.clear_marker("join")
+        self._record_final_join(now_s)
         self._disconnect_removed_peers(node)
         others = node.configuration.members.keys() - {node.member_id}
         compatibility.save_member_capabilities(
             self.directory, others, node.schemas, node.extensions
         )
         self.neighbours.drop_stale_records(now_s, node.connected, node.last_contact_s)
+
+    def _record_final_join(self, now_s: float) -> None:
+        join = self._collect_join_progress(now_s)
+        if join is not None and rules.is_join_final(join):
+            self.may_need_recovery = False
+
+    def _collect_join_progress(self, now_s: float) -> rules.JoinProgress | None:
+        node = self.host.node
+        if node is None or not self.may_need_recovery:
+            return None
+        return rules.JoinProgress(
+            is_member=node.member_id in node.configuration.members,
+            has_entries=max(node.log.last_index, node.lost_below) > EMPTY_LOG_INDEX,
+            has_voted=node.log.vote is not None,
+            has_left_cluster=bool(self.directory.get_own_departures()),
+            since_leader_s=now_s - max(self._opened_s, node.elections.contact_s),
+        )
 
     def _disconnect_removed_peers(self, node: RaftNode) -> None:
         """Disconnect removed members, and peers that connected before their revocation."""
@@ -472,6 +496,8 @@ class GenerationActions:
             confirmed=self.confirmed,
             was_contested=self.was_contested,
             left=markers.read_departure_record(self.directory),
+            is_holding=self.hold is not None,
+            join=self._collect_join_progress(now_s),
         )
 
     # -- Step execution
@@ -485,6 +511,11 @@ class GenerationActions:
                 self.directory.adopt_generation(peer.header)
                 log.info("joining cluster %s through %s", peer.cluster_name, peer.name)
                 self.host.reopen()
+            case GenerationStep(StepKind.REQUERY), RaftNode():
+                self._queried_s = now_s
+                self.host.disconnect_all()
+            case GenerationStep(StepKind.ABANDON), RaftNode():
+                self._abandon_join()
             case GenerationStep(StepKind.VOTE), RaftNode() as node:
                 self._start_voting(node)
             case GenerationStep(StepKind.SUSPEND, Hello() as peer), RaftNode() as node:
@@ -505,6 +536,13 @@ class GenerationActions:
                 pass  # The disk is full, so the node stays closed until space is freed.
             case _, node:
                 raise AssertionError(f"{step} cannot be executed with node {node}")
+
+    def _abandon_join(self) -> None:
+        log.warning("this node is empty again: it has received no state, and no peer has a quorum")
+        self.hold = Hold()
+        self.host.close_generation()
+        self.directory.discard_empty_generation()
+        self.host.reopen()
 
     def _start_voting(self, node: RaftNode) -> None:
         if self.was_contested:

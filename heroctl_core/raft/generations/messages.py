@@ -20,6 +20,10 @@ SUSPENDED_HINT: Final = (
     "contested node, stop the nodes that it names and start it first"
 )
 CONTESTED_HINT: Final = "decide which cluster to keep; heroctl status shows the commands for each"
+KEEP_SURVIVOR_COMMANDS: Final = (
+    "heroctl snapshot save emergency.tar.gz, then "
+    "heroctl snapshot restore emergency.tar.gz --force-bootstrap"
+)
 HAS_QUORUM_HINT: Final = (
     "to roll back to a snapshot without stopping any node, use --online instead "
     "of --force-bootstrap; or stop all nodes and restore on one of them"

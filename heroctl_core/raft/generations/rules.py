@@ -1,9 +1,9 @@
 """Decide how a node reacts to the other nodes that it meets, outside of Raft itself.
 
-One pure function covers bootstrapping a cluster, joining one, querying peers before voting,
-suspending for a newer generation and resuming, leaving an old generation, and split-brain conflicts
-("contested") after a restore. The rules are in docs/explanation/generations.md and under "First
-start" in docs/explanation/guarantees.md.
+One pure function covers bootstrapping a cluster, joining one or abandoning that, querying peers
+before voting, suspending for a newer generation and resuming, leaving an old generation, and
+split-brain conflicts ("contested") after a restore. The rules are in
+docs/explanation/generations.md and under "First start" in docs/explanation/guarantees.md.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, NamedTuple
 
+from ..datadir.header import parse_header
 from ..members.membership import Configuration
 from ..network.handshake import Hello, Relation, extends_lineage
 
@@ -20,6 +21,7 @@ PEERS_WAIT_S: Final = 5.0
 PARENT_VOTERS_WAIT_S: Final = 2.0
 LEAVE_AFTER_NO_QUORUM_S: Final = 30.0
 NEWER_GONE_AFTER_S: Final = 30.0
+ABANDON_JOIN_AFTER_S: Final = 10.0
 HELLO_VALID_S: Final = 3.0  # An older hello may come from a node that is gone.
 
 
@@ -38,6 +40,8 @@ class StepKind(Enum):
     WAIT = "wait"
     BOOTSTRAP = "found"  # Create the cluster id and the first configuration.
     ADOPT = "adopt"  # Adopt the header of `peer`.
+    REQUERY = "requery"  # Reconnect, to learn whether the peers still have a quorum.
+    ABANDON = "abandon"  # No leader can add this node, so it becomes empty again.
     VOTE = "vote"  # The startup check of the peers is complete.
     SUSPEND = "suspend"  # `peer` has a newer generation or is contested.
     RESUME = "take_part"  # The reason for the suspension is gone.
@@ -92,6 +96,17 @@ class Hold(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class JoinProgress:
+    """How far a node with `cluster.recover` has come since it adopted a cluster's header."""
+
+    is_member: bool  # A founder is a member although its log is empty.
+    has_entries: bool  # Its log has an entry or a Raft snapshot, or is known to have had one.
+    has_voted: bool
+    has_left_cluster: bool  # It has quarantined the data of an earlier generation.
+    since_leader_s: float  # This is at most the time since the generation was opened.
+
+
+@dataclass(frozen=True, slots=True)
 class RuleInputs:
     """The inputs of `decide_next_step`. Times are in seconds."""
 
@@ -108,6 +123,8 @@ class RuleInputs:
     confirmed: bool = True  # No older generation can commit any more.
     was_contested: bool = False  # The node was contested before this start.
     left: DepartureRecord | None = None  # Set only for an empty node.
+    is_holding: bool = False  # The node is empty, and has a `Hold`.
+    join: JoinProgress | None = None  # Set only with `cluster.recover`, until the join is final.
 
 
 WAIT: Final = GenerationStep(StepKind.WAIT)
@@ -146,7 +163,49 @@ def decide_next_step(situation: RuleInputs) -> GenerationStep:
         return GenerationStep(StepKind.SUSPEND, contested)
     if not situation.voting and _is_peer_check_complete(situation):
         return GenerationStep(StepKind.VOTE)
+    return _decide_whether_to_abandon_join(situation)
+
+
+def is_join_final(join: JoinProgress) -> bool:
+    """Check whether a cluster may rely on this node, which must then never become empty again."""
+    return join.is_member or join.has_entries or join.has_voted or join.has_left_cluster
+
+
+def _decide_whether_to_abandon_join(situation: RuleInputs) -> GenerationStep:
+    """Decide whether the cluster has ended before this node got any of its state.
+
+    After a quick rolling deploy on temporary disks, all nodes would otherwise wait for a leader
+    forever, instead of restoring the backups.
+    """
+    join = situation.join
+    if join is None or is_join_final(join) or not situation.voting:
+        return WAIT
+    timeout_s = max(ABANDON_JOIN_AFTER_S, 2 * situation.leader_change_grace_s)
+    quorum_ages_s = [
+        seen.age_s
+        for seen in situation.observations
+        if seen.relation is Relation.PEER and seen.hello.has_quorum
+    ]
+    since_quorum_seen_s = min([join.since_leader_s, *quorum_ages_s])
+    if since_quorum_seen_s >= timeout_s:
+        return GenerationStep(StepKind.ABANDON)
+    # Peers send a hello only when they connect, and a healthy leader ignores this node until the
+    # member that it replaces has been missing for a while.
+    if min(since_quorum_seen_s, situation.since_queried_s) >= timeout_s / 2:
+        return GenerationStep(StepKind.REQUERY)
     return WAIT
+
+
+def list_hosts_without_quorum(situation: RuleInputs) -> list[Hello]:
+    """Return the nodes of the newest generation that an empty node has met, if none can add it."""
+    hosts = _list_joinable_hosts(situation)
+    longest = max((len(host.lineage) for host in hosts), default=0)
+    newest = [host for host in hosts if len(host.lineage) == longest]
+    own_id = situation.local.member_id
+    # A new cluster gets its first quorum only when its founders join.
+    if any(h.has_quorum or own_id in parse_header(h.header).members.members for h in newest):
+        return []
+    return newest
 
 
 def find_conflicting_node(situation: RuleInputs) -> Hello | None:
@@ -203,12 +262,18 @@ def _get_recent_hellos(
     return sorted(hellos, key=lambda hello: (hello.member_id, hello.lineage))
 
 
-def _decide_join_or_bootstrap(situation: RuleInputs) -> GenerationStep:
+def _list_joinable_hosts(situation: RuleInputs) -> list[Hello]:
     left = situation.left
     hosts = [h for h in _get_recent_hellos(situation, Relation.HOST) if not h.suspended]
     if left is not None:
         hosts = [h for h in hosts if left.allows_joining(h)]
-    if hosts:
+    return hosts
+
+
+def _decide_join_or_bootstrap(situation: RuleInputs) -> GenerationStep:
+    if situation.is_holding and list_hosts_without_quorum(situation):
+        return WAIT  # If those nodes lose their disks too, only empty nodes restore the backups.
+    if hosts := _list_joinable_hosts(situation):
         newest = max(hosts, key=lambda h: len(h.lineage))
         # If the generations have forked, join neither and let an operator decide (rule 7).
         if all(extends_lineage(newest.lineage, h.lineage) for h in hosts):
