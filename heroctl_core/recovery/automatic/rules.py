@@ -12,7 +12,14 @@ from enum import Enum
 from typing import Final
 
 from ...errors import HeroctlError, WrongKey
-from ...raft.generations.rules import HELLO_VALID_S, PEERS_WAIT_S, Hold, RuleInputs
+from ...raft.generations.messages import KEEP_SURVIVOR_COMMANDS
+from ...raft.generations.rules import (
+    HELLO_VALID_S,
+    PEERS_WAIT_S,
+    Hold,
+    RuleInputs,
+    list_hosts_without_quorum,
+)
 from ...raft.network.handshake import Hello, Relation
 from ..facts import FinalState
 from ..planning.confirmation_rules import CONFIRM_COMMAND
@@ -149,6 +156,14 @@ def _decide_restore(inputs: RecoveryInputs, sign: SignOfLife) -> RecoveryDecisio
 def find_existing_cluster(survey: PeerSurvey) -> Hold | None:
     """Return the hold of a node that belongs to a cluster, has met one, or was sent to one."""
     situation = survey.situation
+    if hosts := list_hosts_without_quorum(situation):
+        addresses = ", ".join(sorted({host.address for host in hosts}))
+        return Hold(
+            f"the cluster at {addresses} has no quorum, so it cannot add this node",
+            "start its other members; if their disks are lost, run on the member with the highest "
+            f"revision: {KEEP_SURVIVOR_COMMANDS}, then {CONFIRM_COMMAND}; if no member has a "
+            "state, stop them and empty their data directories",
+        )
     if situation.local.cluster_id or survey.list_hellos(Relation.HOST):
         return Hold("it is joining the cluster of its peers", "heroctl status shows their state")
     if situation.left is not None:

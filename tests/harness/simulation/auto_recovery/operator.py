@@ -74,6 +74,7 @@ class HintOperator:
             ("give it its own destination", is_copy, self._use_new_destination),
             ("use another destination", is_copy, self._use_new_destination),
             ("start them", not any(m.is_gone for m in deployment.machines), self._restart_all),
+            ("start its other members", True, self._restore_quorum),
             ("newest key file", True, self._restart_all),
             (f"delete claims/{SIGN} at", True, lambda: self._delete_signs(hold.hint)),
             ("run heroctl status there", True, lambda: self._ask_restorer(process, hold)),
@@ -100,6 +101,16 @@ class HintOperator:
         for peer in self._deployment.processes:
             if f"peer {peer.machine.name} " in hold.reason and peer.generations.hold is not None:
                 self._follow(peer, peer.generations.hold)
+
+    def _restore_quorum(self) -> None:
+        """Start all machines, and keep the state of a survivor if that brings no quorum."""
+        world = self._world
+        self._restart_all()
+        survivors = [each for each in self._deployment.processes if not each.is_empty]
+        if survivors and not any(map(world.has_quorum, survivors)):
+            world.repair_buckets()
+            world.stats["lost quorums"] += 1
+            self._restore_and_resume(survivors[0], world.describe_state(survivors[0].cluster))
 
     def _restart_all(self) -> None:
         """Start every machine with the newest key file."""

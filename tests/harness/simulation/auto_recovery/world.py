@@ -25,7 +25,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import HeroctlError
 from heroctl_core.node.restores import sign_writer
 from heroctl_core.raft.datadir.header import Header
-from heroctl_core.raft.network.handshake import classify_peer
+from heroctl_core.raft.network.handshake import Hello, classify_peer
 
 from ..invariants import Violation
 from .buckets import Bucket, StoredState
@@ -207,13 +207,17 @@ class RecoveryWorld:
             self.step()
         return bool(condition())
 
+    def _build_hello(self, process: Process) -> Hello:
+        has_quorum = process.is_voter and self.has_quorum(process)
+        return replace(process.generations.build_hello(), has_quorum=has_quorum)
+
     def _exchange_hellos(self, deployment: Deployment) -> None:
         processes = deployment.processes
         # Confirmed members have nothing to learn from a hello.
         listeners = [each for each in processes if each.is_empty or not each.generations.confirmed]
         if not listeners:
             return
-        hellos = {process: process.generations.build_hello() for process in processes}
+        hellos = {process: self._build_hello(process) for process in processes}
         for process in listeners:
             generations = process.generations
             for peer in deployment.machines:
