@@ -316,7 +316,7 @@ class ControlPlane(NodeCoordination):
         self._sign_writer = SignWriter(
             self._runtime, lambda: self.config, lambda: self._keys.wrapping, clock
         )
-        if self._data_dir.header is None:
+        if self._runtime.generations.may_need_recovery:
             from .node.restores.automatic_recovery import AutomaticRecovery
 
             self._recovery = AutomaticRecovery(

@@ -56,7 +56,7 @@ def decide_exit(
     Args:
         unused_s: The time for which the node has had no user, or 0 while it has one.
         since_signal_s: The time since it was asked to stop, or None if it was not.
-        since_empty_s: The time since a node with `recover` last had no cluster.
+        since_empty_s: The time since a node with `recover` last had no state.
     """
     if since_signal_s is not None and (unused_s > 0 or since_signal_s >= TERMINATION_GRACE_S):
         return "it received a signal"
@@ -119,7 +119,7 @@ def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]
                 directory.write_modules(modules)
             now_s = time.monotonic()
             used_s = now_s if directory.has_users() else used_s
-            if node._recovery is not None and not node._runtime.status().cluster_id:
+            if node._runtime.generations.may_need_recovery:
                 empty_s = now_s
             since_signal_s = now_s - signals_s[0] if signals_s else None
             if signals_s and directory.has_closing_users():

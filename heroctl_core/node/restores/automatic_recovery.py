@@ -56,7 +56,7 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 class AutomaticRecovery:
-    """The thread that recovers a node that has started empty, until the node has a cluster."""
+    """The thread that recovers a node that has started empty, until the node has a state."""
 
     def __init__(
         self,
@@ -126,6 +126,15 @@ class AutomaticRecovery:
         return action in (RecoveryAction.JOIN, RecoveryAction.FOUND)
 
     def _run(self) -> None:
+        """Recover whenever the node is empty, which it is again after it has abandoned a join."""
+        runtime = self._runtime
+        while runtime.generations.may_need_recovery and runtime.fault is None:
+            self._run_while_empty()
+            self._decision = CONTACTING_PEERS
+            if self._closing.wait(_POLL_S):
+                return
+
+    def _run_while_empty(self) -> None:
         procedure: RecoveryProcedure | None = None
         configured: Sequence[Storage] = ()
         while self._runtime.header is None and not (self._closing.is_set() or self._runtime.fault):
