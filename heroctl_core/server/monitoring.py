@@ -52,6 +52,8 @@ def get_readyz(node: ApiNode) -> Json:
         raise NotApplied("this node is not part of the cluster yet, or has not applied its log yet")
     if not node_status.has_quorum:
         raise ReadOnly(f"mode is {node_status.mode}")
+    if node_status.raft.role == "learner":
+        raise NotApplied("this node is not a voter yet")
     if not node_status.is_ready:
         raise NotApplied(node_status._write_obstacle or "no leader is known")
     return {"status": "ok", "mode": str(node_status.mode)}

@@ -139,7 +139,9 @@ class Status:
 
     @property
     def is_ready(self) -> bool:
-        """Whether this node accepts writes and has applied its committed log since starting."""
+        """Whether this node is a voter, accepts writes and has applied its committed log."""
+        if self.raft.role == "learner":
+            return False  # A rolling deploy that stopped the next member now would lose the quorum.
         has_leader = self.has_quorum and self.raft.leader_id is not None
         return has_leader and self.age_s is not None and self._write_obstacle is None
 

@@ -382,7 +382,7 @@ class NodeStatus:
         mode: The node's operating mode, which is a value of `Mode`.
         leader: The name of the leader, or None if no leader is known.
         has_quorum: Whether the node can reach a quorum.
-        is_ready: Whether the node would accept a write.
+        is_ready: Whether the node is a voter and would accept a write.
         revision: The revision of the node's local state.
         age_s: The maximum staleness of that state in seconds, or None if it was never up to date.
         warnings: Problems that need an operator's attention.
