@@ -65,6 +65,8 @@ metadata: {name: heroctl, labels: {app: heroctl}}
 spec:
   serviceName: heroctl
   replicas: 3
+  # One pod at a time is stopped and then replaced. The next follows once that one is ready.
+  updateStrategy: {type: RollingUpdate}
   podManagementPolicy: Parallel  # the first start needs all three
   selector: {matchLabels: {app: heroctl}}
   template:
@@ -72,7 +74,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 60  # for running work and the last upload
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -107,7 +109,7 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: api, scheme: HTTPS}
             failureThreshold: 6
-          readinessProbe:
+          readinessProbe:  # it fails until this member is a caught-up voter
             httpGet: {path: /readyz, port: api, scheme: HTTPS}
           resources:
             requests: {cpu: 100m, memory: 256Mi}

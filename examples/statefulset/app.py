@@ -39,10 +39,10 @@ def check_liveness(request: Request) -> JSONResponse:
 
 @app.get("/readyz")
 def check_readiness(request: Request) -> JSONResponse:
-    """Succeed once this member has caught up, so that a rolling update keeps the quorum."""
+    """Succeed once this member is a caught-up voter, so that a rolling update keeps the quorum."""
     plane: ControlPlane = request.app.state.plane
-    mode = plane.status().mode
-    return JSONResponse(mode, status_code=200 if mode in ("NORMAL", "DEGRADED") else 503)
+    status = plane.status()
+    return JSONResponse(status.mode, status_code=200 if status.is_ready else 503)
 
 
 @app.get("/jobs/{name}")

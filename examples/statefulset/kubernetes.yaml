@@ -30,6 +30,8 @@ metadata: {name: app, labels: {app: app}}
 spec:
   serviceName: app
   replicas: 3  # one for each entry of PEERS
+  # One pod at a time is stopped and then replaced. The next follows once that one is ready.
+  updateStrategy: {type: RollingUpdate}
   podManagementPolicy: Parallel  # the default waits for app-0, which cannot become ready alone
   selector: {matchLabels: {app: app}}
   template:
@@ -37,7 +39,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 60  # for running work and the last upload
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -81,7 +83,7 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: http}
             failureThreshold: 6
-          readinessProbe:
+          readinessProbe:  # it fails until this member is a caught-up voter
             httpGet: {path: /readyz, port: http}
           resources:
             requests: {cpu: 100m, memory: 256Mi}
