@@ -32,6 +32,7 @@ from ..state.extensions import SHARED_CONFIG
 from ..state.shared_config import SHARED_CONFIG_KEY
 
 if TYPE_CHECKING:
+    from ..raft.datadir.stored_state import StoredState
     from ..snapshot.archive import ArchiveReader
 
 COPY_FILE: Final = "shared.json"
@@ -138,6 +139,13 @@ def read_stored_shared_config(
         if path is not None and os.access(resolve_credential_path(path), os.F_OK)
     ]
     return open_shared_config(stored.row, keys, stored.cluster)
+
+
+def awaits_shared_config(state: StoredState, member_id: str) -> bool:
+    """Check whether a node is still joining its cluster, and has not received the row."""
+    configuration = state.configuration
+    has_joined = member_id in configuration.members or member_id in configuration.removed
+    return not has_joined and state.machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY) is None
 
 
 def read_archived_shared_config(

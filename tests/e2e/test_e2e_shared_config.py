@@ -404,8 +404,9 @@ def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
         assert apply_stored_shared_config(load(other.file)).backup.retention_days == days
 
 
+@pytest.mark.parametrize("is_stopped", [False, True])
 def test_replacement_that_waits_for_a_quorum_takes_the_archived_configuration(
-    tmp_path: Path,
+    tmp_path: Path, is_stopped: bool
 ) -> None:
     three = SharedNodes(tmp_path)
     archive = tmp_path / "saved.tar.gz"
@@ -413,7 +414,8 @@ def test_replacement_that_waits_for_a_quorum_takes_the_archived_configuration(
         three.start()
         three.wait_ready()
         survivor, replaced = three.followers()
-        three.nodes[survivor].shared_config.share({"backup": {"retention_days": 9}})
+        blocks = Site(tmp_path / "site").back_up_to("far", retention_days=9)
+        three.nodes[survivor].shared_config.share(blocks)
         three.nodes[survivor].snapshot.save(archive)
         for name in set(three.nodes) - {survivor}:
             three.wipe(name)
@@ -421,8 +423,17 @@ def test_replacement_that_waits_for_a_quorum_takes_the_archived_configuration(
         three.start(replaced)
         wait(lambda: three.nodes[replaced].status().raft.cluster_id)
         three.stop(survivor)
+        if is_stopped:
+            three.stop(replaced)
+            report = heroctl_core.restore(
+                archive, three.config(replaced), confirm_cluster="test", force_bootstrap=True
+            )
+            assert "backups will be off" not in str(report.plan.warnings)
+            three.start(replaced)
+        else:
+            options = RestoreOptions(confirm_cluster="test")
+            three.nodes[replaced].lifecycle.force_bootstrap(archive, options)
         plane = three.nodes[replaced]
-        plane.lifecycle.force_bootstrap(archive, RestoreOptions(confirm_cluster="test"))
         wait(lambda: three.role(plane) == "leader")
         assert plane.shared_config.get().backup.retention_days == 9
         wait(lambda: plane.config.backup.retention_days == 9)

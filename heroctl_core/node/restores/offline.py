@@ -23,7 +23,18 @@ from ...config.destinations import format_recover_command
 from ...config.model import Config, Storage
 from ...crypto.keys import BackupKey, expand_keys, generate_key_file, load_key_file
 from ...crypto.recipients import Recipient
-from ...errors import Busy, ConfigError, Damaged, NoKey, RecoveryError, UsageError, WrongKey
+from ...errors import (
+    ArchiveError,
+    Busy,
+    ConfigError,
+    Damaged,
+    FileFault,
+    NodeFault,
+    NoKey,
+    RecoveryError,
+    UsageError,
+    WrongKey,
+)
 from ...raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
 from ...raft.datadir.checks import is_claimed as is_claimed
 from ...raft.datadir.directory import DataDirectory
@@ -41,9 +52,10 @@ from ...recovery.planning.restored_settings import (
     restores_shared_config,
     warn_if_settings_may_be_outdated,
 )
-from ...recovery.shared_config import read_archived_shared_config
+from ...recovery.shared_config import COPY_FILE, awaits_shared_config, read_archived_shared_config
 from ...snapshot.archive import ArchiveReader, KeyWrapper, open_archive
 from ...snapshot.manifest import ManifestHeader
+from ...state.extensions import SHARED_CONFIG
 from ...values.backups import Snapshot
 from ..keys.cache import choose_offline_backup_key, list_ca_warnings, read_key_cache
 from ..keys.loading import CLUSTER_KEY
@@ -271,7 +283,7 @@ def open_restore(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
         names = _resolve_node_and_cluster_names(local, data_dir, archive.manifest.header)
-        is_empty = data_dir is None or data_dir.header is None
+        is_empty = _takes_archived_settings(data_dir, archive)
         settings = _read_restored_settings(archive, local, options, is_empty=is_empty)
         commands = {each.name: format_recover_command(each) for each in settings.destinations}
         prepared = prepare_restore(
@@ -310,6 +322,22 @@ def _list_ca_warnings(local: LocalSettings, options: RestoreOptions) -> tuple[st
     if key is None or options.rehearsal or (local.data_dir / KEY_STATE_FILE).exists():
         return ()
     return list_ca_warnings(key) if local.config is None or local.config.tls.auto else ()
+
+
+def _takes_archived_settings(data_dir: DataDirectory | None, archive: ArchiveReader) -> bool:
+    """Check whether the directory is empty, or its node was still joining the archive's cluster."""
+    if data_dir is None or data_dir.header is None:
+        return True
+    if data_dir.header.cluster_id != archive.manifest.header.cluster_id:
+        return False
+    has_settings = any(section.name == SHARED_CONFIG for section in archive.manifest.sections)
+    if not has_settings or (data_dir.path / COPY_FILE).exists():
+        return False  # This spares a member from reading its whole state twice.
+    try:
+        stored = _read_stored_state(data_dir, include_uncommitted=True)
+    except (ArchiveError, NodeFault, FileFault):
+        return False  # The plan reports the unreadable state.
+    return awaits_shared_config(stored, data_dir.member_id)
 
 
 def _read_restored_settings(

@@ -36,7 +36,7 @@ from ..facts import TargetFacts
 from ..planning.content import replace_shared_config
 from ..planning.copies import is_copy
 from ..planning.plan import RestorePlan
-from ..shared_config import StoredRow, read_copy, rebind_row, write_copy
+from ..shared_config import StoredRow, awaits_shared_config, read_copy, rebind_row, write_copy
 from .former_generations import write_final_state, write_seen_revisions
 from .target import TargetState
 
@@ -84,7 +84,7 @@ class DataDirTarget:
         self._is_running = is_running
         self._running_view = running_view
         self._shared_row: bytes | None = None  # the present row, or after `stage` the new one
-        self._is_joining = False  # The running node has met its cluster, but has no state yet.
+        self._is_joining = False  # The node has met its cluster, but has no shared row of it yet.
 
     @property
     def _data_dir(self) -> DataDirectory:
@@ -129,8 +129,7 @@ class DataDirTarget:
         facts = self._collect_data_dir_facts(data_dir, state)
         machine = state.machine
         self._shared_row = machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
-        is_member = data_dir.member_id in state.configuration.members
-        self._is_joining = self._is_running and not machine.revision and not is_member
+        self._is_joining = awaits_shared_config(state, data_dir.member_id)
         view = self._drop_needless_rows(machine.view())
         return TargetState(facts, view, state.index, state.term, machine.audit)
 
@@ -243,8 +242,8 @@ class DataDirTarget:
         """Return the shared configuration of the new generation.
 
         Only an empty directory of the same name takes the archive's, so a copy of production never
-        uses production's destinations or alert channels. A running node that waits to join the
-        archive's cluster counts as empty.
+        uses production's destinations or alert channels. A node that waits to join the archive's
+        cluster counts as empty.
         """
         cluster_id = plan.present.cluster_id
         row = self._shared_row
