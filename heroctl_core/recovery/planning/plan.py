@@ -17,6 +17,7 @@ from ...base.deprecation import DeprecatedAlias
 from ...base.formatting import format_age
 from ...config.model import Node
 from ...raft.datadir.checks import Receipt
+from ...raft.generations.messages import KEEP_SURVIVOR_COMMANDS
 from ...raft.members.membership import EMPTY, Configuration
 from ...raft.network.handshake import Lineage, extends_lineage
 from ...snapshot.manifest import ManifestHeader
@@ -264,6 +265,7 @@ def make_plan(
             *newer_backup_warnings,
             *time_warnings,
             *member_warnings,
+            *_warn_about_survivors(head, target_facts, cluster_peers, options),
         ),
         refusals=find_reasons_to_refuse_restore(archive, target_facts, cluster_peers, options),
         nodes=_describe_restore_effect_per_node(target_facts, parent, foreign=foreign),
@@ -318,6 +320,28 @@ def _warn_about_remaining_members(target_facts: TargetFacts) -> list[str]:
         "this data directory belongs to a different cluster, whose other members are "
         f"{', '.join(target_facts.others)}: discard their data directories before they start "
         "again, or two writable clusters remain"
+    )
+    return [warning]
+
+
+def _warn_about_survivors(
+    head: ManifestHeader,
+    target_facts: TargetFacts,
+    peers: Sequence[ProbedPeer],
+    options: RestoreOptions,
+) -> list[str]:
+    """Name the running members, whose writes an empty or joining node cannot list as losses."""
+    if not options.force_bootstrap or target_facts.member_id in target_facts.members.voters:
+        return []
+    # Any other peer is a reason to refuse the restore.
+    survivors = [peer for peer in peers if not (peer.problem or peer.has_quorum)]
+    if not survivors:
+        return []
+    names = ", ".join(f"{peer.address} ({peer.name})" for peer in survivors)
+    warning = (
+        f"running members may have newer writes, which this restore discards: {names}; if heroctl "
+        f"status there shows a revision above {head.revision}, run this instead on the member with "
+        f"the highest: {KEEP_SURVIVOR_COMMANDS}"
     )
     return [warning]
 
