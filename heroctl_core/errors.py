@@ -346,8 +346,8 @@ class StorageDenied(StorageError):
 class PermissionMissing(StorageDenied):
     """The backup destination does not allow this operation for these credentials.
 
-    Only this error suggests that the credentials are write-only by design. Any other denial, such
-    as an expired key or an unknown error code, says nothing about what the destination holds.
+    The credentials count as write-only by design if the destination also accepts an upload. Any
+    other denial, such as an unknown error code, says nothing about what the destination holds.
     """
 
 

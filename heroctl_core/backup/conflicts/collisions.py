@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Final
@@ -28,7 +27,7 @@ from ...catalogue.records.collisions import (
 )
 from ...catalogue.records.declarations import CHANGES
 from ...crypto.keys import BackupKey
-from ...errors import HeroctlError, PermissionMissing, StorageError
+from ...errors import HeroctlError, StorageError
 from ...raft.interface import Replicator
 from ...snapshot.change_segment import ChangeSegment
 from ..inventory.authentication import (
@@ -43,6 +42,7 @@ from ..naming.ownership import Owner
 from ..storage.base import BackupStorage, ListedObject
 from ..storage.parallel import call_in_parallel
 from ..storage.watchdog import Watchdog
+from ..storage.write_only import WriteOnlyCheck
 from .collision_rules import OwnHistory, list_current_segments, list_unknown_snapshots
 
 CHECK_INTERVAL_S: Final = 3600.0
@@ -69,6 +69,8 @@ class CollisionCheck:
         self._locations = {location.name: location for location in locations}
         self._cluster = cluster
         self._keys = keys
+        self._snapshot_access = WriteOnlyCheck()
+        self._segment_access = WriteOnlyCheck()
         self._clock = clock
         # By destination: the term and generation of the last check, and when the next one is due.
         self._checked: dict[str, tuple[object, float]] = {}
@@ -132,9 +134,8 @@ class CollisionCheck:
         if read_collision(self._replicator, self._backups, [location.name]) is not None:
             return
         delete_ended_collision(self._replicator, self._backups, location.name)
-        snapshots: list[ListedObject] = []
-        with suppress(PermissionMissing):  # The credentials are write-only.
-            snapshots += location.snapshots.list()
+        storage = location.snapshots
+        snapshots = self._snapshot_access.read(storage, lambda: list(storage.list())) or []
         segments = self._list_unconfirmed_segments(location)
         own = self._read_own_history()
         if not list_unknown_snapshots(snapshots, own) and not list_current_segments(segments, own):
@@ -175,11 +176,13 @@ class CollisionCheck:
             after = max(after, progress.revision)
         cluster_id = self._replicator.status().cluster_id
         end = segment_listing_marker(cluster_id, _LAST_REVISION)
-        try:
-            listing = location.segments.list(segment_listing_marker(cluster_id, after))
+        storage = location.segments
+
+        def list_segments() -> list[ListedObject]:
+            listing = storage.list(segment_listing_marker(cluster_id, after))
             return list(takewhile(lambda listed: listed.name < end, listing))
-        except PermissionMissing:
-            return []
+
+        return self._segment_access.read(storage, list_segments) or []
 
     def _find_foreign_snapshot(
         self, storage: BackupStorage, listing: Sequence[ListedObject], own: OwnHistory

@@ -25,6 +25,7 @@ from ...raft.interface import Replicator
 from ..inventory.authentication import Unproven, authenticate_segment, authenticate_snapshot
 from ..inventory.catalog import Location
 from ..naming.names import parse_archive_name, parse_segment_name, segment_listing_marker
+from ..storage.write_only import WriteOnlyCheck
 
 _RETRY_S: Final = 15.0
 # Write-only credentials are denied forever, and a new directory never gets earlier backups.
@@ -95,6 +96,7 @@ class MissedWriteCheck:
         self._location = location
         self._keys = keys
         self._clock = clock
+        self._access = WriteOnlyCheck()
         self._next_s = 0.0
         self._empty_since_s: dict[int, float] = {}  # The key is the epoch of the restore.
 
@@ -108,13 +110,15 @@ class MissedWriteCheck:
             return
         if self._location.name in record.checked:
             return
+        check = partial(check_destination, record, self._location, self._keys)
         try:
-            result = check_destination(record, self._location, self._keys)
-        except StorageError as error:  # The uploads to this destination report the failure.
-            delay_s = _SLOW_RETRY_S if isinstance(error, PermissionMissing) else _RETRY_S
-            self._next_s = now_s + delay_s
+            result = self._access.read(self._location.snapshots, check)
+        except StorageError:  # The uploads to this destination report the failure.
+            self._next_s = now_s + _RETRY_S
             return
-        if result == record:
+        if result is None:
+            self._next_s = now_s + _SLOW_RETRY_S
+        elif result == record:
             empty_s = now_s - self._empty_since_s.setdefault(record.epoch, now_s)
             self._next_s = now_s + (_RETRY_S if empty_s < _MOUNT_WAIT_S else _SLOW_RETRY_S)
         else:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...catalogue.records.backup_records import LOCAL_PREFIX
 from ...catalogue.records.record_types import ConflictRecord
@@ -29,6 +29,7 @@ from ..naming.timelines import (
 )
 from ..storage.parallel import call_in_parallel
 from ..storage.watchdog import Watchdog
+from ..storage.write_only import WriteOnlyCheck
 from .other_histories import TIMELINES_CONFLICT
 
 _RIVALS_NAMED: Final = 3
@@ -105,6 +106,13 @@ class TimelineSurvey:
         return None
 
 
+class _LocationSurvey(NamedTuple):
+    points: Sequence[TimelinePoint]
+    damaged: list[str]
+    errors: list[HeroctlError]
+    other_ids: frozenset[str]
+
+
 class TimelineSurveyor:
     """List the timelines at `locations` for a running cluster, caching manifests. Thread-safe."""
 
@@ -120,6 +128,7 @@ class TimelineSurveyor:
         self._cluster = cluster
         self._keys = keys
         self._manifests: ManifestCache = {}
+        self._access = WriteOnlyCheck()
 
     @property
     def location_names(self) -> list[str]:
@@ -152,9 +161,7 @@ class TimelineSurveyor:
         `known_ends`, or from the one at which a snapshot has replaced it.
         """
         calls = {
-            location.name: partial(
-                self._list_stored_states_at_location, location, with_own_segments, known_ends
-            )
+            location.name: partial(self._survey_location, location, with_own_segments, known_ends)
             for location in self._locations
             if only in (None, location.name)
         }
@@ -202,9 +209,20 @@ class TimelineSurveyor:
             ownership=SegmentOwnership(survey.other_ids, frozenset(own_ids)),
         )
 
+    def _survey_location(
+        self, location: Location, with_own_segments: bool, known_ends: Mapping[str, int]
+    ) -> _LocationSurvey:
+        read = partial(
+            self._list_stored_states_at_location, location, with_own_segments, known_ends
+        )
+        if self._replicator.machine.is_rehearsal:  # It must not upload a probe, and never deletes.
+            return read()
+        storage = Watchdog().guard(location.snapshots)
+        return self._access.read_partly(storage, read, lambda survey: survey.errors)
+
     def _list_stored_states_at_location(
         self, location: Location, with_own_segments: bool, known_ends: Mapping[str, int]
-    ) -> tuple[Sequence[TimelinePoint], list[str], list[HeroctlError], frozenset[str]]:
+    ) -> _LocationSurvey:
         """Return the stored states, damaged snapshots, errors and other ids of one location."""
         watchdog = Watchdog(is_patient=False)
         catalog = Catalog(
@@ -226,4 +244,4 @@ class TimelineSurveyor:
         errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]
         errors += (error for _, error in unread if isinstance(error, failures))
         damaged = [name for name, error in unread if isinstance(error, Damaged)]
-        return points, damaged, errors, catalog.ownership.other_ids
+        return _LocationSurvey(points, damaged, errors, catalog.ownership.other_ids)

@@ -49,6 +49,7 @@ from ..storage.factory import open_claim_storage, open_segment_storage, open_sto
 from ..storage.parallel import call_in_parallel, list_in_parallel
 from ..storage.sources import local_backup_destination
 from ..storage.watchdog import Watchdog
+from ..storage.write_only import WriteOnlyCheck
 from .coverage import Listing
 from .destination_contents import read_archive_record
 from .findings import find_latest_window_start_ms
@@ -66,6 +67,7 @@ class Location:
     """The storages for the snapshots and change segments of one destination.
 
     A node's own backup directory has no segments. `timeout_s` is the longest silence to wait for.
+    `write_only_check` lets the repeated readings of an empty node share one probe.
     """
 
     snapshots: BackupStorage
@@ -73,6 +75,7 @@ class Location:
     timeout_s: float = _DIRECTORY_TIMEOUT_S
     is_directory: bool = False
     claims: BackupStorage | None = None
+    write_only_check: WriteOnlyCheck = field(default_factory=WriteOnlyCheck, compare=False)
 
     @property
     def name(self) -> str:

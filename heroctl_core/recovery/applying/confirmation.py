@@ -9,9 +9,11 @@ an override.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,9 +23,16 @@ from ...backup.storage.base import BackupStorage
 from ...backup.storage.factory import open_claim_storage, open_segment_storage, open_storage
 from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.watchdog import Watchdog
+from ...backup.storage.write_only import WriteOnlyCheck
 from ...config.model import Storage
 from ...crypto.keys import BackupKey
-from ...errors import HeroctlError, PermissionMissing, RecoveryError, StorageUnavailable
+from ...errors import (
+    HeroctlError,
+    PermissionMissing,
+    RecoveryError,
+    StorageDenied,
+    StorageUnavailable,
+)
 from ...raft.datadir.header import Header
 from ...values.timeline_ids import format_timeline_id, shorten_id
 from ..facts import Claim, TimelineEnd
@@ -73,7 +82,8 @@ class ConfirmationAttempt:
     """One attempt to confirm a timeline: call `check`, `publish`, wait, and `check` again.
 
     The first check keeps a latecomer from obstructing a recovery that is already waiting. A
-    confirmed cluster that resumes takes the same steps with `check_not_overridden`.
+    confirmed cluster that resumes takes the same steps with `check_not_overridden`. Repeated
+    attempts share a `write_only_check`, so that each does not upload another probe.
     """
 
     def __init__(
@@ -85,12 +95,14 @@ class ConfirmationAttempt:
         is_attended: bool,
         note: Callable[[str], object] = lambda _: None,
         skips_write_only: bool = False,
+        write_only_check: WriteOnlyCheck | None = None,
     ) -> None:
         self._own = own
         self._destinations = {entry.location.name: entry for entry in destinations}
         self._keys = keys
         self._is_attended = is_attended
         self._skips_write_only = skips_write_only
+        self._write_only_check = write_only_check or WriteOnlyCheck()
         self._name = build_claim_name(own.cluster_name, own.ancestry[-1])
         self._overrides: dict[str, str] = {}  # The name of each object, by overridden timeline.
         self._is_published = False
@@ -109,7 +121,7 @@ class ConfirmationAttempt:
             RecoveryError: The timeline must not be confirmed. Call `withdraw`.
         """
         listings = []
-        for name, result in self._call_destinations(self._list_destination).items():
+        for name, result in self._call_destinations(self._list_or_skip).items():
             if isinstance(result, HeroctlError):
                 is_offsite = self._destinations[name].is_offsite
                 result = DestinationListing(name, is_offsite, problem=str(result))
@@ -181,8 +193,8 @@ class ConfirmationAttempt:
         if not self._has_own_object(destination, "override"):
             return False
         # A locked bucket also keeps the override of an attempt that lost against this cluster.
-        ends = self._list_destination(destination).ends
-        return all(end.timeline != self._own.ancestry[-1] for end in ends)
+        listing, _ = self._list_destination(destination)
+        return all(end.timeline != self._own.ancestry[-1] for end in listing.ends)
 
     def _call_destinations(
         self, call: Callable[[ClaimDestination], T]
@@ -197,7 +209,23 @@ class ConfirmationAttempt:
         self._unavailable |= {n: r for n, r in results.items() if isinstance(r, StorageUnavailable)}
         return {**results, **self._unavailable}
 
-    def _list_destination(self, destination: ClaimDestination) -> DestinationListing:
+    def _list_or_skip(self, destination: ClaimDestination) -> DestinationListing:
+        """List a destination, and mark it as skipped if it has proved to be write-only."""
+        read = partial(self._list_destination, destination)
+        has_refused_claim = destination.location.name in self._unpublished
+        if self._skips_write_only and not (self._is_attended or has_refused_claim):
+            claims = self._watchdog.guard(destination.claims)
+            # If the probe is denied, the part that can be listed may still show a rival.
+            with suppress(StorageDenied):
+                listing, errors = self._write_only_check.read_partly(claims, read, itemgetter(1))
+                is_denied = all(isinstance(error, PermissionMissing) for error in errors)
+                return replace(listing, is_skipped=bool(errors) and is_denied)
+        listing, _ = read()
+        return listing
+
+    def _list_destination(
+        self, destination: ClaimDestination
+    ) -> tuple[DestinationListing, list[HeroctlError]]:
         own = self._own
         name = destination.location.name
         claims = list[Claim]()
@@ -222,15 +250,8 @@ class ConfirmationAttempt:
         self._known_ends[name] = {end.timeline: end.revision for end in ends}
         errors += (*catalog.errors.values(), *catalog.segments.errors)
         problem = str(errors[0]) if errors else None
-        is_write_only = bool(errors) and all(isinstance(e, PermissionMissing) for e in errors)
-        return DestinationListing(
-            name,
-            destination.is_offsite,
-            ends,
-            tuple(claims),
-            problem,
-            is_skipped=self._skips_write_only and is_write_only,
-        )
+        listing = DestinationListing(name, destination.is_offsite, ends, tuple(claims), problem)
+        return listing, errors
 
 
 def _list_timeline_ends(

@@ -34,14 +34,22 @@ def read_destinations(
 def read_destination(
     location: Location, cluster: str, keys: Sequence[BackupKey]
 ) -> DestinationReading:
-    """Read one destination.
+    """Read one destination, and upload a probe if that is denied.
 
     Credentials may allow only one of the two requests. What that one shows still proves that there
     are backups.
 
     Raises:
-        StorageError: The destination failed for another reason than a missing permission.
+        StorageError: The destination failed, and not because it is write-only.
     """
+    assert location.claims is not None
+    read = partial(_read_what_is_allowed, location, cluster, keys)
+    return location.write_only_check.read_partly(location.claims, read, lambda each: [each.error])
+
+
+def _read_what_is_allowed(
+    location: Location, cluster: str, keys: Sequence[BackupKey]
+) -> DestinationReading:
     assert location.claims is not None
     denial: PermissionMissing | None = None
     sealed: bytes | None = None

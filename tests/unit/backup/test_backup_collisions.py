@@ -149,3 +149,18 @@ def test_name_of_an_unreadable_object_is_trusted_until_it_is_accepted(node: Chec
     node.node.replicator.machine._rows.publish()
     node.back_up(accept_older=True)
     assert node.back_up().state is RunState.DONE
+
+
+@KINDS
+def test_check_is_repeated_after_a_key_that_was_denied_everything(
+    node: CheckedNode, kind: str
+) -> None:
+    node.store_other_history(kind)
+    denied = PermissionMissing("far: 401 Unauthorized")
+    storage = node.stores["far"] if kind == "snapshot" else node.changes["far"]
+    storage.failures.update(list=denied, put=denied)
+    with pytest.raises(StorageDenied, match="uploads are denied too"):
+        node.check.check_if_due("far")
+    node.fail()
+    node.check.check_if_due("far")
+    assert node.check.verdict is not None

@@ -286,6 +286,13 @@ def test_write_only_destination_does_not_stop_retention_elsewhere(leader: Leader
     assert leader.open_retention().plan().deletes == (expired,)
 
 
+def test_key_that_is_denied_everything_stops_retention_elsewhere(leader: Leader) -> None:
+    leader.back_up_with_one_expired()
+    denied = PermissionMissing("near: 401 Unauthorized")
+    leader.stores["near"].failures.update(list=denied, put=denied)
+    assert leader.open_retention().plan().deletes == ()
+
+
 def test_manual_prune_sees_a_conflict_before_the_hourly_check(leader: Leader) -> None:
     leader.back_up_with_one_expired()
     leader.plant((*leader.lineage, (2, "a" * 16)), 5000)
