@@ -18,6 +18,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from ...backup.storage.write_only import WriteOnlyCheck
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config
 from ...errors import HeroctlError, Interrupted, RecoveryError
@@ -58,6 +59,7 @@ class Confirmer:
         self._conflicts = conflicts
         self._get_config = get_config
         self._keys = keys
+        self._write_only_check = WriteOnlyCheck()
         self._lock = threading.Lock()  # Attempts run one at a time.
         self._closing = threading.Event()
         self._has_lost = False  # The declaration is kept, so that the next start checks again.
@@ -220,6 +222,7 @@ class Confirmer:
             is_attended=is_attended,
             note=self._show_progress,
             skips_write_only=self._get_config().cluster.recover,
+            write_only_check=self._write_only_check,
         )
 
     def _publish_and_wait(self, attempt: ConfirmationAttempt) -> None:

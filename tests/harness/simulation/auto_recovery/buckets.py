@@ -69,13 +69,13 @@ class Bucket:
             claims=intercept_requests(self._signs, self._receive_request),
         )
 
-    def _receive_request(self, operation: str, _name: str) -> None:
+    def _receive_request(self, operation: str, name: str) -> None:
         if self.is_down:
             raise StorageUnavailable(f"{self.name}: 503 Service Unavailable", hint=OUTAGE_HINT)
-        if operation == "put_bytes":
+        if operation == "put_bytes" and name == SIGN:
             self.signed_s = self._clock.monotonic_s()
             self._record_use()
-        elif self.is_write_only:
+        elif operation != "put_bytes" and self.is_write_only:
             raise PermissionMissing(f"{self.name}: access denied")
 
     def _record_use(self) -> None:
