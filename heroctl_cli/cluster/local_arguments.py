@@ -15,7 +15,7 @@ from heroctl_core.errors import HeroctlError, NoKey
 from ..terminal import output
 
 if TYPE_CHECKING:
-    from heroctl_core.config.model import Config
+    from heroctl_core.config.model import Config, Storage
     from heroctl_core.node.recorded_arguments import RecordedArguments
 
 # A key in the click context, so that a command that looks twice warns only once.
@@ -49,6 +49,18 @@ def find_embedded_node(
         advice = "" if given_key_files else "; name its key with HEROCTL_KEY_FILE"
         _warn_once(f"ignoring the arguments of the node in {data_dir}: {error.message}{advice}")
         return None
+
+
+def list_embedded_destinations(data_dir: Path, key: BackupKey) -> tuple[Storage, ...]:
+    """Return the destinations that a node has recorded, or warn if its record cannot be used."""
+    from heroctl_core.node.recorded_arguments import read_recorded_arguments  # This import is slow.
+
+    try:
+        record = read_recorded_arguments(data_dir)
+        return record.list_destinations([key]) if record and record.key_file else ()
+    except HeroctlError as error:
+        output.warn(f"the destinations of the node in {data_dir} are unknown: {error.message}")
+        return ()
 
 
 def _open_record(

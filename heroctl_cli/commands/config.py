@@ -45,7 +45,17 @@ if TYPE_CHECKING:
     from heroctl_core.responses.cluster import SharedBlocksJson, SharedConfigJson
 
 _SHARE_TIMEOUT_S: Final = 120.0  # The node tests the new destinations first.
-_KIT_KEYS: Final = ("path", "bucket", "prefix", "provider", "endpoint_url", "region", "ca_file")
+_KIT_KEYS: Final = (
+    "path",
+    "bucket",
+    "prefix",
+    "provider",
+    "endpoint_url",
+    "region",
+    "ca_file",
+    "addressing_style",
+    "proxy_url",
+)
 
 
 @click.command(

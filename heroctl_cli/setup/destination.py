@@ -21,6 +21,7 @@ from heroctl_core.config.destinations import (
     parse_destination,
 )
 from heroctl_core.config.model import Secret, Storage
+from heroctl_core.config.s3_providers import ADDRESSING_STYLES
 from heroctl_core.errors import ObjectMissing, StorageError, UsageError
 
 from ..terminal import output
@@ -57,6 +58,12 @@ BUCKET_OPTIONS: Final = (
         type=click.Path(path_type=Path),
         help="CA certificates that verify the S3 service, if it uses a private CA.",
     ),
+    click.option(
+        "--s3-addressing-style",
+        type=click.Choice(ADDRESSING_STYLES),
+        help="Whether requests name the bucket in the path or in the host name (virtual).",
+    ),
+    click.option("--s3-proxy", metavar="URL", help="URL of the proxy for S3 requests."),
 )
 
 
@@ -69,6 +76,8 @@ class BucketOptions:
     credentials_file: Path | None = None
     uses_role: bool = False
     ca_file: Path | None = None
+    addressing_style: str | None = None
+    proxy: str | None = None
     uses_environment: bool = field(default=False, compare=False)
 
     def reject_if_given(self) -> None:
@@ -79,7 +88,15 @@ class BucketOptions:
 
 def pop_bucket_options(given: dict[str, Any]) -> BucketOptions:
     """Remove the values of `BUCKET_OPTIONS` from a command's arguments, and return them."""
-    names = ("endpoint", "region", "s3_credentials", "s3_role", "s3_ca_file")
+    names = (
+        "endpoint",
+        "region",
+        "s3_credentials",
+        "s3_role",
+        "s3_ca_file",
+        "s3_addressing_style",
+        "s3_proxy",
+    )
     return BucketOptions(*(given.pop(name) for name in names))
 
 
@@ -113,6 +130,8 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
         endpoint_url=options.endpoint,
         region=options.region,
         ca_file=options.ca_file and options.ca_file.absolute(),
+        addressing_style=options.addressing_style or storage.addressing_style,
+        proxy_url=options.proxy,
     )
     _validate_bucket(storage)
     if options.uses_role or (options.uses_environment and options.credentials_file is None):
@@ -195,7 +214,10 @@ def _validate_bucket(storage: Storage) -> None:
 
     if "@" in (storage.endpoint_url or ""):
         raise UsageError("--endpoint must not contain credentials", hint="use --s3-credentials")
-    entry = {key: getattr(storage, key) for key in ("type", "bucket", "region", "endpoint_url")}
+    if "@" in (storage.proxy_url or ""):
+        raise UsageError("--s3-proxy must not contain credentials", hint="set HTTPS_PROXY instead")
+    keys = ("type", "bucket", "region", "endpoint_url", "proxy_url")
+    entry = {key: getattr(storage, key) for key in keys}
     load_tree({"backup": {"storage": entry}}, "the destination")
 
 

@@ -23,6 +23,7 @@ from heroctl_core.base.portable import IS_WINDOWS
 from heroctl_core.base.text import TextParseError, decode
 from heroctl_core.config.destinations import RECOVER_HINT, format_recover_command, parse_destination
 from heroctl_core.config.model import Config, Storage
+from heroctl_core.config.s3_providers import ADDRESSING_STYLES
 from heroctl_core.crypto.keys import (
     KIT_BYTES,
     BackupKey,
@@ -39,6 +40,7 @@ from heroctl_core.node.keys.cache import choose_offline_backup_key, read_key_cac
 from heroctl_core.node.keys.files import find_missing_key
 
 from ..cluster import local
+from ..cluster.local_arguments import list_embedded_destinations
 from ..terminal import output
 from .key_node import find_embedded_data_dir
 
@@ -224,7 +226,11 @@ def merge_kits(kits: Sequence[BackupKey], newest_ids: Collection[str] = ()) -> B
 
 def write_kit(file: str, key: BackupKey, config: Config) -> None:
     """Write the local node's recovery kit to a new file, or to stdout if `file` is `-`."""
-    kit = format_kit(key, config, is_embedded=find_embedded_data_dir() is not None)
+    data_dir = find_embedded_data_dir()
+    if data_dir is not None:
+        storage = list_embedded_destinations(data_dir, key)
+        config = replace(config, backup=replace(config.backup, storage=storage))
+    kit = format_kit(key, config, is_embedded=data_dir is not None)
     if file != "-":
         write_atomic(file, kit, overwrite=False)
     elif sys.stdout.isatty() or output.get_settings().output_format in ("json", "yaml"):
@@ -249,18 +255,23 @@ def format_kit(key: BackupKey, config: Config, *, is_embedded: bool = False) -> 
     if controls_cluster:
         lines.append("Anyone who has it and can reach a Raft port also controls the cluster.")
     lines += ["Keep this file in a vault outside the cluster, with mode 600.", ""]
-    if is_embedded:
+    commands = [f"  {format_recover_command(s)} --key-file KIT" for s in config.backup.storage]
+    if is_embedded and commands:
+        lines.append("The nodes are embedded. This file works as their key_file, and as KIT.")
+        lines.append("To recover, run one of these on only one new machine. DIR is its data_dir.")
+        lines.append("A bucket also needs credentials: AWS variables, or --s3-credentials FILE.")
+        lines += [f"{command} --data-dir DIR" for command in commands]
+        lines.append("See docs/how-to/embedding.md, Recovering a cluster.")
+    elif is_embedded:
         lines.append("The nodes are embedded. This file works as their key_file, and as KIT in:")
         lines.append("  heroctl snapshot restore FILE --data-dir DIR --key-file KIT")
         lines.append("That restores only one snapshot. For the latest state at a destination,")
         lines.append("run heroctl recover URL --key-file KIT --data-dir DIR. See")
         lines.append("docs/how-to/embedding.md, Recovering a cluster.")
-    elif config.backup.storage:
+    elif commands:
         lines.append("To recover, run one of these on only one new machine. KIT is this file.")
         lines.append("A bucket also needs credentials, which are not in this file.")
-        lines += [
-            f"  {format_recover_command(each)} --key-file KIT" for each in config.backup.storage
-        ]
+        lines += commands
         lines.append("It asks if the old machines are destroyed; scripts pass --others-destroyed.")
     else:
         lines.append("The cluster has no backup destination. After adding one: heroctl key kit KIT")
@@ -308,9 +319,12 @@ def _build_kit_destination(url: str, options: Mapping[str, str], given: Storage 
     ca_file = options.get("--s3-ca-file")
     if given is not None and given.type == "s3" and given.endpoint_url == endpoint:
         storage = replace(given, name=url, bucket=storage.bucket, prefix=storage.prefix)
+    if (style := options.get("--s3-addressing-style")) in ADDRESSING_STYLES:
+        storage = replace(storage, addressing_style=style)
     return replace(
         storage,
         endpoint_url=endpoint,
         region=options.get("--region"),
         ca_file=storage.ca_file or (Path(ca_file) if ca_file else None),
+        proxy_url=storage.proxy_url or options.get("--s3-proxy"),
     )

@@ -16,7 +16,7 @@ RESTORE_OPTIONS: Final[Sections] = {
     "Choose the target": "--online --address --advertise --start --rehearsal --name --config "
     "--data-dir",
     "Read the backups": "--key-file --cluster --dest --endpoint --region --s3-credentials "
-    "--s3-role --s3-ca-file --expect-sha256 --unencrypted",
+    "--s3-role --s3-ca-file --s3-addressing-style --s3-proxy --expect-sha256 --unencrypted",
     "Adjust the result": "--paused --revoke-tokens --earlier-settings --keep-s3-credentials "
     "--without",
     "Override a refusal": "--timeline --allow-older --force-bootstrap --not-ours",

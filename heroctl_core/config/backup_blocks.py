@@ -14,7 +14,7 @@ from .checks import (
     validate_cron_expression,
 )
 from .options import REQUIRED, option
-from .s3_providers import check_bucket
+from .s3_providers import ADDRESSING_STYLES, check_bucket
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -100,7 +100,7 @@ class Storage:
     addressing_style: str = option(
         "auto",
         "Selects whether requests name the bucket in the URL path or in the host name (`virtual`).",
-        choices=("auto", "path", "virtual"),
+        choices=ADDRESSING_STYLES,
     )
     provider: str | None = option(
         None,

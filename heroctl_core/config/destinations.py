@@ -11,7 +11,7 @@ from typing import Final
 from ..base.redaction import redact
 from ..errors import ConfigError, UsageError
 from .model import Storage
-from .s3_providers import check_bucket, resolve_endpoint
+from .s3_providers import check_bucket, get_provider, resolve_endpoint
 
 # A machine without data knows no destination, because they are in the shared configuration.
 RECOVER_HINT: Final = (
@@ -71,10 +71,17 @@ def format_destination(storage: Storage) -> str:
 
 def format_recover_command(storage: Storage) -> str:
     """Return the `heroctl recover` command for a destination, without its key or credentials."""
+    endpoint = resolve_endpoint(storage.provider, storage.endpoint_url, storage.region)
+    default_region = get_provider(storage.provider, endpoint).region
+    # The command names no provider, so it would not know that provider's default region.
+    is_implied = default_region == get_provider(None, endpoint).region
+    style = storage.addressing_style
     options = {
-        "--endpoint": resolve_endpoint(storage.provider, storage.endpoint_url, storage.region),
-        "--region": storage.region,
+        "--endpoint": endpoint,
+        "--region": storage.region or (None if is_implied else default_region),
         "--s3-ca-file": storage.ca_file,
+        "--s3-addressing-style": None if style == "auto" else style,
+        "--s3-proxy": storage.proxy_url,
     }
     words = [word for flag, value in options.items() if value for word in (flag, str(value))]
     return redact(shlex.join(["heroctl", "recover", format_destination(storage), *words]))

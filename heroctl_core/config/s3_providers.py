@@ -35,6 +35,8 @@ PROVIDERS: Final = {
     "minio": S3Provider(region="us-east-1"),
 }
 
+ADDRESSING_STYLES: Final = ("auto", "path", "virtual")
+
 _BUCKET: Final = re.compile(r"[A-Za-z0-9._-]{1,255}|arn:[A-Za-z0-9:/._-]+")
 
 

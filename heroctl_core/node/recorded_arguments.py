@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from ..base.codec import pack, unpack
 from ..config.model import Backup, Config, Node, Raft, Storage, Tls
+from ..config.s3_providers import get_provider
 from ..config.shared import SharedConfig, parse_blocks, serialize_blocks
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import decrypt_with_key, encrypt_with_key
@@ -62,6 +63,19 @@ class RecordedArguments(NamedTuple):
         raft = Raft(content["listen"], content["advertise"], content["peers"])
         return replace(config, raft=raft, tls=Tls(auto=True))
 
+    def list_destinations(self, keys: Sequence[BackupKey]) -> tuple[Storage, ...]:
+        """Return the destinations for a recovery kit, with what the node's variables add to them.
+
+        Raises:
+            ArchiveError: None of `keys` has sealed the record.
+            ConfigError: A newer release has written settings that this one does not accept.
+        """
+        content = self._unseal(keys)
+        return tuple(
+            _add_aws_defaults(storage, content.get("aws_region"), content.get("aws_ca_file"))
+            for storage in parse_blocks({"backup": content["backup"]}).backup.storage
+        )
+
     def _unseal(self, keys: Sequence[BackupKey]) -> Any:
         context = os.fsencode(self.key_file or "")
         description = str(self.data_dir / ARGUMENTS_FILE)
@@ -107,6 +121,8 @@ def _serialize(config: Config, key: BackupKey) -> dict[str, str | None]:
         "peers": dict(config.raft.peers),
         "backup": _serialize_backup(config.backup),
         "recipients": list(config.backup.encryption_recipients),
+        "aws_region": os.environ.get("AWS_DEFAULT_REGION"),
+        "aws_ca_file": os.environ.get("AWS_CA_BUNDLE"),
     }
     sealed = encrypt_with_key(pack(content), key, _LABEL, os.fsencode(key_file))
     return {"key_file": str(key_file), "sealed": sealed.hex()}
@@ -131,3 +147,14 @@ def _resolve_endpoint(storage: Storage) -> Storage:
         return storage
     # With only an endpoint, MinIO's default region would replace that of the environment.
     return replace(storage, endpoint_url=endpoint, provider="aws")
+
+
+def _add_aws_defaults(storage: Storage, region: str | None, ca_file: str | None) -> Storage:
+    """Add the region and the CA where the S3 client has taken them from the environment."""
+    if storage.type != "s3":
+        return storage
+    if not (storage.region or get_provider(storage.provider, storage.endpoint_url).region):
+        storage = replace(storage, region=region)
+    if ca_file and storage.ca_file is None:
+        storage = replace(storage, ca_file=Path(ca_file))
+    return storage
