@@ -130,6 +130,22 @@ class CollisionCheck:
             self.check(destination)
             self._checked[destination] = leadership, now_s + CHECK_INTERVAL_S
 
+    def has_unknown_state(self, destination: str) -> bool:
+        """Check whether a destination has a state that this member is missing, and record nothing.
+
+        This needs no quorum, so it cannot tell a collision from a cluster that has moved on.
+        Raises StorageError if the destination fails.
+        """
+        location = self._locations[destination]
+        snapshots: list[ListedObject] = []
+        with suppress(PermissionMissing):  # The credentials are write-only.
+            snapshots += location.snapshots.list()
+        segments = self._list_unconfirmed_segments(location)
+        own = self._read_own_history()
+        if location.segments and self._find_foreign_segment(location.segments, segments, own):
+            return True
+        return self._find_foreign_snapshot(location.snapshots, snapshots, own) is not None
+
     def _check_location(self, location: Location) -> None:
         if read_collision(self._replicator, self._backups, [location.name]) is not None:
             return
