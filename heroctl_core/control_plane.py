@@ -63,6 +63,8 @@ _REQUESTS_END_S: Final = 4.0
 _UPLOAD_ENDS_S: Final = 6.0
 _TRANSFER_ENDS_S: Final = 7.0
 _THREADS_END_S: Final = 7.5
+# With `recover`, the disk may be discarded, so the upload gets more of the time.
+_RECOVER_UPLOAD_ENDS_S: Final = 7.0
 
 
 class ControlPlane(NodeCoordination):
@@ -213,6 +215,7 @@ class ControlPlane(NodeCoordination):
         with suspend_gc():
             from .catalogue.catalogue import Catalogue
             from .catalogue.rotation import KeyringSource, Rotation
+            from .catalogue.write_gate import WriteGate
 
         catalogue = Catalogue(
             self._runtime,
@@ -223,6 +226,8 @@ class ControlPlane(NodeCoordination):
             ),
         )
         catalogue.writer.max_state_bytes = config.limits.state_bytes
+        if config.cluster.recover:
+            catalogue.writer.gate = WriteGate(self._runtime)
         super().__init__(catalogue, config.node.name)
         self._keyring = KeyringSource(self._runtime, catalogue.writer, lambda: self._keys.all_keys)
         self.rotation = Rotation(
@@ -841,6 +846,7 @@ class ControlPlane(NodeCoordination):
             self._close_lock.release()
 
     def _close(self) -> None:
+        self._node_backups.begin_closing()
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._close_locks(on_overrun=self._node_backups.start_upload)
         with limit_waits_until(since_s + _REQUESTS_END_S):
@@ -861,10 +867,13 @@ class ControlPlane(NodeCoordination):
                 self._shared_replica.close()
             if hasattr(self, "alerts"):  # The start may have failed before they were built.
                 self.alerts._close()  # They would report the closed parts as failures.
-        with limit_waits_until(since_s + _UPLOAD_ENDS_S):
+        gate = self._catalogue.writer.gate
+        with limit_waits_until(since_s + (_RECOVER_UPLOAD_ENDS_S if gate else _UPLOAD_ENDS_S)):
+            if gate is not None:
+                self._node_backups.store_last_writes(gate, _RECOVER_UPLOAD_ENDS_S)
             self._node_backups.warn_if_nothing_is_stored()
             self._node_backups.close(extra_upload_s=_UPLOAD_ENDS_S)
-        with limit_waits_until(since_s + _TRANSFER_ENDS_S):
+        with limit_waits_until(since_s + (_THREADS_END_S if gate else _TRANSFER_ENDS_S)):
             self._runtime.close()
         with limit_waits_until(since_s + _THREADS_END_S):
             self._periodic_tasks.close()

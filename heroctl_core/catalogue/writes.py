@@ -23,7 +23,12 @@ from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema, list_membe
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.audit import SECURITY_KINDS, AuditNames
-from ..state.cluster_commands import CommitRestore, PutBackupRecord
+from ..state.cluster_commands import (
+    CommitRestore,
+    DeleteBackupRecord,
+    PutBackupRecord,
+    SaveSnapshot,
+)
 from ..state.command_kinds import to_operation
 from ..state.commands import (
     ClaimIngress,
@@ -46,7 +51,7 @@ from ..state.outcome import Outcome, Rejected
 from ..state.permissions import TOKEN_PREFIX
 from ..state.validation import check_command_size, validate_command
 from ..values.rows import Written as Written
-from .access_control.authorization import Actor, check_actor_type
+from .access_control.authorization import LEADER, Actor, check_actor_type
 from .access_control.command_permissions import check_command_permissions
 from .access_control.conflict_redaction import (
     MAY_NAME_OTHERS,
@@ -59,12 +64,14 @@ from .access_control.routes import check_route_permissions, convert_to_claims
 from .audit_names import look_up_names
 from .payloads import validate_payloads
 from .reads import F, append_to_docstring, check_type
+from .write_gate import WriteGate
 
 # The engine times out every write itself, with a more precise error than ours.
 _GRACE_S: Final = 1.0
 _IDS_PER_BATCH: Final = 256
 _UNREACHABLE_REVISION: Final = 2**63 - 1
 _ROW_LIMIT_EXEMPT: Final = frozenset({CommitRestore.kind, PutBackupRecord.kind, TakeLock.kind})
+_BACKUP_KINDS: Final = frozenset({PutBackupRecord.kind, DeleteBackupRecord.kind, SaveSnapshot.kind})
 
 
 WRITE_GUARANTEES: Final = f"""\
@@ -115,11 +122,13 @@ class PreparedWrite(NamedTuple):
     """A command that has been validated, authorized and encoded for the log.
 
     `scoped_id` is the request id that the cluster remembers, and `request_id` is the caller's.
+    `is_internal` marks a write of backups or of the leader, which a closing node still accepts.
     """
 
     envelope: bytes
     scoped_id: bytes
     request_id: bytes
+    is_internal: bool = False
 
 
 class Deferral(Protocol):
@@ -145,6 +154,7 @@ class CommandWriter:
         self._handover_count = 0  # The writes of `submit_together` that the engine has not seen.
         self.is_dry_run = False  # A dry run has no members and no concurrent writes.
         self.max_state_bytes: int | None = None  # The operator's lower limit for this node.
+        self.gate: WriteGate | None = None  # Only a node with `recover` has one.
         self.defer: Deferral = lambda write, *, will_wait: None
 
     @property
@@ -188,7 +198,7 @@ class CommandWriter:
         """
         write = self.prepare(command, actor, request_id)
         try:
-            future = self.defer(write, will_wait=False) or self._replicator.propose(
+            future = self.defer(write, will_wait=False) or self._choose_path(write).propose(
                 write.envelope, write.scoped_id
             )
         except Conflict as error:
@@ -225,9 +235,12 @@ class CommandWriter:
         proposed = self._replicator.call(lambda: list(map(self._propose_or_fail, writes)))
         proposed.add_done_callback(wait_for_outcomes)
 
+    def _choose_path(self, write: PreparedWrite) -> Replicator | WriteGate:
+        return self._replicator if self.gate is None or write.is_internal else self.gate
+
     def _propose_or_fail(self, write: PreparedWrite) -> Future[Outcome]:
         try:
-            return self._replicator.propose(write.envelope, write.scoped_id)
+            return self._choose_path(write).propose(write.envelope, write.scoped_id)
         except HeroctlError as error:
             failed: Future[Outcome] = Future()
             failed.set_exception(error)
@@ -272,7 +285,8 @@ class CommandWriter:
         check_command_size(envelope)
         if machine.size_bytes >= self.state_limit_bytes and not machine.has_outcome(scoped_id):
             self.check_growth(partial(estimate_growth_bytes, kind, body, machine.get))
-        return PreparedWrite(envelope, scoped_id, request_id)
+        is_internal = actor is LEADER or kind in _BACKUP_KINDS
+        return PreparedWrite(envelope, scoped_id, request_id, is_internal)
 
     def _authorize(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Command:
         """Check the actor's permissions, and return the command to propose.
@@ -336,7 +350,7 @@ class CommandWriter:
         request_id = write.request_id
         try:
             if queued is None:
-                return self._replicator.write(write.envelope, write.scoped_id, timeout_s)
+                return self._choose_path(write).write(write.envelope, write.scoped_id, timeout_s)
             return queued.result(timeout_s)
         except TimeoutError as error:
             waited_s = min(timeout_s, self._deadline_s)

@@ -28,7 +28,7 @@ from ...catalogue.records.declarations import CHANGES, FLUSH
 from ...catalogue.records.record_types import FlushRequest
 from ...catalogue.rotation import KeyringSource
 from ...errors import FileFault, UsageError, WrongKey
-from ...raft.interface import RaftStatus, Replicator
+from ...raft.interface import Generation, RaftStatus, Replicator
 from ...snapshot.archive import KeyWrapper
 from ...snapshot.change_segment import (
     ChangeSegment,
@@ -44,6 +44,7 @@ from ..health.lag import DestinationLag, find_restorable_state
 from ..naming.names import build_segment_name, parse_segment_name
 from ..runs.run import is_restored_state_needed
 from .flush import FLUSH_TIMEOUT_S
+from .member_uploads import MemberUploads
 from .progress import (
     REQUESTED_BY,
     SpooledSegment,
@@ -85,6 +86,7 @@ class SegmentWriter:
         node: str,
         every_s: float,
         list_moved: Callable[[], Collection[str]] = tuple,
+        member_uploads: MemberUploads | None = None,
     ) -> None:
         """Set up the writer. `list_moved` names the destinations whose records do not apply."""
         self.lags: tuple[DestinationLag, ...] = ()
@@ -100,9 +102,12 @@ class SegmentWriter:
         self._node = node
         self._every_s = every_s
         self._list_moved = list_moved
+        self._member_uploads = member_uploads
         self._since_ms = replicator.time_ms()
         # The term and generation in which this node leads.
         self._leadership: tuple[object, ...] | None = None
+        # The generation in which the senders' progress applies, or None on an ordinary follower.
+        self._sending_in: Generation | None = None
         self._lag_inputs: object = None  # The inputs of the last `update_lag`.
         self._is_journal_full = False
         self._flushed_revision = self._examined_revision = (
@@ -123,17 +128,17 @@ class SegmentWriter:
         """Write pending changes to a new segment if the interval has elapsed or `force` is set.
 
         Returns whether there may be something new to upload. Does nothing unless this node is the
-        active leader.
+        active leader, or may upload as a member.
         """
         if not is_active_leader(self._replicator) or self._list_moved():
             self._leadership = None
             self.spool_error = None
-            return False
+            return self._flush_as_member(force=force)
         status = self._replicator.status()
         term = (status.term, status.lineage[-1])
         is_new = False
         if self._leadership != term:
-            self._resume_as_leader(status)
+            self._resume_uploads(status)
             self._leadership = term
             is_new = True
         request = FLUSH.read(self._backups)
@@ -154,6 +159,40 @@ class SegmentWriter:
                 sender.cancel_retry_delay()
             return True
         return is_new
+
+    def _flush_as_member(self, *, force: bool) -> bool:
+        """Write the committed changes of a member that is closing or has lost its quorum."""
+        uploads = self._member_uploads
+        if uploads is None or not (uploads.is_closing or uploads.has_lost_quorum):
+            self._sending_in = None
+            return False
+        if not uploads.is_allowed or self._list_moved():
+            return False
+        status = self._replicator.status()
+        if is_new := self._sending_in != status.lineage[-1]:
+            self._resume_uploads(status)
+        if force or uploads.has_lost_quorum:
+            is_new |= self._flush_changes()
+        if force or is_new:
+            for sender in self._senders:
+                sender.cancel_retry_delay()
+        return force or is_new
+
+    def find_stored_revisions(self) -> dict[str, int]:
+        """Return the revision that each destination can restore, or 0. Thread-safe."""
+        recorded = self._read_replicated_upload_progress()
+        is_sending = self._sending_in == self._replicator.status().lineage[-1]
+        stored = {}
+        for sender in self._senders:
+            known = (recorded.get(sender.name), sender.sent if is_sending else None)
+            stored[sender.name] = max(map(sender.find_restorable_revision, known))
+        return stored | dict.fromkeys(self._list_moved(), 0)
+
+    @property
+    def spooled_revision(self) -> int:
+        """The end of the newest segment in the spool, or 0. Thread-safe."""
+        segments = self._spool.segments
+        return segments[-1].revision if segments else 0
 
     def _replicate_listing_progress(self) -> None:
         """Keep a flush on any node waiting during the listings before the first snapshot."""
@@ -208,7 +247,7 @@ class SegmentWriter:
         records = {name: CHANGES[name].read(self._backups) for name in names}
         return {name: record for name, record in records.items() if record is not None}
 
-    def _resume_as_leader(self, status: RaftStatus) -> None:
+    def _resume_uploads(self, status: RaftStatus) -> None:
         """Resume after the previous leader, using its progress records and this node's spool."""
         generation = status.lineage[-1]
         recorded = self._read_replicated_upload_progress()
@@ -236,6 +275,7 @@ class SegmentWriter:
         self.spool_error = None
         # Later changes are written again, because the segments of one node must not overlap.
         self._spool.drop(lambda segment: segment.revision > self._flushed_revision)
+        self._sending_in = generation
 
     def _find_start_revision(self, generation: int, floor: int) -> int:
         """Return the revision that a destination without a progress record is assumed to have."""
@@ -328,7 +368,7 @@ class SegmentWriter:
         After a restart, it would otherwise upload its last segments again. A store that forbids
         overwrites denies that, and with write-only credentials each denial becomes a gap.
         """
-        if self._leadership is not None:
+        if self._leadership is not None and not any(each.is_stopped for each in self._senders):
             self._replicate_upload_progress()
 
     def _release_restored_state(self) -> None:
@@ -341,7 +381,7 @@ class SegmentWriter:
     def _release_uploaded_changes(self) -> None:
         """Free the memory of the changes that no leader will have to upload."""
         revision = self._read_confirmed_revision()
-        if self._leadership is not None:  # The previous leader's last record may be ahead.
+        if self._sending_in is not None:  # The previous leader's last record may be ahead.
             revision = min(revision, self._flushed_revision)
         # The snapshot of a restored state takes its time from the first change that follows it.
         if revision == self._released_revision or self._replicator.machine.restored is not None:

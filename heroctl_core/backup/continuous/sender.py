@@ -13,12 +13,14 @@ from ...catalogue.records.backup_store import Backups, change_damage
 from ...errors import HeroctlError, ObjectMissing, StorageDenied
 from ...raft.interface import Replicator
 from ..conflicts.collisions import CHECK_INTERVAL_S, CollisionCheck
+from ..health.lag import find_restorable_state
 from ..inventory.findings import build_finding
 from ..inventory.segments import get_segment_timeline
 from ..naming.names import SkipMarker, parse_segment_name
 from ..storage.base import BackupStorage
 from .confirmed_upload import upload_and_confirm
-from .progress import SpooledSegment, advance_progress, find_next_segment
+from .member_uploads import MemberUploads
+from .progress import SpooledSegment, advance_progress, find_newest_snapshot_at, find_next_segment
 from .spool import Spool
 
 # The first retry delay, which doubles with each failure, and the maximum.
@@ -32,6 +34,7 @@ log: Final = logging.getLogger("heroctl.backup")
 class SegmentSender:
     """An uploader of change segments to one destination, active while this node leads.
 
+    With `member_uploads`, it is also active while those are allowed.
     Only one thread may call `send_due`.
     """
 
@@ -43,6 +46,7 @@ class SegmentSender:
         spool: Spool,
         clock: Clock,
         collisions: CollisionCheck,
+        member_uploads: MemberUploads | None = None,
     ) -> None:
         """Set up uploads to `storage`, the destination's location for change segments."""
         self._replicator = replicator
@@ -57,6 +61,8 @@ class SegmentSender:
         self._next_check_s = 0.0  # This is a monotonic time.
         self._denial = ""  # The reason why the last check was denied, so that it is logged once.
         self._collisions = collisions
+        self._member_uploads = member_uploads
+        self.is_stopped = False
         self._failure: str | None = None  # The error of the last attempt.
         self._failures = 0
         self._retry_at_s = 0.0  # This is a monotonic time.
@@ -86,12 +92,24 @@ class SegmentSender:
     def has_backlog(self) -> bool:
         """Whether the spool has a segment that is still to be uploaded."""
         sent = self._sent
-        return sent is not None and find_next_segment(sent, self._spool.segments) is not None
+        if sent is None or self.is_stopped:
+            return False
+        return find_next_segment(sent, self._spool.segments) is not None
 
     def set_progress(self, sent: UploadedChanges | None) -> None:
         """Set the progress from which uploads continue. None stops all uploads."""
         with self._lock:
             self._sent = sent
+
+    def stop(self) -> None:
+        """Start no further upload."""
+        self.is_stopped = True
+
+    def find_restorable_revision(self, sent: UploadedChanges | None) -> int:
+        """Return the revision that the destination can restore with `sent`, or 0 if it has none."""
+        generation = self._replicator.status().lineage[-1].number
+        snapshot = find_newest_snapshot_at(self.name, self._backups.archives(), generation)
+        return find_restorable_state(sent, snapshot)[0]
 
     def cancel_retry_delay(self) -> None:
         """Let the next `send_due` retry a failed upload immediately."""
@@ -104,24 +122,24 @@ class SegmentSender:
         it again as soon as there is a new segment.
         """
         is_first = True
-        while (previous := self._sent) is not None:
+        while not self.is_stopped and (previous := self._sent) is not None:
             segment = find_next_segment(previous, self._spool.segments)
-            if not is_active_leader(self._replicator):  # This may be only temporary.
+            is_leader = is_active_leader(self._replicator)  # This may change at any time.
+            if not (is_leader or self._may_upload_as_member(previous, segment)):
                 self._failure = None  # Only the leader would notice that it has ended.
                 return _RETRY_S[0] if segment else CHECK_INTERVAL_S
             now_s = self._clock.monotonic_s()
             if now_s < self._retry_at_s:
                 return self._retry_at_s - now_s
             try:
-                if segment and is_first:
+                if segment and is_first and is_leader:
                     self._report_stored_segment_if_missing()
                 is_first = False
                 self._collisions.check_if_due(self.name)
                 if self._collisions.verdict is not None:
                     return _RETRY_S[0]  # Without a backoff, uploads resume as soon as it ends.
-                if segment and segment.after > previous.revision:
-                    self._mark_skipped_changes(previous.revision, segment)
-                if segment and not self._upload_segment(previous, segment):
+                upload = self._upload_segment if is_leader else self._upload_as_member
+                if segment and not upload(previous, segment):
                     continue
             except HeroctlError as error:
                 self._record_upload_failure(error)
@@ -129,9 +147,25 @@ class SegmentSender:
             self._record_upload_success()
             if segment is None:
                 return CHECK_INTERVAL_S
-            self._newest = segment
+            self._newest = segment if is_leader else None
             self._update_upload_progress_if_unchanged(previous, advance_progress(previous, segment))
         return None
+
+    def _may_upload_as_member(self, sent: UploadedChanges, segment: SpooledSegment | None) -> bool:
+        if segment is None or self._member_uploads is None or not self._member_uploads.is_allowed:
+            return False
+        # A segment after a gap blocks a recovery, and only a leader can follow it with a snapshot.
+        restorable = self.find_restorable_revision(sent)
+        return restorable > 0 and segment.after <= restorable
+
+    def _upload_as_member(self, previous: UploadedChanges, segment: SpooledSegment) -> bool:
+        """Upload a segment unless the destination is ahead. Return whether it is dealt with."""
+        if self._collisions.has_unknown_state(self.name):
+            log.info("%s has a newer state than this member, which uploads nothing", self.name)
+            return True
+        # The check may have taken so long that the permission has ended.
+        is_allowed = self._may_upload_as_member(previous, segment)
+        return is_allowed and self._upload_segment(previous, segment)
 
     def _report_stored_segment_if_missing(self) -> None:
         """Record a finding for self-repair if an uploaded change segment has disappeared.
@@ -172,6 +206,8 @@ class SegmentSender:
         A segment that is given up becomes a gap in the progress, even if it may be stored. The
         recovery point then does not rely on it, and the writer requests a snapshot.
         """
+        if segment.after > previous.revision:
+            self._mark_skipped_changes(previous.revision, segment)
         if (data := self._spool.read(segment)) is None:
             return False
         if upload_and_confirm(self._storage, segment.name, data):

@@ -6,7 +6,9 @@ They are separate from the snapshot threads, whose uploads may take an hour.
 from __future__ import annotations
 
 import logging
+import math
 import threading
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
@@ -14,12 +16,14 @@ from typing import Final, TypeVar
 from ...base.threads import create_library_thread, join_threads
 from ...errors import HeroctlError
 from ..health.lag import DestinationLag
+from .member_uploads import MemberUploads
 from .segment_writer import SegmentWriter
 from .sender import SegmentSender
 
 T = TypeVar("T")
 
 _RETRY_S: Final[float | None] = 30.0  # The delay after an unexpected error.
+_HURRIED_EVERY_S: Final = 1.0
 _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -28,7 +32,14 @@ log: Final = logging.getLogger("heroctl.backup")
 class ContinuousBackupService:
     """The background service that uploads the cluster's changes while this node leads."""
 
-    def __init__(self, writer: SegmentWriter, senders: Sequence[SegmentSender]) -> None:
+    def __init__(
+        self,
+        writer: SegmentWriter,
+        senders: Sequence[SegmentSender],
+        member_uploads: MemberUploads | None = None,
+    ) -> None:
+        self._member_uploads = member_uploads
+        self._hurried_flush_s = math.inf  # This is a monotonic time.
         self._writer = writer
         self._senders = senders
         self._closing = threading.Event()
@@ -53,6 +64,32 @@ class ContinuousBackupService:
     def has_failed_local_write(self) -> bool:
         """Whether this leader could not write its latest change segment to the spool."""
         return self._writer.spool_error is not None
+
+    @property
+    def destinations(self) -> list[str]:
+        """The names of the destinations."""
+        return [sender.name for sender in self._senders]
+
+    @property
+    def may_upload_as_member(self) -> bool:
+        """Whether this node uploads its changes even if it does not lead."""
+        return self._member_uploads is not None and self._member_uploads.is_allowed
+
+    @property
+    def spooled_revision(self) -> int:
+        """The end of the newest segment in the spool, or 0."""
+        return self._writer.spooled_revision
+
+    def find_stored_revisions(self) -> dict[str, int]:
+        """Return the revision that each destination can restore now, or 0 without a snapshot."""
+        return self._writer.find_stored_revisions()
+
+    def begin_closing(self) -> None:
+        """With `recover`, upload now and then every second, even if this node does not lead."""
+        if self._member_uploads is not None and not self._member_uploads.is_closing:
+            self._member_uploads.is_closing = True
+            self._hurried_flush_s = time.monotonic()
+            self._writer.wakeup.set()
 
     def wake(self) -> None:
         """Check for a flush request and refresh `lags` now."""
@@ -83,7 +120,7 @@ class ContinuousBackupService:
         if self._is_uploading():
             join_threads(self._threads, extra_s)
         for sender in self._senders:  # The next leader uploads whatever is left.
-            sender.set_progress(None)
+            sender.stop()
 
     def _is_uploading(self) -> bool:
         threads = self._sender_threads.items()
@@ -93,11 +130,15 @@ class ContinuousBackupService:
         while not self._closing.is_set():
             if is_requested := self._flush_requested.is_set():
                 self._flush_requested.clear()
+            if time.monotonic() >= self._hurried_flush_s:
+                self._hurried_flush_s = time.monotonic() + _HURRIED_EVERY_S
+                is_requested = True
             if _call_logging_errors(partial(self._writer.flush_if_due, force=is_requested), True):
                 self._wake_senders()
             _call_logging_errors(self._writer.run_maintenance, None)
             _call_logging_errors(self._writer.update_lag, None)
-            self._writer.wakeup.wait(self._writer.wait_s)
+            until_hurried_s = max(0.0, self._hurried_flush_s - time.monotonic())
+            self._writer.wakeup.wait(min(self._writer.wait_s, until_hurried_s))
             self._writer.wakeup.clear()
         _call_logging_errors(partial(self._writer.flush_if_due, force=True), False)
         self._final_flush_done.set()

@@ -34,6 +34,7 @@ from .scheduling import (
 )
 
 _INTERVAL_S: Final = 1.0
+_HURRIED_INTERVAL_S: Final = 0.05
 _RETRY_S: Final = 30.0
 UNREACHABLE_AFTER_S: Final = 20.0  # This is longer than a restart of a node.
 _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
@@ -192,8 +193,14 @@ class Scheduler:
         closing: threading.Event,
         counters: BackupCounters,
         request_check: Callable[[], None] = lambda: None,
+        hurried: threading.Event | None = None,
     ) -> None:
-        """Create the threads. Setting `closing` cancels the tasks in progress."""
+        """Create the threads. Setting `closing` cancels the tasks in progress.
+
+        The scheduler sets `hurried` while the tasks should retry without their usual backoff.
+        """
+        self._hurried = hurried or threading.Event()
+        self._planner_wakeup = threading.Event()
         self.counters = counters
         self._request_check = request_check
         self._planner = planner
@@ -227,12 +234,23 @@ class Scheduler:
         A transfer that is still in progress stops at its next byte and resumes after a restart.
         """
         self._closing.set()
+        self._planner_wakeup.set()
         self._wake_destination_threads()
 
     def close(self) -> None:
         """Stop the threads, waiting two seconds at most."""
         self.stop()
         join_threads(self._threads, _CLOSE_TIMEOUT_S)
+
+    def hurry(self) -> None:
+        """Start due runs immediately and retry uploads every second, until `end_hurry`."""
+        self._hurried.set()
+        self._planner_wakeup.set()
+        self._wake_destination_threads()
+
+    def end_hurry(self) -> None:
+        """Return to the usual intervals."""
+        self._hurried.clear()
 
     def request_timeline_check(self) -> None:
         """Make a destination thread check for conflicting timelines now. This does not block."""
@@ -250,11 +268,17 @@ class Scheduler:
         log.
         """
         seen = None
-        while not self._closing.wait(_INTERVAL_S):
+        while self._wait_for_next_round():
             _call_logging_errors(self._planner.run_due)
             if seen != (fingerprint := self._planner.records_fingerprint):
                 seen = fingerprint
                 self._wake_destination_threads()
+
+    def _wait_for_next_round(self) -> bool:
+        """Pause the planner, and return whether it should continue."""
+        self._planner_wakeup.wait(_HURRIED_INTERVAL_S if self._hurried.is_set() else _INTERVAL_S)
+        self._planner_wakeup.clear()
+        return not self._closing.is_set()
 
     def _run_destination_tasks(self, destination: DestinationTasks) -> None:
         changed = self._changed[destination.name]
@@ -263,7 +287,7 @@ class Scheduler:
             for task in destination.tasks:
                 if not destination.has_moved():
                     _call_logging_errors(task, destination.name)
-            changed.wait(_RETRY_S)
+            changed.wait(_INTERVAL_S if self._hurried.is_set() else _RETRY_S)
 
 
 def _call_logging_errors(task: Callable[[], object], destination: str | None = None) -> None:

@@ -39,6 +39,8 @@ from .scheduling import (
     retry_after_ms,
 )
 
+_HURRIED_RETRY_S: Final = 1.0
+
 log: Final = logging.getLogger("heroctl.backup")
 
 
@@ -59,6 +61,7 @@ class SnapshotUploader:
         spool_dir: Path,
         collisions: CollisionCheck,
         is_closing: Callable[[], bool] = lambda: False,
+        is_hurried: Callable[[], bool] = lambda: False,
     ) -> None:
         """Set up the uploader. `directory` holds this node's snapshots."""
         self._replicator = replicator
@@ -72,8 +75,9 @@ class SnapshotUploader:
         self._spool_dir = spool_dir
         self._collisions = collisions
         self._is_closing = is_closing
+        self._is_hurried = is_hurried
         self._failures = 0
-        self._retry_at_s = 0.0  # This is a monotonic time.
+        self._tried_s = 0.0  # This is a monotonic time.
         self._is_unavailable = False  # Whether the destination was unavailable in this round.
         # These snapshots may have arrived without a response.
         self._possibly_stored = set[str]()
@@ -95,16 +99,23 @@ class SnapshotUploader:
         pruned = self._backups.pruned()
         waiting = find_pending_uploads(archives, self._node, self.name, pruned)
         is_new = bool(waiting) and waiting[0].copies[self.name].error is None
-        if self._clock.monotonic_s() < self._retry_at_s and not is_new:
+        if self._is_backing_off() and not is_new:
             return
         self._is_unavailable = has_failed = False
         for archive in waiting:
             has_failed |= not self._upload_snapshot_and_record_result(archive)
             if self._is_unavailable:
                 break  # Each remaining upload would only wait for the same timeout.
-        self._failures = self._failures + 1 if has_failed else 0
-        wait_s = retry_after_ms(self._failures) / 1000 if has_failed else 0.0
-        self._retry_at_s = self._clock.monotonic_s() + wait_s
+        # Hurried attempts must not add up to an hour's backoff.
+        failures = 1 if self._is_hurried() else self._failures + 1
+        self._failures = failures if has_failed else 0
+        self._tried_s = self._clock.monotonic_s()
+
+    def _is_backing_off(self) -> bool:
+        if not self._failures:
+            return False
+        wait_s = _HURRIED_RETRY_S if self._is_hurried() else retry_after_ms(self._failures) / 1000
+        return self._clock.monotonic_s() < self._tried_s + wait_s
 
     def _upload_snapshot_and_record_result(self, archive: Archive) -> bool:
         """Upload a snapshot and record the result. Return whether no retry is needed."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ from ...base.deadlines import limit_wait
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import LOCAL_PREFIX, RunState
 from ...catalogue.records.backup_store import Backups, read_damage
+from ...catalogue.records.collisions import read_collision
 from ...catalogue.records.declarations import (
     CONFIG_DIGESTS,
     HOLD,
@@ -24,6 +26,7 @@ from ...catalogue.records.declarations import (
 )
 from ...catalogue.records.record_types import ConfigDigest
 from ...catalogue.rotation import KeyringSource
+from ...catalogue.write_gate import WriteGate
 from ...config.model import Backup, Config
 from ...config.retention_policy import RetentionPolicy
 from ...config.values import compute_config_digest
@@ -37,6 +40,7 @@ from ..keys.warnings import list_key_warnings
 
 if TYPE_CHECKING:
     from ...backup.conflicts.timeline_monitor import Advance
+    from ...backup.continuous.final_upload import FinalProgress, FinalUpload
     from ...backup.continuous.flush import ContinuousBackup
     from ...backup.continuous.service import ContinuousBackupService
     from ...backup.health.damage_recorder import DamageRecorder
@@ -48,6 +52,7 @@ if TYPE_CHECKING:
     from ...recovery.selftest.restore_tests import RestoreTests
     from ...values.backups import ClusterPosition
 
+_POLL_S: Final = 0.02
 _SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"
 _ARGUMENT_ENABLE_HINT: Final = "to turn them on, pass backup= to open() or connect()"
 _LOCAL_ENABLE_HINT: Final = (
@@ -91,6 +96,8 @@ class NodeBackups:
         self._scheduler: Scheduler | None = None
         self._continuous: ContinuousBackupService | None = None
         self._restore_tests: RestoreTests | None = None
+        self._final_upload: FinalUpload | None = None
+        self._final_progress: FinalProgress | None = None
         self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
         self._test_start_lock = threading.Lock()  # `close` waits for a test that is starting.
         self._is_closed = False
@@ -408,19 +415,85 @@ class NodeBackups:
         status = self._replicator.status()
         if len(status.members) > 1 or not is_active_leader(self._replicator):
             return
-        from ...backup.continuous.progress import find_newest_snapshot_at
-
         try:
-            archives = self._backups.archives()
+            has_snapshot = self._has_stored_snapshot()
         except (HeroctlError, TimeoutError):  # A node whose engine has failed must still close.
             return
-        generation = status.lineage[-1].number
-        names = [storage.name for storage in self._config.backup.storage]
-        if not any(find_newest_snapshot_at(name, archives, generation) for name in names):
+        if not has_snapshot:
             log.warning(
                 "this node is closing before its first snapshot is stored, so its changes may not "
                 "be restorable; call cp.backups.flush() before the program exits"
             )
+
+    def _has_stored_snapshot(self) -> bool:
+        """Check whether any destination has a snapshot of this generation."""
+        from ...backup.continuous.progress import find_newest_snapshot_at
+
+        if not (lineage := self._replicator.status().lineage):
+            return False
+        archives = self._backups.archives()
+        names = [storage.name for storage in self._config.backup.storage]
+        return any(find_newest_snapshot_at(name, archives, lineage[-1].number) for name in names)
+
+    def wait_for_first_snapshot(self, timeout_s: float) -> bool:
+        """Wait until a destination has a snapshot of this generation, and return whether one has.
+
+        The scheduler is hurried in the meantime. The wait ends early if backups cannot run.
+        """
+        until_s = time.monotonic() + timeout_s
+        if (scheduler := self._scheduler) is None or not self._config.backup.storage:
+            return False
+        scheduler.hurry()
+        try:
+            while True:
+                with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
+                    if self._has_stored_snapshot():
+                        return True
+                if time.monotonic() >= until_s or self._are_backups_blocked():
+                    return False
+                time.sleep(_POLL_S)
+        finally:
+            scheduler.end_hurry()
+
+    def _are_backups_blocked(self) -> bool:
+        status = self._replicator.status()
+        machine = self._replicator.machine
+        if status.role == "stopped" or status.fencing == "contested":
+            return True
+        if machine.is_paused or machine.is_rehearsal:
+            return True
+        names = [storage.name for storage in self._config.backup.storage]
+        return read_collision(self._replicator, self._backups, names) is not None
+
+    def begin_closing(self) -> None:
+        """With `recover`, upload changes now and then every second. This does not block."""
+        if (continuous := self._continuous) is not None:
+            continuous.begin_closing()
+
+    def store_last_writes(self, gate: WriteGate, timeout_s: float) -> None:
+        """Close `gate`, and wait until every destination has this member's writes.
+
+        A failure is logged. Call this only with `recover`, and directly before `close`.
+        """
+        gate.close()
+        if self._continuous is None or self._scheduler is None:
+            return
+        from ...backup.continuous.final_upload import FinalUpload
+
+        self._continuous.begin_closing()  # A reload may have replaced the service.
+        self._scheduler.hurry()
+        self._final_upload = FinalUpload(self._replicator, self._backups, self._continuous)
+        self._final_upload.wait(gate, timeout_s)
+
+    def find_final_revision(self) -> int | None:
+        """Return the revision at which a restore of a sole node's latest state would end.
+
+        Return None unless every destination is known to have a snapshot of this generation and
+        every write. Call this after `store_last_writes`, `close` and the end of the Raft engine.
+        """
+        if self._final_progress is None:
+            return None
+        return self._final_progress.find_final_revision(self._replicator.machine.journal)
 
     def start_upload(self) -> None:
         """Start to upload pending changes now if this node leads, without waiting for it."""
@@ -447,6 +520,9 @@ class NodeBackups:
         if self._scheduler is not None:
             self._scheduler.close()
             self._scheduler = None
+        if self._final_upload is not None and is_active_leader(self._replicator):
+            with suppress(HeroctlError, TimeoutError):  # The final revision then stays unknown.
+                self._final_progress = self._final_upload.read_progress()
 
     def _create_backup_config_comparison(self) -> BackupConfigCheck:
         block = self._config.backup

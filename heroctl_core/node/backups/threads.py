@@ -13,6 +13,7 @@ from typing import Final
 from ...backup.conflicts.collisions import CollisionCheck
 from ...backup.conflicts.missed_writes import MissedWriteCheck
 from ...backup.conflicts.timeline_monitor import Advance, TimelineMonitor
+from ...backup.continuous.member_uploads import MemberUploads
 from ...backup.continuous.segment_writer import SegmentWriter
 from ...backup.continuous.sender import SegmentSender
 from ...backup.continuous.service import ContinuousBackupService
@@ -76,6 +77,7 @@ def open_scheduler(
     block = config.backup
     node = config.node.name
     closing = threading.Event()
+    hurried = threading.Event()
     tally = BackupCounters()
     with wrap_os_errors(data_dir.backups):
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
@@ -136,6 +138,7 @@ def open_scheduler(
             spool_dir=data_dir.spool,
             collisions=collisions,
             is_closing=closing.is_set,
+            is_hurried=hurried.is_set,
         )
         retention = open_retention(
             config,
@@ -191,6 +194,7 @@ def open_scheduler(
         closing,
         tally,
         monitor.request_check,
+        hurried,
     )
 
 
@@ -220,8 +224,11 @@ def open_continuous_backup_service(
     collisions = CollisionCheck(
         replicator, backups, locations, config.cluster.name, keys.backup, clock
     )
+    member_uploads = MemberUploads(replicator) if config.cluster.recover else None
     senders = [
-        SegmentSender(replicator, backups, location.segments, spool, clock, collisions)
+        SegmentSender(
+            replicator, backups, location.segments, spool, clock, collisions, member_uploads
+        )
         for location in locations
         if location.segments is not None
     ]
@@ -236,8 +243,9 @@ def open_continuous_backup_service(
         node=config.node.name,
         every_s=settings.every_s,
         list_moved=partial(list_moved_destinations, backups, config.backup.storage),
+        member_uploads=member_uploads,
     )
-    return ContinuousBackupService(segment_writer, senders)
+    return ContinuousBackupService(segment_writer, senders, member_uploads)
 
 
 def mark_former_destinations(
