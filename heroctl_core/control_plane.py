@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from .crypto.sealed import Keyring
     from .node.backups.doctor import Doctor
     from .node.restores.automatic_recovery import AutomaticRecovery
+    from .node.restores.handover import Handover
     from .node.restores.restore_test_host import DrillHost
     from .node.restores.sign_writer import SignWriter
     from .node.restores.snapshots import Snapshots
@@ -312,15 +313,19 @@ class ControlPlane(NodeCoordination):
         self._hooks = ExtensionHooks(self._runtime, extensions, catalogue, self._data_dir.path)
         self._recovery: AutomaticRecovery | None = None
         self._sign_writer: SignWriter | None = None
+        self._handover: Handover | None = None
         if config.cluster.recover:
             self._build_recovery_services(clock)
 
     def _build_recovery_services(self, clock: Clock) -> None:
-        from .node.restores.sign_writer import SignWriter  # These imports load the storage code.
+        from .node.restores.handover import Handover  # These imports load the storage code.
+        from .node.restores.sign_writer import SignWriter
+        from .node.restores.signing_member import SigningMember
 
-        self._sign_writer = SignWriter(
-            self._runtime, lambda: self.config, lambda: self._keys.wrapping, clock
-        )
+        member = SigningMember(self._runtime, self._lifecycle._conflicts, self._keys, clock)
+        self._sign_writer = SignWriter(member, lambda: self.config, clock)
+        self._node_backups.check_not_replaced = self._sign_writer.check_not_replaced
+        self._handover = Handover(self._runtime, member, self._sign_writer, self._node_backups)
         if self._runtime.generations.may_need_recovery:
             from .node.restores.automatic_recovery import AutomaticRecovery
 
@@ -346,7 +351,7 @@ class ControlPlane(NodeCoordination):
         self._hooks.start()
         self._lifecycle._confirmer.start()
         self._node_backups.start()
-        for service in (self._sign_writer, self._recovery):
+        for service in (self._handover, self._recovery):
             if service is not None:
                 service.start()
         if self.config.cluster.shared:
@@ -406,7 +411,8 @@ class ControlPlane(NodeCoordination):
                 is called with each message in a separate thread, and again if it raises.
             recover: Whether empty members restore the latest backup instead of forming a new
                 cluster. This call then blocks until the state is restored and confirmed, however
-                long that takes, unless `wait_s` is 0. It needs `backup`.
+                long that takes, unless `wait_s` is 0. It then waits up to `wait_s` for the first
+                snapshot, and `close` stores the last writes. It needs `backup`.
             max_state_bytes: The size of the state from which this node refuses writes that grow it.
                 The default and maximum is 2 GiB. Pass the same value on every member.
             socket: Whether to open the Unix socket through which the command line reaches this
@@ -465,9 +471,12 @@ class ControlPlane(NodeCoordination):
             node._serving.listen(node_config, on_socket=has_socket, on_network=has_api_address)
             if node._recovery is not None and wait_s > 0:
                 node._recovery.wait()
+            until_s = time.monotonic() + wait_s
             if not alone or node._recovery is not None:
                 wait_for_quorum(node._runtime, wait_s)
             wait_for_replay(node._runtime)
+            if node._handover is not None and node._recovery is not None and wait_s > 0:
+                node._handover.wait_until_recoverable(until_s)
         except BaseException:
             node.close()
             raise
@@ -717,6 +726,7 @@ class ControlPlane(NodeCoordination):
             runners=(self._periodic_tasks, self._reseal_task),
             shared_config=self._shared_replica if self.config.cluster.shared else None,
             sign_warnings=() if self._sign_writer is None else self._sign_writer.warnings,
+            readiness_obstacle=None if self._handover is None else self._handover.obstacle,
         )
 
     def metrics_text(self, *, actor: Actor = OPERATOR) -> str:
@@ -850,10 +860,12 @@ class ControlPlane(NodeCoordination):
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._close_locks(on_overrun=self._node_backups.start_upload)
         with limit_waits_until(since_s + _REQUESTS_END_S):
-            for service in (self._recovery, self._sign_writer):
-                if service is not None:
-                    service.close()
+            if self._recovery is not None:
+                self._recovery.close()
+                self._lifecycle._confirmer.wait()  # Until then, its writes cannot be stored.
             self._lifecycle._confirmer.close()
+            if self._handover is not None:
+                self._handover.stop()
             self._serving.close()
             self._catalogue.calls.close()
         # These wait for the user's callbacks and for the local disk, so their time does not count.
@@ -876,6 +888,8 @@ class ControlPlane(NodeCoordination):
         with limit_waits_until(since_s + (_THREADS_END_S if gate else _TRANSFER_ENDS_S)):
             self._runtime.close()
         with limit_waits_until(since_s + _THREADS_END_S):
+            if self._handover is not None:
+                self._handover.close()
             self._periodic_tasks.close()
             self._reseal_task.close()
         self._data_dir.close()

@@ -9,78 +9,31 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from heroctl_cli import main
-from heroctl_core import Client, ControlPlane, connect, generate_key_file, node_process, restore
-from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core import Client, ControlPlane, connect, node_process, restore
 from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.config.model import Api
 from heroctl_core.errors import ConfigError, NoLeader, NotApplied, UsageError
 from heroctl_core.node.opening import resolve_config
-from heroctl_core.node.restores import automatic_recovery, confirmation, sign_writer
+from heroctl_core.node.restores import automatic_recovery, sign_destination
 from heroctl_core.node.workers.request import describe_caller
 from heroctl_core.node.workers.run_directory import RunDirectory
 from heroctl_core.raft.generations import lock_pause
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.state.extensions import Extension
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.recovering_site import SIGN, Site, open_site, wait_for_warning
 
-SIGN = "claims/heroctl-heroctl.alive"
 FLAGS = Extension("flags", lambda _rows, payload, _stamp: {"dark": payload})
-
-
-class Site:
-    """A key, a directory as the bucket, and the nodes that a test has opened."""
-
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self.directory = directory
-        self.bucket = directory / "bucket"
-        self.key = directory / "cluster.key"
-        self.addresses = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
-        self._stack = stack
-        self.bucket.mkdir()
-        generate_key_file(self.key)
-
-    def open(self, name: str, **arguments: Any) -> ControlPlane:
-        defaults = {"key_file": self.key, "backup": self.bucket, "recover": True}
-        node = ControlPlane.open(data_dir=self.directory / name, **defaults | arguments)
-        return self._stack.enter_context(node)
-
-    def open_member(self, name: str, number: int, **arguments: Any) -> ControlPlane:
-        address = self.addresses[number]
-        return self.open(name, listen=address, peers=self.addresses, wait_s=0, **arguments)
-
-    def store_greeting(self, node: ControlPlane) -> None:
-        """Write a setting, and wait until the bucket has it."""
-        wait(lambda: node.settings.put("greeting", "hello"))
-        generation = node.status().raft.lineage[-1].number
-        wait(lambda: list(self.bucket.glob(f"*g{generation}*.tar.gz")))
-        wait(lambda: not node.continuous_backup.flush().behind)
-
-    def lose_standalone_node(self) -> None:
-        """Leave the backups and the sign of a node that no longer runs."""
-        with self.open("lost") as node:
-            node.acl.policies.put("all", [{"resource": "job", "name": "*", "actions": ["read"]}])
-            node.acl.tokens.put("deploy", ["all"])
-            self.store_greeting(node)
-            wait((self.bucket / SIGN).exists)
 
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setattr(rules, "SILENCE_S", 0.2)
-    monkeypatch.setattr(automatic_recovery, "_READ_INTERVAL_S", 0.05)
-    monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
-    monkeypatch.setattr(sign_writer, "_POLL_S", 0.05)
-    with ExitStack() as stack:
-        yield Site(tmp_path, stack)
-
-
-def wait_for_warning(node: ControlPlane, text: str) -> str:
-    return wait(lambda: next((each for each in node.status().warnings if text in each), None))
+    with open_site(tmp_path, monkeypatch) as site:
+        yield site
 
 
 def test_three_processes_recover_after_losing_all_disks(site: Site) -> None:
@@ -176,7 +129,7 @@ def test_holding_node_refuses_every_read_with_the_reason(
 def test_copy_stays_empty_until_it_has_its_own_destination(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sign_writer, "SIGN_INTERVAL_S", 0.05)
+    monkeypatch.setattr(sign_destination, "SIGN_INTERVAL_S", 0.05)
     monkeypatch.setattr(rules, "SILENCE_S", 2 * DEADLINE_S)
     with site.open("production") as production:
         site.store_greeting(production)
@@ -230,8 +183,8 @@ def test_member_rejoins_although_the_destination_is_gone(site: Site) -> None:
 def test_failure_to_store_the_sign_is_in_the_status(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sign_writer, "SIGN_INTERVAL_S", 0.05)
-    monkeypatch.setattr(sign_writer, "_RETRY_S", 0.05)
+    monkeypatch.setattr(sign_destination, "SIGN_INTERVAL_S", 0.05)
+    monkeypatch.setattr(sign_destination, "_RETRY_S", 0.05)
     site.open("node").close()
     (site.bucket / SIGN).unlink(missing_ok=True)
     (site.bucket / SIGN).mkdir(parents=True)

@@ -9,7 +9,7 @@ cluster's revision soon overtakes the stored one. catalogue/records/collisions.p
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import Final
@@ -63,7 +63,10 @@ class CollisionCheck:
         cluster: str,
         keys: Sequence[BackupKey],
         clock: Clock,
+        check_not_replaced: Callable[[str], None] = lambda _: None,
     ) -> None:
+        """Set up the check. `check_not_replaced` raises if a destination shows a successor."""
+        self._check_not_replaced = check_not_replaced
         self._replicator = replicator
         self._backups = backups
         self._locations = {location.name: location for location in locations}
@@ -101,6 +104,7 @@ class CollisionCheck:
         if is_retry:
             self._check_responding(name for name in self._locations if name != destination)
         self.raise_if_found()
+        self._check_not_replaced(destination)
 
     def _check_responding(self, destinations: Iterable[str]) -> None:
         watchdog = Watchdog(is_patient=False)
@@ -119,7 +123,11 @@ class CollisionCheck:
             self._check_location(self._locations[destination])
 
     def check_if_due(self, destination: str) -> None:
-        """Call `check` when this node has become the leader, and then every hour."""
+        """Call `check` when this node has become the leader, and then every hour.
+
+        This precedes each upload of changes, so it also looks for a successor.
+        """
+        self._check_not_replaced(destination)
         if not is_active_leader(self._replicator):
             return
         status = self._replicator.status()
@@ -137,9 +145,8 @@ class CollisionCheck:
         Raises StorageError if the destination fails.
         """
         location = self._locations[destination]
-        snapshots: list[ListedObject] = []
-        with suppress(PermissionMissing):  # The credentials are write-only.
-            snapshots += location.snapshots.list()
+        storage = location.snapshots
+        snapshots = self._snapshot_access.read(storage, lambda: list(storage.list())) or []
         segments = self._list_unconfirmed_segments(location)
         own = self._read_own_history()
         if location.segments and self._find_foreign_segment(location.segments, segments, own):

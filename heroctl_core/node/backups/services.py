@@ -93,6 +93,8 @@ class NodeBackups:
         self._data_dir = data_dir
         self._clock = clock
         self._advance = advance
+        # With `recover`, this raises before an upload to the named destination if that is unsafe.
+        self.check_not_replaced: Callable[[str], None] = lambda _: None
         self._scheduler: Scheduler | None = None
         self._continuous: ContinuousBackupService | None = None
         self._restore_tests: RestoreTests | None = None
@@ -133,6 +135,7 @@ class NodeBackups:
             self._data_dir,
             self._clock,
             self._advance,
+            self.check_not_replaced,
         )
         self._scheduler.start()
         if self._is_continuous_enabled:
@@ -144,6 +147,7 @@ class NodeBackups:
                 self._keys,
                 self._data_dir,
                 self._clock,
+                self.check_not_replaced,
             )
             self._continuous.start()
 

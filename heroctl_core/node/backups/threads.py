@@ -72,6 +72,7 @@ def open_scheduler(
     data_dir: DataDirectory,
     clock: Clock,
     advance: Advance,
+    check_not_replaced: Callable[[str], None] = lambda _: None,
 ) -> Scheduler:
     """Build the backup scheduler that `config` describes, without starting it."""
     block = config.backup
@@ -87,7 +88,13 @@ def open_scheduler(
     surveyor = open_timeline_surveyor(config, replicator, [local, *storages], keys)
     monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
     collisions = CollisionCheck(
-        replicator, backups, [*locations.values()], config.cluster.name, keys, clock
+        replicator,
+        backups,
+        [*locations.values()],
+        config.cluster.name,
+        keys,
+        clock,
+        check_not_replaced,
     )
 
     def prepare_snapshot(run: Run) -> None:
@@ -215,6 +222,7 @@ def open_continuous_backup_service(
     keys: NodeKeys,
     data_dir: DataDirectory,
     clock: Clock,
+    check_not_replaced: Callable[[str], None],
 ) -> ContinuousBackupService:
     """Build the continuous backup service that `config` describes, without starting it."""
     settings = config.backup.continuous
@@ -222,7 +230,7 @@ def open_continuous_backup_service(
     spool = Spool(data_dir.backups / _UNSENT_DIR)
     locations = [open_location(entry) for entry in config.backup.storage]
     collisions = CollisionCheck(
-        replicator, backups, locations, config.cluster.name, keys.backup, clock
+        replicator, backups, locations, config.cluster.name, keys.backup, clock, check_not_replaced
     )
     member_uploads = MemberUploads(replicator) if config.cluster.recover else None
     senders = [

@@ -41,6 +41,7 @@ def gather_status(
     runners: Sequence[PeriodicRunner],
     shared_config: SharedConfigReplica | None,
     sign_warnings: Sequence[str] = (),
+    readiness_obstacle: str | None = None,
 ) -> Status:
     """Return the node's latest knowledge of itself and the cluster."""
     machine = node.runtime.machine
@@ -50,6 +51,8 @@ def gather_status(
     tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
     lag = node.backups.lag_summary
     raft = node.runtime.status()
+    if readiness_obstacle and not raft._write_obstacle:
+        raft = replace(raft, _write_obstacle=readiness_obstacle)
     records = node.catalogue.backups
     earlier = read_earlier_cluster(records, machine.epoch)
     if earlier or not has_original_history(records, machine.epoch):

@@ -20,13 +20,14 @@ from typing import TYPE_CHECKING, Final
 
 from ...backup.storage.write_only import WriteOnlyCheck
 from ...base.threads import create_library_thread, join_threads
-from ...config.model import Config
+from ...config.model import Config, Storage
 from ...errors import HeroctlError, Interrupted, RecoveryError
 from ...raft.datadir.checks import RECEIPT_FILE, read_receipt
 from ...raft.datadir.identity import write_json
 from .generation_conflicts import GenerationConflicts
 
 if TYPE_CHECKING:
+    from ...backup.inventory.catalog import Location
     from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
     from ...recovery.applying.confirmation import ConfirmationAttempt
@@ -61,6 +62,7 @@ class Confirmer:
         self._keys = keys
         self._write_only_check = WriteOnlyCheck()
         self._lock = threading.Lock()  # Attempts run one at a time.
+        self._locations: dict[Storage, Location] = {}  # Each remembers its write probe.
         self._closing = threading.Event()
         self._has_lost = False  # The declaration is kept, so that the next start checks again.
         self._thread = create_library_thread(self._run, name="heroctl-confirm")
@@ -243,7 +245,9 @@ class Confirmer:
         if (final := read_final_state(self._data_dir.generation_directory)) is None:
             return math.inf
         config = self._get_config()
-        locations = [open_location(storage) for storage in config.backup.storage]
+        for storage in set(config.backup.storage) - self._locations.keys():
+            self._locations[storage] = open_location(storage)
+        locations = [self._locations[storage] for storage in config.backup.storage]
         readings = destinations.read_destinations(
             locations, config.cluster.name, self._keys.all_keys
         )

@@ -73,6 +73,7 @@ class GenerationConflicts:
                     generations, self._clock.monotonic_s(), others_destroyed=True
                 )
             generations.shorten_lock_pause(lock_pause_s, self._clock.monotonic_s())
+            self._runtime.publish_status()  # A node that is closing must now store its sign.
 
         self._probe_conflicting_nodes()
         self._on_engine(confirm_on_engine)

@@ -3,119 +3,162 @@
 from __future__ import annotations
 
 import logging
-import math
 import threading
-from collections.abc import Callable, Sequence
-from dataclasses import replace
-from functools import partial
+from collections.abc import Callable
+from concurrent.futures import Future, wait
 from typing import Final
 
-from ...backup.storage.base import BackupStorage
-from ...backup.storage.factory import CLAIMS, open_claim_storage
-from ...backup.storage.parallel import call_in_parallel
-from ...backup.storage.watchdog import Watchdog
 from ...base.clock import Clock
+from ...base.deadlines import limit_wait
+from ...base.thread_pool import DaemonThreadPool
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
-from ...crypto.keys import BackupKey
-from ...errors import Busy, HeroctlError
+from ...raft.generations.rules import Hold
 from ...raft.interface import Replicator
-from ...recovery.automatic.sign_of_life import SignOfLife, build_sign_name, seal_sign
+from ...recovery.automatic.sign_of_life import SignOfLife
 from ...values.timeline_ids import format_timeline_id
+from .sign_destination import SignDestination, SigningNode
 
-SIGN_INTERVAL_S: Final = 30.0
-_RETRY_S: Final = 5.0
 _POLL_S: Final = 1.0
+_ALERT_AFTER_S: Final = 60.0
 _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
+_FINAL_SIGN_REMAINS: Final = Hold(
+    "this node grants no locks and runs no tasks, because it has not replaced the final sign of "
+    "its last stop, or another node has begun to recover since then",
+    "repair the access to the destination; or make sure that no other node runs with it, and run: "
+    "heroctl cluster resume",
+)
 
 log: Final = logging.getLogger("heroctl.backup")
 
 
-class SignWriter:
-    """The thread that overwrites the sign of life. `warnings` may be read from any thread."""
+class _Uploader:
+    """The thread of one destination, so that a destination that hangs delays no other."""
 
-    def __init__(
-        self,
-        replicator: Replicator,
-        get_config: Callable[[], Config],
-        get_key: Callable[[], BackupKey],
-        clock: Clock,
-    ) -> None:
-        self._replicator = replicator
+    def __init__(self, destination: SignDestination) -> None:
+        self.destination = destination
+        self.pool = DaemonThreadPool(1, f"heroctl-sign-{destination.name}")
+        self.attempt: Future[None] | None = None
+
+    @property
+    def is_busy(self) -> bool:
+        return self.attempt is not None and not self.attempt.done()
+
+    def submit(self, sign: SignOfLife) -> None:
+        self.attempt = self.pool.submit(self.destination.store, sign)
+        self.attempt.add_done_callback(_log_unexpected_error)
+
+
+class SignWriter:
+    """The threads that keep the sign of life current. Thread-safe."""
+
+    def __init__(self, node: SigningNode, get_config: Callable[[], Config], clock: Clock) -> None:
+        self._node = node
         self._get_config = get_config
-        self._get_key = get_key
         self._clock = clock
-        self._configured: Sequence[Storage] = ()
-        self._storages: dict[str, BackupStorage] = {}
-        self._content: tuple[SignOfLife, str] | None = None  # The last sign and its key's id.
-        self._due_s: dict[str, float] = {}
-        self._failures: dict[str, str] = {}
-        self.warnings: tuple[str, ...] = ()
+        self._started_s = clock.monotonic_s()
+        self._lock = threading.RLock()  # A signal handler may close the node while `open` waits.
+        self._uploaders: dict[Storage, _Uploader] = {}
         self._closing = threading.Event()
         self._thread = create_library_thread(self._run, name="heroctl-sign")
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The current problems with the sign, each with its remedy."""
+        return tuple(f"{hold.reason}; {hold.hint}" for hold in self._list_problems(0.0))
+
+    @property
+    def obstacle(self) -> Hold | None:
+        """A problem that has lasted long enough for the alert `recovery_blocked`, or None."""
+        return next(iter(self._list_problems(_ALERT_AFTER_S)), None)
+
+    def has_stored(self, timeline: str) -> bool:
+        """Return whether a destination has a sign of this timeline."""
+        signs = (uploader.destination.stored for uploader in self._uploaders.values())
+        return any(sign is not None and sign.timeline == timeline for sign in signs)
 
     def start(self) -> None:
         """Start the thread."""
         self._thread.start()
 
-    def close(self) -> None:
-        """Stop the thread. A sign that arrived later would make a successor look like a copy."""
-        self._closing.set()
+    def stop(self) -> None:
+        """Start to store the sign a last time if it is due, as after a change of the key."""
+        with self._lock:
+            self.store_if_due()
+            self._closing.set()
+
+    def close(self, final: SignOfLife | None = None) -> None:
+        """Store the final sign, if any, and wait for the uploads. Call `stop` first.
+
+        A sign that arrived later would make a successor look like a copy.
+        """
+        uploaders = self._uploaders.values()
+        for uploader in uploaders:
+            if final is not None:
+                uploader.submit(final)
+        self.wait(_CLOSE_TIMEOUT_S if final is None else threading.TIMEOUT_MAX)
+        for uploader in uploaders:
+            uploader.pool.shutdown(wait=not uploader.is_busy, cancel_futures=True)
+            if final is not None and uploader.destination.stored != final:
+                log.warning(
+                    "the final sign was not stored at %s, so a successor waits as after a crash",
+                    uploader.destination.name,
+                )
         join_threads([self._thread], _CLOSE_TIMEOUT_S)
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait for the attempts that are in progress."""
+        attempts = [each.attempt for each in self._uploaders.values() if each.attempt is not None]
+        wait(attempts, limit_wait(timeout_s))
+
+    def store_if_due(self) -> None:
+        """Start to store the sign at each destination where that is due."""
+        with self._lock:
+            if self._closing.is_set() or (sign := self._node.describe_cluster()) is None:
+                return
+            for uploader in self._update_uploaders():
+                if not uploader.is_busy and uploader.destination.is_due(sign):
+                    uploader.submit(sign)
+
+    def check_not_replaced(self, destination: str) -> None:
+        """Raise StorageUnavailable if this node must not upload backups to a destination now."""
+        for uploader in self._update_uploaders():
+            if uploader.destination.name == destination:
+                uploader.destination.check_not_replaced()
 
     def _run(self) -> None:
         while not self._closing.wait(_POLL_S):
             self.store_if_due()
 
-    def store_if_due(self) -> None:
-        """Store the sign where the interval has passed, or everywhere if its content is new."""
-        if (sign := describe_cluster(self._replicator)) is None:
-            return
-        config = self._get_config()
-        key = self._get_key()
-        content = (replace(sign, time_ms=0), key.key_id)
-        if config.backup.storage != self._configured:
-            self._configured = config.backup.storage
-            self._storages = {}
-            self._failures = {}
-            self._content = None
-        if content != self._content:
-            self._content = content
-            self._due_s = {}
-        now_s = self._clock.monotonic_s()
-        due = [each for each in self._configured if self._due_s.get(each.name, -math.inf) <= now_s]
-        if not due:
-            return
-        name = build_sign_name(config.cluster.name)
-        sealed = seal_sign(sign, config.cluster.name, key)
-        uploads = {each.name: partial(self._upload, each, name, sealed) for each in due}
-        for destination, error in call_in_parallel(uploads).items():
-            self._record_result(destination, name, error)
-            self._due_s[destination] = now_s + (SIGN_INTERVAL_S if error is None else _RETRY_S)
-        self.warnings = tuple(self._failures.values())
+    def _update_uploaders(self) -> list[_Uploader]:
+        """Return the uploaders of the destinations that are configured now."""
+        with self._lock:
+            config = self._get_config()
+            uploaders = {}
+            for storage in config.backup.storage:
+                uploaders[storage] = self._uploaders.get(storage) or _Uploader(
+                    SignDestination(storage, config.cluster.name, self._node, self._clock)
+                )
+            self._uploaders = uploaders
+        return list(uploaders.values())
 
-    def _upload(self, destination: Storage, name: str, sealed: bytes) -> None:
-        if destination.name not in self._storages:
-            storage = Watchdog.guard_each_request(open_claim_storage(destination))
-            self._storages[destination.name] = storage
-        try:
-            self._storages[destination.name].put_bytes(name, sealed)
-        except HeroctlError as error:
-            if not isinstance(error.__cause__, Busy):  # Another member is writing the same file.
-                raise
+    def _list_problems(self, min_age_s: float) -> list[Hold]:
+        if self._node.describe_cluster() is None:  # The node has its own warning, and is silent.
+            return []
+        latest_s = self._clock.monotonic_s() - min_age_s
+        problems = []
+        if self._node.has_final_marker() and self._started_s <= latest_s:
+            problems.append(_FINAL_SIGN_REMAINS)
+        for uploader in self._uploaders.values():
+            destination = uploader.destination
+            if (failure := destination.failure) and destination.failing_since_s <= latest_s:
+                problems.append(failure)
+        return problems
 
-    def _record_result(self, destination: str, name: str, error: HeroctlError | None) -> None:
-        if error is None:
-            self._failures.pop(destination, None)
-            return
-        problem = error.message.removeprefix(f"{destination}: ")
-        warning = (
-            f"the sign of life cannot be stored at {destination}: {problem}. A copy of this "
-            f"cluster could take it for lost; make sure that {CLAIMS}{name} can be overwritten"
-        )
-        if destination not in self._failures:
-            log.warning("%s", warning)
-        self._failures[destination] = warning
+
+def _log_unexpected_error(attempt: Future[None]) -> None:
+    if not attempt.cancelled() and (error := attempt.exception()) is not None:
+        log.error("the sign of life is delayed by an unexpected error", exc_info=error)
 
 
 def describe_cluster(replicator: Replicator) -> SignOfLife | None:

@@ -227,6 +227,11 @@ class GenerationActions:
             pause.advance(now_s, node.time_ms())
         node.locks.grants_from_s = math.inf if self.has_final_sign else pause.ends_s
 
+    @property
+    def lock_pause_ends_s(self) -> float:
+        """The monotonic time at which the lock pause ends, or infinity if it has not begun."""
+        return self._lock_pause.ends_s
+
     def shorten_lock_pause(self, remaining_s: float, now_s: float) -> None:
         """Record that the locks of the previous cluster end within `remaining_s`."""
         self._lock_pause.shorten(remaining_s, now_s)

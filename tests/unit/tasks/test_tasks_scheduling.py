@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.tasks.records import RUNS_KEPT, TaskRecord, TaskRun, TaskRunState
+from heroctl_core.tasks.records import RUNS_KEPT, LastLoss, TaskRecord, TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import (
     MAX_ATTEMPTS,
     MAX_SPARED,
@@ -178,6 +178,24 @@ def test_times_missed_before_a_restore_are_marked_unknown(ran: TaskRecord) -> No
         assert claim_next_run(task, AGAIN, OTHER, ms("26 13:00"), 2) == task
         task = claim_next_run(task, AGAIN, OTHER, ms("27 03:00"), 2)
         assert list_runs(task)[0] == ("27 03:00", "running")
+
+
+@pytest.mark.parametrize("epoch", [2, 4])
+def test_only_times_before_an_automatic_restore_are_unknown(ran: TaskRecord, epoch: int) -> None:
+    loss = LastLoss(2, ms("25 02:59"))
+    task = claim_next_run(ran, AGAIN, OTHER, ms("25 03:01"), epoch, loss)
+    assert list_runs(task)[:2] == [("25 03:00", "running"), ("24 03:00", "unknown")]
+
+
+def test_manual_run_that_was_requested_in_the_lock_pause_starts(ran: TaskRecord) -> None:
+    task = request_manual_run(ran, "operator", ms("23 12:01"))
+    task = claim_next_run(task, AGAIN, OTHER, ms("23 12:02"), 2, LastLoss(2, ms("23 12:00")))
+    assert list_runs(task)[0] == ("23 12:01", "running")
+
+
+def test_no_time_is_unknown_in_a_chain_of_lossless_restores(ran: TaskRecord) -> None:
+    task = claim_next_run(ran, AGAIN, OTHER, ms("24 03:01"), 4, LastLoss(1, ms("24 03:01")))
+    assert list_runs(task) == [("24 03:00", "running"), *list_runs(ran)]
 
 
 def test_result_of_a_run_that_a_restore_dropped_is_recorded(ran: TaskRecord) -> None:

@@ -18,7 +18,7 @@ from heroctl_core.errors import (
     StorageUnavailable,
     WrongKey,
 )
-from heroctl_core.node.restores.sign_writer import SignWriter
+from heroctl_core.node.restores.sign_writer import SignWriter, describe_cluster
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations import markers
 from heroctl_core.raft.generations.actions import GenerationActions
@@ -129,12 +129,13 @@ class Process:
         config = SimpleNamespace(
             cluster=SimpleNamespace(name=CLUSTER), backup=SimpleNamespace(storage=storages)
         )
-        self._sign_writer = SignWriter(
-            cast("Any", _ReplicatorView(self, world)),
-            lambda: cast("Any", config),
-            lambda: self.cluster.key,
-            world,
+        member = SimpleNamespace(
+            describe_cluster=lambda: describe_cluster(cast("Any", _ReplicatorView(self, world))),
+            list_keys=lambda: [self.cluster.key],
+            is_sole=lambda: False,
+            has_final_marker=lambda: False,
         )
+        self._sign_writer = SignWriter(cast("Any", member), lambda: cast("Any", config), world)
 
     @property
     def is_running(self) -> bool:

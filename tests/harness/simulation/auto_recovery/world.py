@@ -13,17 +13,17 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future
 from contextlib import contextmanager
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 from unittest.mock import patch
 
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import HeroctlError
-from heroctl_core.node.restores import sign_writer
+from heroctl_core.node.restores import sign_destination, sign_writer
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.network.handshake import Hello, classify_peer
 
@@ -89,11 +89,14 @@ class RecoveryWorld:
     @contextmanager
     def connect_sign_writers(self) -> Iterator[None]:
         """Let the real sign writers store at this world's buckets, without threads."""
-        with patch.multiple(
-            sign_writer,
-            open_claim_storage=lambda storage: self.buckets[storage.name].location.claims,
-            Watchdog=SimpleNamespace(guard_each_request=lambda storage: storage),
-            call_in_parallel=_call_in_order,
+        with (
+            patch.multiple(
+                sign_destination,
+                open_claim_storage=lambda storage: self.buckets[storage.name].location.claims,
+                Watchdog=SimpleNamespace(guard_each_request=lambda storage: storage),
+                DaemonThreadPool=_InlinePool,
+            ),
+            patch.object(sign_writer, "DaemonThreadPool", _InlinePool),
         ):
             yield
 
@@ -258,12 +261,13 @@ def _has_key_of(process: Process, peer: Process) -> bool:
     return peer.is_empty or peer.cluster.key in process.keys
 
 
-def _call_in_order(calls: Mapping[str, Callable[[], None]]) -> dict[str, HeroctlError | None]:
-    results: dict[str, HeroctlError | None] = {}
-    for name, call in calls.items():
-        try:
-            call()
-            results[name] = None
-        except HeroctlError as error:
-            results[name] = error
-    return results
+class _InlinePool(Executor):
+    """A pool that runs each call immediately, and lets its errors propagate."""
+
+    def __init__(self, *_: object) -> None:
+        pass
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+        future.set_result(function(*args, **kwargs))
+        return future

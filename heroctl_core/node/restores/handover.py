@@ -1,0 +1,138 @@
+"""Open and close a node with `cluster.recover`, so that an empty successor can take its place."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from typing import TYPE_CHECKING, Final
+
+from ...base.threads import create_library_thread, join_threads
+from ...errors import FileFault
+from ...raft.interface import Mode
+from ...recovery.automatic.sign_of_life import SignOfLife
+from .sign_destination import READ_TIMEOUT_S
+from .sign_writer import SignWriter
+from .signing_member import SigningMember
+
+if TYPE_CHECKING:
+    from ...raft.runtime import Runtime
+    from ..backups.services import NodeBackups
+
+_POLL_S: Final = 0.05
+_UNREADY_MAX_S: Final = 30.0  # A destination that fails must not keep the service down.
+_CLOSE_TIMEOUT_S: Final = 2.0
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+class Handover:
+    """The steps that `cluster.recover` adds to opening and closing a node."""
+
+    def __init__(
+        self, runtime: Runtime, member: SigningMember, signs: SignWriter, backups: NodeBackups
+    ) -> None:
+        """Prepare the steps. Call this before the engine starts."""
+        self._runtime = runtime
+        self._member = member
+        self._signs = signs
+        self._backups = backups
+        self._has_started_empty = runtime.generations.directory.header is None
+        self._is_ready = not self._has_started_empty
+        self._last_sign: SignOfLife | None = None
+        self._closing = threading.Event()
+        self._thread = create_library_thread(self._run, name="heroctl-handover")
+
+    @property
+    def obstacle(self) -> str | None:
+        """Why the node should get no traffic yet although it has a quorum, or None."""
+        if not self._is_ready:
+            return "this node is waiting until its sign of life and a first snapshot are stored"
+        return None
+
+    def start(self) -> None:
+        """Start signing. A sole node with data first looks for a successor, for three seconds."""
+        self._signs.start()
+        if self._has_started_empty:
+            self._thread.start()
+            return
+        until_s = time.monotonic() + READ_TIMEOUT_S
+        while self._member.is_sole() and (left_s := until_s - time.monotonic()) > 0:
+            if self._runtime.status().fencing != "starting" or self._runtime.fault is not None:
+                self._signs.store_if_due()
+                self._signs.wait(left_s)
+                return
+            time.sleep(_POLL_S / 10)
+
+    def wait_until_recoverable(self, until_s: float) -> None:
+        """Block until an empty node could recover this one, or warn at the monotonic `until_s`."""
+        while not (self._closing.is_set() or self._has_finished_starting()):
+            if time.monotonic() >= until_s:
+                if self._has_quorum():
+                    self._become_ready_without_backup()
+                return
+            time.sleep(_POLL_S)
+        self._is_ready = True
+
+    def stop(self) -> None:
+        """Stop signing. Call this while the engine still runs."""
+        if self._closing.is_set():
+            return
+        self._closing.set()
+        self._signs.stop()
+        join_threads([self._thread], _CLOSE_TIMEOUT_S)
+        # A final sign after a restart would invite a starting copy to take over at every restart.
+        if self._has_started_empty and self._member.is_sole():
+            self._last_sign = self._member.describe_cluster()
+
+    def close(self) -> None:
+        """Store the final sign if every write is stored. Call this after the engine has stopped."""
+        self._signs.close(self._record_final_sign())
+
+    def _record_final_sign(self) -> SignOfLife | None:
+        sign = self._last_sign
+        self._last_sign = None  # A second `close` finds the data directory unlocked.
+        if sign is None or self._runtime.fault or self._runtime.generations.contested:
+            return None
+        if (revision := self._backups.find_final_revision()) is None:
+            return None
+        try:
+            return self._member.record_final_sign(sign, revision)
+        except FileFault as error:
+            log.warning("there is no final sign, so a successor waits as after a crash: %s", error)
+            return None
+
+    def _run(self) -> None:
+        """Delay the readiness, on which `connect` and the clients of a server wait."""
+        until_s = math.inf
+        while not (self._is_ready or self._closing.wait(_POLL_S)):
+            now_s = time.monotonic()
+            until_s = min(until_s, now_s + _UNREADY_MAX_S) if self._has_quorum() else math.inf
+            if self._has_finished_starting():
+                self._is_ready = True
+            elif now_s >= until_s:
+                self._become_ready_without_backup()
+
+    def _has_finished_starting(self) -> bool:
+        """Return whether the sign and a snapshot are stored, or only an operator could help."""
+        runtime = self._runtime
+        is_fenced = runtime.status().fencing in ("contested", "suspended")
+        if is_fenced or runtime.fault or runtime.machine.is_paused or runtime.machine.is_rehearsal:
+            return True
+        if (sign := self._member.describe_cluster()) is None:
+            return False
+        self._signs.store_if_due()
+        has_snapshot = self._backups.wait_for_first_snapshot(_POLL_S)
+        return has_snapshot and self._signs.has_stored(sign.timeline)
+
+    def _has_quorum(self) -> bool:
+        return self._runtime.status().mode in (Mode.NORMAL, Mode.DEGRADED)
+
+    def _become_ready_without_backup(self) -> None:
+        if not self._is_ready:
+            log.warning(
+                "this node serves before its sign of life and a first snapshot are stored, so an "
+                "empty node could not recover it yet; heroctl backup doctor names the obstacle"
+            )
+        self._is_ready = True

@@ -1,0 +1,90 @@
+"""Connect the sign of life to the engine and the data directory of a running node."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from ...base.clock import Clock
+from ...catalogue.records.last_loss import read_last_loss
+from ...crypto.keys import BackupKey
+from ...raft.generations import markers
+from ...raft.generations.lock_pause import LOCK_PAUSE_S
+from ...recovery.automatic.sign_of_life import SignOfLife
+from ...recovery.automatic.succession import describe_replacement
+from ...recovery.facts import FinalState
+from ...tasks.records import LastLoss
+from .engine_calls import call_on_engine
+from .generation_conflicts import GenerationConflicts
+from .sign_writer import describe_cluster
+
+if TYPE_CHECKING:
+    from ...raft.runtime import Runtime
+    from ..keys.loading import NodeKeys
+
+
+class SigningMember:
+    """The `SigningNode` of a running node. Thread-safe."""
+
+    def __init__(
+        self, runtime: Runtime, conflicts: GenerationConflicts, keys: NodeKeys, clock: Clock
+    ) -> None:
+        self._runtime = runtime
+        self._generations = runtime.generations
+        self._conflicts = conflicts
+        self._keys = keys
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._successors: set[str] = set()
+
+    def describe_cluster(self) -> SignOfLife | None:
+        """Return the current sign, or None unless the node is a member of a confirmed cluster."""
+        if self._generations.contested is not None:  # The status shows this a moment later.
+            return None
+        return describe_cluster(self._runtime)
+
+    def list_keys(self) -> Sequence[BackupKey]:
+        """Return all keys. The first one seals the sign."""
+        return self._keys.all_keys
+
+    def is_sole(self) -> bool:
+        """Return whether the node has no peers and no other member."""
+        return not self._generations.settings.peers and len(self._runtime.status().members) <= 1
+
+    def give_way(self, timeline: str) -> bool:
+        """Become read-only, but only once for each successor, so that `cluster resume` lasts."""
+        with self._lock:
+            header = self._generations.directory.header
+            if header is not None and timeline not in self._successors:
+                reason = describe_replacement(timeline)
+                self._conflicts.contest(header.restore_id, reason, even_if_confirmed=True)
+                self._successors.add(timeline)
+                call_on_engine(self._runtime, self._runtime.publish_status)
+            return self._generations.contested is not None
+
+    def has_final_marker(self) -> bool:
+        """Return whether the node grants no locks, because its disk records a final sign."""
+        return self._generations.has_final_sign
+
+    def clear_final_marker(self) -> None:
+        """Delete that record."""
+        now_s = self._clock.monotonic_s()
+        call_on_engine(self._runtime, lambda: self._generations.clear_final_sign(now_s))
+
+    def record_final_sign(self, sign: SignOfLife, revision: int) -> SignOfLife:
+        """Record on the disk that this stopped node has a final sign, and return that sign.
+
+        Raises:
+            FileFault: The record cannot be written, so the sign must not be stored.
+        """
+        self._generations.directory.write_marker(markers.FINAL_SIGN, {})
+        machine = self._runtime.machine
+        loss = read_last_loss(machine) or LastLoss(machine.epoch, sign.time_ms)
+        pause_s = self._generations.lock_pause_ends_s - self._clock.monotonic_s()
+        pause_ms = math.ceil(1000 * min(max(0.0, pause_s), LOCK_PAUSE_S))
+        has_locks = bool(machine.leases)
+        final = FinalState(revision, has_locks, pause_ms, loss.intact_epoch, loss.until_ms)
+        return replace(sign, final=final)

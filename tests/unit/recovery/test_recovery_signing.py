@@ -1,0 +1,188 @@
+"""How members share the sign of life, and when a sole node gives way to a successor."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from heroctl_core.config.model import Storage
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import PermissionMissing, StorageUnavailable
+from heroctl_core.node.restores import sign_destination
+from heroctl_core.node.restores.sign_writer import SignWriter
+from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign, seal_sign
+from heroctl_core.recovery.source.claims import build_claim_name
+from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.polling import DEADLINE_S, wait
+
+KEY = BackupKey(bytes(32))
+NEW_KEY = BackupKey(b"n" * 32)
+NAME = "heroctl-shop.alive"
+OWN = SignOfLife("0123456789ab-g1-a", ("",), 0)
+LATER = replace(OWN, timeline="0123456789ab-g2-b")
+OUTAGE = StorageUnavailable("main: 503 Service Unavailable")
+
+
+class World:
+    """Two destinations and a clock."""
+
+    def __init__(self):
+        self.storages = {name: MemoryStorage(name) for name in ("main", "second")}
+        self.main = self.storages["main"]
+        self.now_s = 0.0
+        self.slept_s = 0.0
+
+    def monotonic_s(self):
+        return self.now_s
+
+    def time_ms(self):
+        return round(1000 * (self.now_s + self.slept_s))
+
+    def read(self):
+        failures, self.main.failures = self.main.failures, {}
+        sealed = self.main.read_start(NAME, 1000) if list(self.main.list()) else None
+        self.main.failures = failures
+        return sealed
+
+    def run(self, members, seconds):
+        """Let the members run, and return the times at which the sign has changed."""
+        changes = []
+        for _ in range(seconds):
+            self.now_s += 1
+            for member in members:
+                before = self.read()
+                member.writer.store_if_due()
+                member.writer.wait(DEADLINE_S)
+                changes += [self.now_s] * (self.read() != before)
+        return changes
+
+    def start_successor(self, key=KEY):
+        self.main.put_bytes(NAME, seal_sign(LATER, "shop", key))
+        self.main.put_bytes(build_claim_name("shop", LATER.timeline), b"")
+
+
+class Member:
+    def __init__(self, world, *, is_sole=True, destinations=("main",)):
+        self.keys = [KEY]
+        self.successor = None
+        self.is_sole = lambda: is_sole
+        self.list_keys = lambda: self.keys
+        self.has_final_marker = lambda: False
+        self.describe_cluster = lambda: None if self.successor else OWN
+        storages = [Storage("local", name, path=Path(name)) for name in destinations]
+        backup = SimpleNamespace(storage=storages)
+        config = SimpleNamespace(cluster=SimpleNamespace(name="shop"), backup=backup)
+        self.writer = SignWriter(self, lambda: config, world)
+
+    def give_way(self, timeline):
+        self.successor = timeline
+        return True
+
+
+@pytest.fixture
+def world(monkeypatch):
+    world = World()
+    monkeypatch.setattr(sign_destination, "READ_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(
+        sign_destination, "open_claim_storage", lambda storage: world.storages[storage.name]
+    )
+    return world
+
+
+def test_one_of_three_members_writes_and_another_takes_over(world):
+    members = [Member(world, is_sole=False) for _ in range(3)]
+    world.run(members, 60)
+    changes = world.run(members, 300)
+    assert len(changes) == 10
+    later = world.run(members[:2], 120)
+    assert later[0] - changes[-1] <= 60
+
+
+def test_sign_with_the_former_key_is_not_a_renewal(world):
+    upgraded, former = (Member(world, is_sole=False) for _ in range(2))
+    world.run([former, upgraded], 10)
+    upgraded.keys = [NEW_KEY, KEY]
+    world.run([upgraded], 1)
+    assert open_sign(world.read(), "shop", [NEW_KEY]) == OWN
+    world.main.put_bytes(NAME, seal_sign(OWN, "shop", KEY))
+    world.run([upgraded], 30)
+    assert open_sign(world.read(), "shop", [NEW_KEY]) == OWN
+
+
+@pytest.mark.parametrize("error", [OUTAGE, PermissionMissing("main: access denied")])
+def test_node_that_cannot_read_still_signs_and_uploads(world, error):
+    world.main.failures["get"] = error
+    member = Member(world)
+    assert len(world.run([member], 60)) == 2
+    member.writer.check_not_replaced("main")
+
+
+def test_hanging_destination_delays_no_other(world, monkeypatch):
+    released = threading.Event()
+    monkeypatch.setattr(world.storages["second"], "put_bytes", lambda *_: released.wait())
+    member = Member(world, destinations=("second", "main"))
+
+    def read_next_sign():
+        world.now_s += 30
+        member.writer.store_if_due()
+        return world.read()
+
+    first = wait(read_next_sign)
+    wait(lambda: read_next_sign() != first)
+    released.set()
+
+
+def test_failure_is_a_warning_immediately_and_an_alert_after_a_minute(world):
+    member = Member(world)
+    world.main.failures["put"] = OUTAGE
+    world.run([member], 1)
+    assert "cannot be stored at main" in member.writer.warnings[0]
+    world.run([member], 59)
+    assert member.writer.obstacle is None
+    world.run([member], 1)
+    assert "503" in member.writer.obstacle.reason
+    world.main.failures.clear()
+    world.run([member], 5)
+    assert (member.writer.warnings, member.writer.obstacle) == ((), None)
+
+
+def test_established_node_does_not_give_way_although_another_destination_fails(world):
+    world.storages["second"].failures["put"] = OUTAGE
+    member = Member(world, destinations=("main", "second"))
+    world.run([member], 100)
+    world.start_successor()
+    assert world.run([member], 30)
+    assert member.successor is None
+    member.writer.check_not_replaced("main")
+
+
+@pytest.mark.parametrize("key", [KEY, NEW_KEY])
+@pytest.mark.parametrize("clock", ["now_s", "slept_s"])
+def test_node_gives_way_after_a_gap_on_either_clock(world, clock, key):
+    member = Member(world)
+    world.run([member], 100)
+    vars(world)[clock] += 100
+    world.start_successor(key)
+    assert not world.run([member], 1)
+    assert member.successor == LATER.timeline
+
+
+def test_member_with_peers_does_not_give_way(world):
+    world.start_successor()
+    assert world.run([Member(world, is_sole=False)], 1)
+
+
+def test_node_that_overwrote_an_unread_sign_uploads_nothing_beside_a_later_claim(world):
+    world.start_successor()
+    world.main.failures["get"] = OUTAGE
+    member = Member(world)
+    assert world.run([member], 1)
+    world.main.failures.clear()
+    with pytest.raises(StorageUnavailable, match="may have replaced"):
+        member.writer.check_not_replaced("main")
+    world.run([member], 90)  # A running successor would have signed again.
+    member.writer.check_not_replaced("main")
