@@ -80,7 +80,7 @@ def choose_notification_sender(status: RaftStatus, leaderless_s: float) -> str |
         for member in status.members
         if member.connected and member.heard_s is not None and member.heard_s < LEADERLESS_S
     )
-    return min(status.member_id, *reachable)
+    return min([status.member_id, *reachable])
 
 
 class Alerts(Service):

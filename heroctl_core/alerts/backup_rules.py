@@ -26,6 +26,7 @@ from .facts import HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 COPY_LATE_MS: Final = HOUR_MS  # This is longer than a brief provider outage.
 LAG_LIMIT_S: Final = 900  # This is longer than a brief provider outage.
 UNCONFIRMED_MS: Final = 300_000  # This leaves time to start the other nodes after a restore.
+RECOVERY_WAIT_S: Final = 120.0  # An ordinary recovery waits for 90 s of silence.
 
 
 def check_backup_blocked(facts: AlertFacts) -> ProblemsBySubject:
@@ -39,6 +40,23 @@ def check_backup_blocked(facts: AlertFacts) -> ProblemsBySubject:
         return {}
     text = "no backups are made, because the restored generation is not confirmed"
     return {"": AlertProblem(text, since_ms=since_ms)}
+
+
+def check_recovery_blocked(facts: AlertFacts) -> ProblemsBySubject:
+    """Report that an automatic recovery does not finish, or a problem with the sign of life."""
+    recovery = facts.recovery
+    if recovery is None:
+        return {}
+    if recovery.wait is not None and recovery.waited_s >= RECOVERY_WAIT_S:
+        reason, hint = recovery.wait
+        text = f"{facts.node} has not recovered after {format_age(int(recovery.waited_s))}"
+        since_ms = facts.now_ms - int(recovery.waited_s * 1000)
+        return {facts.node: AlertProblem(text, reason, since_ms, advice=hint)}
+    if recovery.sign_obstacle is not None:
+        reason, hint = recovery.sign_obstacle
+        text = f"automatic recovery is at risk on {facts.node}"
+        return {facts.node: AlertProblem(text, reason, advice=hint)}
+    return {}
 
 
 def check_backup_overdue(facts: AlertFacts) -> ProblemsBySubject:

@@ -83,6 +83,23 @@ class BackupFacts:
 
 
 @dataclass(frozen=True, slots=True)
+class RecoveryFacts:
+    """The state of automatic recovery on a node with `cluster.recover`.
+
+    Each problem is a reason and a hint.
+
+    Attributes:
+        wait: Why the node has no state, or has not confirmed the one that it has restored.
+        waited_s: For how long it has been waiting, for whatever reasons.
+        sign_obstacle: The lasting problem with this node's sign of life.
+    """
+
+    wait: tuple[str, str] | None = None
+    waited_s: float = 0.0
+    sign_obstacle: tuple[str, str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ExpiringToken:
     """A long-lived token with an expiry time."""
 
@@ -155,6 +172,7 @@ class AlertFacts:
     failing: Mapping[str, str] = field(default_factory=dict)  # The error of each failing channel.
     key_file_problem: str | None = None  # Why a restart may not find the keys in use.
     backups: BackupFacts | None = None
+    recovery: RecoveryFacts | None = None
     tests: RestoreTestFacts | None = None
     tasks: tuple[Task, ...] = ()
     # The number of seconds for which no process has held each task.

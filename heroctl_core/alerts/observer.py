@@ -29,7 +29,15 @@ from ..config.model import Backup
 from ..raft.interface import Mode, RaftStatus, Replicator
 from ..state.names import TASK_LOCK_PREFIX
 from ..state.rows import LOCKS
-from .facts import HOUR_MS, AlertFacts, BackupFacts, ExpiringToken, LimitUsage, RestoreTestFacts
+from .facts import (
+    HOUR_MS,
+    AlertFacts,
+    BackupFacts,
+    ExpiringToken,
+    LimitUsage,
+    RecoveryFacts,
+    RestoreTestFacts,
+)
 
 if TYPE_CHECKING:
     from ..base.schedule import Schedule
@@ -70,6 +78,7 @@ class Observer:
     tokens: Callable[[], tuple[ExpiringToken, ...]]
     token_time_ms: Callable[[], int]
     usage: Callable[[], tuple[LimitUsage, ...]]
+    recovery: Callable[[], RecoveryFacts | None]  # It returns None without `cluster.recover`.
     is_from_arguments: bool  # See `facts.AlertFacts`.
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
@@ -79,15 +88,20 @@ class Observer:
     _last_values: dict[str, Any] = field(default_factory=dict, init=False)
 
     def gather_facts(self, failing: Mapping[str, str]) -> AlertFacts | None:
-        """Return the current facts, or None while this node belongs to no cluster.
+        """Return the current facts, or None while a node without `recover` has no cluster.
 
         `failing` maps each failing notification channel to its error.
         """
         since_ms = self.since_ms()
-        if since_ms is None:
-            return None
         status = self.replicator.status()
         now_ms = self.replicator.clock_ms()
+        recovery = self.recovery()
+        if since_ms is None and recovery is not None:
+            return AlertFacts(
+                now_ms=now_ms, since_ms=now_ms, node=self.node, failing=failing, recovery=recovery
+            )
+        if since_ms is None:
+            return None
         if not status.lineage:  # The engine has yet to publish the cluster that it just stored.
             return None
         token_time_ms = self.token_time_ms()
@@ -143,6 +157,7 @@ class Observer:
             key_file_problem=read_fact_or_last_value("key files", self.key_file_problem, None),
             refused_requests=self.count_refusals(),
             backups=read_fact_or_last_value("backups", self._gather_backup_facts, None),
+            recovery=recovery,
             tests=read_fact_or_last_value("restore tests", self._gather_restore_test_facts, None),
             tasks=read_fact_or_last_value("tasks", self.scheduled._list_local, ()),
             unheld=read_fact_or_last_value(

@@ -135,6 +135,13 @@ RULES: Final = (
         (_START_WITH_SYSTEMD, "heroctl cluster resume --others-destroyed"),
     ),
     AlertRule(
+        "recovery_blocked",
+        _CRITICAL,
+        backups.check_recovery_blocked,
+        "remove the obstacle that the node's status names",
+        is_local=True,
+    ),
+    AlertRule(
         "backup_failed",
         _WARNING,
         backups.check_backup_failed,

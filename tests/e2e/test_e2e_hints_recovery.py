@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.harness.operators.operated_site import (
     HOUR_S,
@@ -57,6 +58,29 @@ def test_unconfirmed_recovery(site: OperatedSite, node: SiteMachine, new: SiteMa
     with new.operate() as operator:
         operator.resolve_alert("backup_blocked")
         assert operator.commands == [" ".join(RESUME)]  # The kit has proved that a copy exists.
+
+
+def test_automatic_recovery_without_its_destination(site: OperatedSite, node: SiteMachine) -> None:
+    site.constants["heroctl_core.alerts.backup_rules.RECOVERY_WAIT_S"] = 3.0
+    site.constants["heroctl_core.alerts.alerts.STARTUP_GRACE_S"] = 0
+    site.constants["heroctl_core.recovery.automatic.rules.SILENCE_S"] = 0
+    config = yaml.safe_load(node.config_file.read_text())
+    config["cluster"]["recover"] = True
+    storage = {"type": "local", "path": str(site.store)}
+    config["backup"] |= {"enabled": True, "storage": storage, "continuous": {"every_s": 10}}
+    node.config_file.write_text(yaml.safe_dump(config))
+    node.restart()
+    wait(lambda: list(site.store.glob("claims/*.alive")))
+    node.discard_data()
+    unmounted = site.store.rename(site.directory / "unmounted")
+    node.start()
+
+    def mount() -> None:
+        unmounted.rename(site.store)
+        wait(lambda: list(site.store.glob("*-g2-*.tar.gz")))
+
+    with node.operate({"mount its disk": mount}) as operator:
+        operator.resolve_alert("recovery_blocked")
 
 
 def test_recovery_with_the_nodes_own_key_proves_no_copy(node: SiteMachine) -> None:

@@ -22,12 +22,16 @@ from ..parts import NodeParts
 
 if TYPE_CHECKING:
     from ...alerts.observer import Observer
+    from ...raft.generations.rules import Hold
 
 _KEY_PREFIX: Final = "whsec_"  # Other senders of signed webhooks issue their keys with this prefix.
 
 
 def open_alerts(
-    node: NodeParts, config: Callable[[], Config], functions: Sequence[AlertFunction] = ()
+    node: NodeParts,
+    config: Callable[[], Config],
+    functions: Sequence[AlertFunction] = (),
+    get_sign_obstacle: Callable[[], Hold | None] = lambda: None,
 ) -> Alerts:
     """Build the alert service without starting it.
 
@@ -37,7 +41,7 @@ def open_alerts(
     current = config()
     started_s = node.clock.monotonic_s()
     # The first evaluation is seconds away, so the start need not wait for the observer's imports.
-    get_observer = cache(lambda: _build_observer(node, config, started_s))
+    get_observer = cache(lambda: _build_observer(node, config, started_s, get_sign_obstacle))
     channels = [open_channel(entry) for entry in current.alerts]
     channels += open_function_channels(functions, [channel.name for channel in channels])
     return Alerts(
@@ -53,10 +57,16 @@ def open_alerts(
     )
 
 
-def _build_observer(node: NodeParts, config: Callable[[], Config], started_s: float) -> Observer:
+def _build_observer(
+    node: NodeParts,
+    config: Callable[[], Config],
+    started_s: float,
+    get_sign_obstacle: Callable[[], Hold | None],
+) -> Observer:
     from ...alerts.agent_warnings import read_agent_warnings
     from ...alerts.capacity import CapacityReader
     from ...alerts.observer import Observer
+    from .recovery_monitor import RecoveryMonitor
 
     data_dir = node.data_dir
     credentials = node.credentials
@@ -70,7 +80,11 @@ def _build_observer(node: NodeParts, config: Callable[[], Config], started_s: fl
             return {}
         return {path: int(end_s * 1000) for path, end_s in credentials.reported_expiries_s.items()}
 
+    def get_uptime_s() -> float:
+        return clock.monotonic_s() - started_s
+
     current = config()
+    recovery = RecoveryMonitor(node.runtime, get_sign_obstacle, get_uptime_s)
     capacity = CapacityReader(
         node.runtime,
         node.catalogue.acl,
@@ -86,7 +100,7 @@ def _build_observer(node: NodeParts, config: Callable[[], Config], started_s: fl
         plan=lambda: config().backup,
         records=node.catalogue.backups,
         uncopied_key=lambda: node.backups.uncopied_key,
-        uptime_s=lambda: clock.monotonic_s() - started_s,
+        uptime_s=get_uptime_s,
         lag_s=node.backups.get_lag_s,
         scheduled=node.catalogue.tasks,
         job_statuses=node.catalogue.jobs._list_managed_statuses,
@@ -98,6 +112,7 @@ def _build_observer(node: NodeParts, config: Callable[[], Config], started_s: fl
         tokens=capacity.list_expiring_tokens,
         token_time_ms=node.catalogue.acl._time_ms,
         usage=capacity.measure_usage,
+        recovery=recovery.gather_facts if current.cluster.recover else lambda: None,
         is_from_arguments=current._is_from_arguments,
     )
 

@@ -75,6 +75,7 @@ class Watched:
             tokens=tuple,
             token_time_ms=lambda: 0,
             usage=tuple,
+            recovery=lambda: None,
             is_from_arguments=False,
         )
 

@@ -68,6 +68,7 @@ class AgingNode:
             tokens=capacity.list_expiring_tokens,
             token_time_ms=node.acl.time_ms,
             usage=capacity.measure_usage,
+            recovery=lambda: None,
             is_from_arguments=False,
         )
         node.alerts = Alerts(
