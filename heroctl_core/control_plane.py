@@ -924,7 +924,13 @@ class ControlPlane(NodeCoordination):
     def _build_alerts(self) -> Alerts:
         from .node.monitoring.alert_service import open_alerts
 
-        return open_alerts(self._parts, lambda: self.config, self._alert_functions)
+        signs = self._sign_writer
+        return open_alerts(
+            self._parts,
+            lambda: self.config,
+            self._alert_functions,
+            lambda: None if signs is None else signs.obstacle,
+        )
 
     def _get_or_create_keyring(self) -> Keyring:
         return self._keyring.get_or_create()
