@@ -49,16 +49,25 @@ def check_bucket(name: str) -> str:
     return name
 
 
-def build_lifecycle_rule(prefix: str, days: int) -> str:
-    """Return a JSON lifecycle rule that expires noncurrent versions after `days` days."""
-    rule = {
-        "ID": "heroctl-former-versions",
+def build_lifecycle_rule(prefix: str, days: int, sign_prefix: str | None = None) -> str:
+    """Return a JSON lifecycle rule that expires noncurrent versions after `days` days.
+
+    Below `sign_prefix` they expire after one day, because the sign of life adds 2,880 a day.
+    """
+    rules = [_build_expiration("heroctl-former-versions", prefix, days)]
+    if sign_prefix is not None:
+        rules.append(_build_expiration("heroctl-former-signs", sign_prefix, 1))
+    return json.dumps({"Rules": rules})
+
+
+def _build_expiration(name: str, prefix: str, days: int) -> dict[str, object]:
+    return {
+        "ID": name,
         "Status": "Enabled",
         "Filter": {"Prefix": prefix},
         "NoncurrentVersionExpiration": {"NoncurrentDays": days},
         "Expiration": {"ExpiredObjectDeleteMarker": True},
     }
-    return json.dumps({"Rules": [rule]})
 
 
 def get_provider(name: str | None, endpoint_url: str | None) -> S3Provider:

@@ -156,6 +156,16 @@ def test_recommended_lifecycle_rule_is_accepted(minio_running: Minio) -> None:
     assert kept["NoncurrentVersionExpiration"] == {"NoncurrentDays": 30}
 
 
+def test_lifecycle_rule_for_the_sign_of_life_is_accepted(minio_running: Minio) -> None:
+    server = minio_running.create_bucket("sign-rule", versions=True)
+    rule = json.loads(build_lifecycle_rule("prod/", 30, "prod/claims/"))
+    client = minio_running.client()
+    client.put_bucket_lifecycle_configuration(Bucket=server.bucket, LifecycleConfiguration=rule)
+    _, kept = client.get_bucket_lifecycle_configuration(Bucket=server.bucket)["Rules"]
+    assert kept["Filter"] == {"Prefix": "prod/claims/"}
+    assert kept["NoncurrentVersionExpiration"] == {"NoncurrentDays": 1}
+
+
 def test_upload_resumes_after_the_server_was_killed(tmp_path: Path) -> None:
     large = tmp_path / "large"
     sent = list[int]()

@@ -34,9 +34,11 @@ def open_segment_storage(
     return _create_storage_adapter(config, CHANGES, retry_policy)
 
 
-def open_claim_storage(config: StorageConfig) -> BackupStorage:
+def open_claim_storage(
+    config: StorageConfig, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY
+) -> BackupStorage:
     """Return the subdirectory of a destination in which recoveries claim their timelines."""
-    return _create_storage_adapter(config, CLAIMS, DEFAULT_RETRY_POLICY)
+    return _create_storage_adapter(config, CLAIMS, retry_policy)
 
 
 def _create_storage_adapter(

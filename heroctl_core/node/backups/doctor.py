@@ -27,7 +27,7 @@ from ...backup.naming.names import ArchiveName
 from ...backup.naming.ownership import Owner
 from ...backup.runs.rehearsal import refuse_in_rehearsal
 from ...backup.shared_directory import check_visibility
-from ...backup.storage.factory import open_segment_storage, open_storage
+from ...backup.storage.factory import CLAIMS, open_segment_storage, open_storage
 from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.s3_errors import S3RetryPolicy
 from ...backup.storage.watchdog import Watchdog
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from ...responses.backups import BackupKeyJson
     from ..keys.loading import NodeKeys
     from ..monitoring.unreadable_files import UnreadableFileReporter
+    from .recovery_doctor import RecoveryContext
 
 # An operator is waiting, so retries are brief. Without any, one 503 would abort a recovery.
 INTERACTIVE_RETRY_POLICY = S3RetryPolicy(
@@ -69,6 +70,7 @@ def examine_backup_setup(
     failing: Mapping[str, str] | None = None,
     cluster_id: str | None = None,
     channels: Sequence[str] = (),
+    observe_recovery: Callable[[], RecoveryContext] | None = None,
 ) -> list[Finding]:
     """Run all backup checks and return the findings.
 
@@ -83,6 +85,7 @@ def examine_backup_setup(
         failing: The latest delivery error of each failing alert channel, by name.
         cluster_id: The id of the node's cluster.
         channels: The names of the node's alert channels, including its program's functions.
+        observe_recovery: Returns what the node knows about its automatic recovery.
     """
     clock = clock or SystemClock()
     backup = config.backup
@@ -106,9 +109,14 @@ def examine_backup_setup(
         findings.append(_check_alert_channels_work(config, failing or {}, channels))
     if node.data_dir.is_dir():
         findings.append(check_space(node.data_dir, backup))
-    return findings + diagnose_backup_destinations(
-        config, [*key_ids, *recipient_ids], clock, cluster_id
-    )
+    findings += diagnose_backup_destinations(config, [*key_ids, *recipient_ids], clock, cluster_id)
+    if config.cluster.recover:
+        # This import loads the engine and the code for restores.
+        from .recovery_doctor import RecoveryContext, diagnose_recovery
+
+        context = RecoveryContext() if observe_recovery is None else observe_recovery()
+        findings += diagnose_recovery(config, context, INTERACTIVE_RETRY_POLICY)
+    return findings
 
 
 def _check_alert_channels_work(
@@ -158,7 +166,8 @@ def diagnose_backup_destinations(
         return Owner(config.cluster.name, cluster_id).owns(archive)
 
     def diagnose_destination(destination: Storage) -> list[Finding]:
-        rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days)
+        sign_prefix = destination.prefix + CLAIMS if config.cluster.recover else None
+        rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days, sign_prefix)
         advice = f"they use space until a lifecycle rule expires them, for example: {rule}"
         storage = open_storage(destination, INTERACTIVE_RETRY_POLICY)
         if destination.type == "local":  # A lost mount has no timeout of its own.
@@ -251,6 +260,8 @@ class Doctor(Service):
         cluster_id: Callable[[], str | None] = lambda: None,
         members: Callable[[], Sequence[str]] = tuple,
         check_may_write: Callable[[], None] = lambda: None,
+        *,
+        _observe_recovery: Callable[[], RecoveryContext] | None = None,
     ) -> None:
         """Create the doctor of a running node with `Doctor(node, clock=clock)`.
 
@@ -258,6 +269,7 @@ class Doctor(Service):
         that returns the configuration, and then supply what would be read from the node.
         """
         self._clock = clock or SystemClock()
+        self._observe_recovery = _observe_recovery
         if not callable(node := config):
             self._backups = node.backups
             self._list_key_ids: Callable[[], Sequence[str]] = node._keys.list_wrapper_ids
@@ -282,7 +294,8 @@ class Doctor(Service):
         """Check the keys, schedule, alert channels, disk space and destinations.
 
         This stores and deletes a probe object at each destination, and blocks until all are
-        checked.
+        checked. With `recover`, it also builds the latest state from the backups, to report whether
+        an empty node would recover.
 
         Args:
             actor: The caller, who needs `write` permission on `backup`.
@@ -307,6 +320,7 @@ class Doctor(Service):
             node.failing,
             node.cluster_id,
             node.channels,
+            self._observe_recovery,
         )
         for destination in config.backup.storage:
             if destination.type == "local":
