@@ -639,8 +639,14 @@ class ControlPlane(NodeCoordination):
         def doctor(self) -> Doctor:
             """The service that diagnoses this node's backup setup."""
             from .node.backups.doctor import Doctor
+            from .node.backups.recovery_doctor import observe_recovery
 
-            return attach_service(Doctor(self, clock=self._parts.clock), self)
+            doctor = Doctor(
+                self,
+                clock=self._parts.clock,
+                _observe_recovery=lambda: observe_recovery(self._parts, self._sign_writer),
+            )
+            return attach_service(doctor, self)
 
         @property
         def restore_tests(self) -> RestoreTests:
