@@ -474,6 +474,9 @@ class ControlPlane(NodeCoordination):
             until_s = time.monotonic() + wait_s
             if not alone or node._recovery is not None:
                 wait_for_quorum(node._runtime, wait_s)
+            while node._recovery is not None and wait_s > 0 and not node._recovery.is_settled():
+                node._recovery.wait()  # The cluster that it had met has ended in the meantime.
+                wait_for_quorum(node._runtime, wait_s)
             wait_for_replay(node._runtime)
             if node._handover is not None and node._recovery is not None and wait_s > 0:
                 node._handover.wait_until_recoverable(until_s)

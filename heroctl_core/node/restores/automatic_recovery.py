@@ -99,7 +99,7 @@ class AutomaticRecovery:
         runtime = self._runtime
         report_s = math.inf
         is_reported = False
-        while not self._is_settled():
+        while not self.is_settled():
             # The node that was to confirm may be lost, or an operator may have forgotten to.
             if (warning := runtime.status()._unconfirmed_warning) and not is_reported:
                 report_s = min(report_s, self._clock.monotonic_s() + _CONFIRMATION_GRACE_S)
@@ -111,7 +111,8 @@ class AutomaticRecovery:
                 raise NodeFault("the recovery has stopped", hint="see the log, and start again")
             time.sleep(_POLL_S)
 
-    def _is_settled(self) -> bool:
+    def is_settled(self) -> bool:
+        """Check whether `wait` would return now."""
         action = self._decision.action
         if self._runtime.header is not None:
             status = self._runtime.status()
