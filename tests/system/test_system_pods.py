@@ -188,6 +188,25 @@ def test_statefulset_recovers_after_losing_all_volumes(tmp_path: Path, s3: S3Ser
 
 
 @pytest.mark.long
+def test_statefulset_keeps_its_quorum_while_each_pod_gets_an_empty_volume(
+    tmp_path: Path, s3: S3Server
+) -> None:
+    service = StatefulSet(tmp_path, 3, s3)
+    with ExitStack() as stack:
+        pods = [stack.enter_context(ExitStack()) for _ in service.pods]
+        for number, pod in enumerate(pods):
+            pod.enter_context(service.run(number))
+        send_request(service.ports[0], "/jobs/web", '{"replicas": 3}')
+        for number, pod in enumerate(pods):
+            pod.close()
+            shutil.rmtree(service.pods[number].volume / "state")
+            pod.enter_context(service.run(number))
+            send_request(service.ports[number], "/readyz")
+        assert '"replicas":3' in send_request(service.ports[0], "/jobs/web")
+        assert not list(s3.directory.glob("app/claims/*.claim"))  # No backup was restored.
+
+
+@pytest.mark.long
 def test_statefulset_grows_and_shrinks_as_documented(tmp_path: Path, s3: S3Server) -> None:
     service = StatefulSet(tmp_path, 5, s3)
     socket = service.pods[0].volume / "state/heroctl.sock"
