@@ -19,7 +19,8 @@ scheduler, agents and ingress writers (tests/harness/simulation/jobs.py). `--agr
 (tests/harness/simulation/requests.py). `--majority` and `--without majority-...` keep a minority
 down while the members change (tests/harness/simulation/majority.py). `--recover` and `--without
 recover-...` destroy and copy clusters that recover by themselves
-(tests/harness/simulation/auto_recovery/world.py).
+(tests/harness/simulation/auto_recovery/world.py). `--joins` and `--without join-...` replace the
+disks of such a cluster one after another (tests/harness/simulation/joins.py).
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ from .generations import GenerationWorld
 from .invariants import Violation
 from .job_losses import LossWorld
 from .jobs import JobWorld
+from .joins import JoinWorld
 from .keys import KeyWorld
 from .links import UNFENCED, Fencing
 from .locks import run_world
@@ -61,6 +63,7 @@ from .simulator import DEFECTS, World
 from .weakened import WITHOUT, NodeComponents
 from .weakened_backups import BACKUPS_WITHOUT, OPERATIONS_WITHOUT, REQUESTS_WITHOUT, remove_rule
 from .weakened_jobs import JOBS_WITHOUT, remove_job_rule
+from .weakened_joins import JOINS_WITHOUT, remove_join_rule
 from .weakened_locks import LOCKS_WITHOUT, LockRules
 from .weakened_majority import MAJORITY_WITHOUT, remove_majority_rule
 
@@ -146,6 +149,12 @@ def run_majority(seed: int, without: str | None = None) -> Run:
     # Only a power cut of this machine could notice a missing sync of the data directories.
     with remove_majority_rule(without), patch("os.fsync", lambda _: None):
         return _run_machines(seed, MajorityWorld, "majority")
+
+
+def run_joins(seed: int, without: str | None = None) -> Run:
+    """Run rolling deploys on temporary disks. Every fourth seed has five machines."""
+    with remove_join_rule(without), patch("os.fsync", lambda _: None):
+        return _run_machines(seed, JoinWorld, "joins")
 
 
 def _run_machines(seed: int, create: Callable[[int, Path], GenerationWorld], name: str) -> Run:
@@ -305,6 +314,7 @@ _WORLDS: Final[dict[str, Callable[..., Run]]] = {
     "generations": run_generations,
     "keys": run_keys,
     "majority": run_majority,
+    "joins": run_joins,
     "locks": run_locks,
     "backups": run_backups_and_site,
     "agreement": partial(run_site, "agreement"),
@@ -340,7 +350,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         choices=sorted(
             {*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, *CALLS_WITHOUT, *JOBS_WITHOUT, FENCING}
             | {*OPERATIONS_WITHOUT, *REQUESTS_WITHOUT, *MAJORITY_WITHOUT}
-            | {*RECOVERY_WITHOUT}
+            | {*RECOVERY_WITHOUT, *JOINS_WITHOUT}
         ),
         help="remove a safeguard",
     )
@@ -387,6 +397,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="check that every operation works while a minority stays down",
     )  # fmt: skip
     parser.add_argument(
+        "--joins", dest="world", action="store_const", const="joins",
+        help="check that rolling deploys on temporary disks end, and that no voter becomes empty",
+    )  # fmt: skip
+    parser.add_argument(
         "--recover", dest="world", action="store_const", const="recover",
         help="check that lost clusters recover by themselves, and that copies do not",
     )  # fmt: skip
@@ -411,6 +425,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     safeguard_world = "requests" if options.without in REQUESTS_WITHOUT else safeguard_world
     safeguard_world = "majority" if options.without in MAJORITY_WITHOUT else safeguard_world
     safeguard_world = "recover" if options.without in RECOVERY_WITHOUT else safeguard_world
+    safeguard_world = "joins" if options.without in JOINS_WITHOUT else safeguard_world
     if safeguard_world == "backups" and options.world in _SITE_WORLDS.values():
         safeguard_world = options.world
     world = options.world or ("" if options.without in {None, *WITHOUT} else safeguard_world)
