@@ -213,7 +213,46 @@ def test_removed_member_stops(name: str) -> None:
     assert decide_next_step(inputs).kind is expected
 
 
+JOINER = hello("j", G1)
+UNFINISHED = rules.JoinProgress(
+    is_member=False, has_entries=False, has_voted=False, has_left_cluster=False, since_leader_s=10.0
+)
+
+ABANDONING = {
+    "no peer has a quorum": (situation(JOINER, OLD, join=UNFINISHED), StepKind.ABANDON),
+    "without recover": (situation(JOINER, OLD), StepKind.WAIT),
+    "a peer has a quorum": (situation(JOINER, OLD_SERVING, join=UNFINISHED), StepKind.WAIT),
+    "that report is getting old": (
+        situation(JOINER, OLD_SERVING, age_s=5.0, join=UNFINISHED),
+        StepKind.REQUERY,
+    ),
+    "that report has expired": (
+        situation(JOINER, OLD_SERVING, age_s=10.0, join=UNFINISHED),
+        StepKind.ABANDON,
+    ),
+    "a leader is sending a snapshot": (
+        situation(JOINER, join=replace(UNFINISHED, since_leader_s=0.1)),
+        StepKind.WAIT,
+    ),
+    "the election timeout is long": (
+        situation(JOINER, join=UNFINISHED, leader_change_grace_s=25.0),
+        StepKind.WAIT,
+    ),
+    **{
+        field: (situation(JOINER, join=replace(UNFINISHED, **{field: True})), StepKind.WAIT)
+        for field in ("is_member", "has_entries", "has_voted", "has_left_cluster")
+    },
+}
+
+
+@pytest.mark.parametrize("name", ABANDONING)
+def test_only_a_joiner_without_state_or_quorum_becomes_empty_again(name: str) -> None:
+    inputs, expected = ABANDONING[name]
+    assert decide_next_step(inputs).kind is expected
+
+
 def test_tables_cover_every_step_kind() -> None:
     tables = (BOOTSTRAPPING, JOINING, SUPERSEDED, LEAVING, RESUMING, CONTEST, START, REMOVED)
     reached = {decide_next_step(row[0]).kind for table in tables for row in table.values()}
+    reached |= {decide_next_step(inputs).kind for inputs, _ in ABANDONING.values()}
     assert reached == set(rules.StepKind)
