@@ -122,7 +122,7 @@ class SegmentWriter:
         self._flush_until_s = 0.0
         self._awaited_revision = 0  # The revision of the last flush request.
         self._responses = 0  # The count when listing progress was last checked.
-        self._next_progress_s = 0.0
+        self._next_progress_s = self._next_retry_s = 0.0
 
     def flush_if_due(self, *, force: bool = False) -> bool:
         """Write pending changes to a new segment if the interval has elapsed or `force` is set.
@@ -153,12 +153,19 @@ class SegmentWriter:
         if is_flush:
             self._confirm_flush_request(request)
         self._replicate_listing_progress()
-        if force or is_flush:
+        if force or is_flush or self._is_retry_due():
+            self._next_retry_s = self._clock.monotonic_s() + _INTERVAL_S
             # After an outage, the retry delay is longer than a flush or a shutdown waits.
             for sender in self._senders:
                 sender.cancel_retry_delay()
             return True
         return is_new
+
+    def _is_retry_due(self) -> bool:
+        """With `recover`, retry every second during a flush, which may be a container's last."""
+        if self._member_uploads is None:
+            return False
+        return self._next_retry_s <= self._clock.monotonic_s() < self._flush_until_s
 
     def _flush_as_member(self, *, force: bool) -> bool:
         """Write the committed changes of a member that is closing or has lost its quorum."""

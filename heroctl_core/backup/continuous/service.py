@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 from ...base.threads import create_library_thread, join_threads
 from ...errors import HeroctlError
 from ..health.lag import DestinationLag
+from ..storage.retry_delay import retry_delay_scope
 from .member_uploads import MemberUploads
 from .segment_writer import SegmentWriter
 from .sender import SegmentSender
@@ -156,11 +157,14 @@ class ContinuousBackupService:
     def _run_sender(self, sender: SegmentSender) -> None:
         is_last = False
         changed = self._changed[sender.name]
+        # With `recover`, a close may begin during a delay, and must not lose its time to it.
+        delay_max_s = math.inf if self._member_uploads is None else _HURRIED_EVERY_S
         while not is_last:
             changed.clear()  # Clear the event first, so that no later wake-up is missed.
             is_last = self._final_flush_done.is_set()
             before = sender.sent
-            wait_s = _call_logging_errors(sender.send_due, _RETRY_S)
+            with retry_delay_scope(delay_max_s):
+                wait_s = _call_logging_errors(sender.send_due, _RETRY_S)
             if sender.sent is not before:
                 self._writer.wakeup.set()  # The writer recomputes the destination's lag.
             if not is_last:

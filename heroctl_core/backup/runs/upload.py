@@ -8,6 +8,7 @@ A new destination gets only the newest of the existing snapshots.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -33,6 +34,7 @@ from ...snapshot.archive import open_archive, outline
 from ..conflicts.collisions import CollisionCheck
 from ..naming.object_metadata import build_metadata
 from ..storage.base import BackupStorage
+from ..storage.retry_delay import retry_delay_scope
 from .run import BackupCounters, check_copy_size_and_digest, format_error_for_record, record_copy
 from .scheduling import (
     find_pending_uploads,
@@ -124,7 +126,8 @@ class SnapshotUploader:
         started_ms = self._replicator.clock_ms()
         before = archive.copies[self.name]
         try:
-            copy = self._upload_and_verify(archive, started_ms)
+            with retry_delay_scope(_HURRIED_RETRY_S if self._is_hurried() else math.inf):
+                copy = self._upload_and_verify(archive, started_ms)
         except Interrupted:
             return False
         except Exception as error:

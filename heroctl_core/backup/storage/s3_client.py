@@ -49,6 +49,7 @@ from ...config.unset_variables import advise_setting_variable, find_unset_variab
 from ...errors import FileFault, StorageDenied, StorageUnavailable
 from ...version import __version__
 from .base import PARALLEL_READS, ProgressCallback
+from .retry_delay import limit_retry_delay
 from .s3_errors import (
     CA_HINT,
     KEY_HINT,
@@ -219,7 +220,7 @@ class S3Client:
                     continue
                 if failure.action is not RetryAction.RETRY or not waits:
                     raise failure.error from error
-                delay_s = waits.pop(0) * random.uniform(0.5, 1.0)
+                delay_s = limit_retry_delay(waits.pop(0)) * random.uniform(0.5, 1.0)
                 if isinstance(error, boto.ClientError):
                     report_activity(delay_s)
                 time.sleep(delay_s)

@@ -1,0 +1,26 @@
+"""Shorten the delays between the attempts of a storage request, for a caller with a deadline."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+_DELAY_MAX_S: Final[ContextVar[float]] = ContextVar("retry delay", default=math.inf)
+
+
+@contextmanager
+def retry_delay_scope(delay_max_s: float) -> Iterator[None]:
+    """Retry the failed requests of this block after at most `delay_max_s`."""
+    reset_token = _DELAY_MAX_S.set(delay_max_s)
+    try:
+        yield
+    finally:
+        _DELAY_MAX_S.reset(reset_token)
+
+
+def limit_retry_delay(delay_s: float) -> float:
+    """Return `delay_s`, or the limit of the enclosing `retry_delay_scope` if that is shorter."""
+    return min(delay_s, _DELAY_MAX_S.get())
