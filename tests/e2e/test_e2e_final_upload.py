@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import re
+import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
@@ -11,10 +16,12 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, generate_key_file
+from heroctl_core import Client, ControlPlane, control_plane, generate_key_file
+from heroctl_core.backup.continuous.sender import SegmentSender
+from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import HeroctlError
+from heroctl_core.errors import HeroctlError, StorageUnavailable
 from heroctl_core.node.opening import resolve_config
 from heroctl_core.node.restores import automatic_recovery, confirmation
 from heroctl_core.recovery.automatic import rules
@@ -22,7 +29,27 @@ from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.checkouts import ROOT
 from tests.harness.polling import DEADLINE_S, wait
+
+# The run lasts until its first row is uploaded, which only the start of the exit causes.
+WORKER = """
+import threading, heroctl_core
+from tests.harness.polling import wait
+
+cp = heroctl_core.connect(**{arguments!r})
+cp.backups.flush()
+started = threading.Event()
+
+@cp.task("report", every=1, grace_s=60)
+def report():
+    revision = cp.settings.put("row/first", 1).revision
+    started.set()
+    wait(lambda: min(cp.continuous_backup.position().stored.values()) >= revision, 30)
+    cp.settings.put("row/last", 1)
+
+started.wait()
+"""
 
 
 class Service:
@@ -148,3 +175,85 @@ def test_leader_uploads_when_it_loses_its_quorum(service: Service) -> None:
     service.write(leader)
     followers[1]._runtime.close()
     wait(lambda: not service.list_lost())
+
+
+def test_follower_that_cannot_upload_asks_the_leader(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    follower, *_ = service.open_cluster()
+    with monkeypatch.context() as patch:
+        patch.setattr(SegmentSender, "_may_upload_as_member", lambda *_: False)
+        service.write(follower)
+        follower.close()
+    assert not service.list_lost()
+
+
+def test_close_retries_the_first_snapshot_and_the_changes(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    far = service.directory / "far"
+    node = service.open(wait_s=0)
+    wait(lambda: service.write(node))
+    hidden = far.rename(service.directory / "unmounted")
+    closer = threading.Thread(target=node.close)
+    monkeypatch.setattr(control_plane, "_RECOVER_UPLOAD_ENDS_S", 50.0)  # The backoff is 60 s.
+    closer.start()
+    wait(lambda: not closer.is_alive() or any(node._node_backups.failures.values()))
+    hidden.rename(far)
+    closer.join()
+    assert not service.list_lost()
+
+
+def test_hanging_destination_is_logged_and_does_not_delay_the_other(
+    service: Service, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = service.open()
+    service.store_first_write(node)
+    put_bytes = DirectoryStorage.put_bytes
+    closed = threading.Event()
+
+    def hang_if_far(storage: DirectoryStorage, name: str, data: bytes) -> None:
+        if storage.name == "far":
+            closed.wait()
+            raise StorageUnavailable("far: no response")
+        put_bytes(storage, name, data)
+
+    monkeypatch.setattr(DirectoryStorage, "put_bytes", hang_if_far)
+    monkeypatch.setattr(control_plane, "_RECOVER_UPLOAD_ENDS_S", 4.0)
+    service.write(node)
+    node.close()
+    closed.set()
+    assert "its last writes are not confirmed at far;" in caplog.text
+    assert node._node_backups.find_final_revision() is None
+    assert not service.read_latest("near")[1]
+
+
+def test_changes_are_uploaded_while_close_waits_for_a_task(service: Service) -> None:
+    node = service.open()
+    service.store_first_write(node)
+    started = threading.Event()
+    stored = threading.Event()
+
+    @node.task("report", every=1, grace_s=2 * DEADLINE_S)
+    def report() -> None:
+        started.set()
+        for _ in range(2):
+            service.write(node)
+            wait(lambda: not service.list_lost())
+        stored.set()
+
+    assert started.wait(DEADLINE_S)
+    node.close()
+    assert stored.is_set()
+
+
+def test_worker_of_connect_flushes_before_and_after_its_task(service: Service) -> None:
+    arguments = service.build_arguments()
+    try:
+        command = [sys.executable, "-c", WORKER.format(arguments=arguments)]
+        subprocess.run(command, check=True, cwd=ROOT)
+    finally:  # The end of a container kills the node.
+        node_log = Path(arguments["data_dir"], "workers", "node.log").read_text()
+        os.kill(int(re.findall(r"pid (\d+)", node_log)[-1]), signal.SIGKILL)
+    service.acknowledged |= {"row/first", "row/last"}
+    assert not service.list_lost()

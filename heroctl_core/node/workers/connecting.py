@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ...base.clock import is_valid_duration_s
 from ...base.files import wrap_os_errors
@@ -37,6 +37,7 @@ from ..restores.restore_hooks import RestoreHooks
 from . import early_exit
 from .callers import choose_request, find_omitted
 from .environment import describe_environment, list_differences
+from .final_flush import FinalFlush
 from .request import (
     check_no_module_is_hidden,
     describe_caller,
@@ -47,6 +48,9 @@ from .restore_monitor import RestoreMonitor
 from .run_directory import Caller, NodeRequest, RunDirectory
 from .sealed_arguments import SealedArguments
 from .supervisor import NODE_PROGRAM, NodeSupervisor
+
+if TYPE_CHECKING:
+    from ...locks.shutdown import StoppingWork
 
 START_TIMEOUT_S: Final = 120.0  # A node with a large state needs a while to load it.
 _LAUNCHES_MAX: Final = 5
@@ -67,13 +71,29 @@ class _WorkerClient(Client):
     def __init__(self, address: str) -> None:
         super().__init__([address])
         self._restore_monitor = RestoreMonitor(self.restored_revision)
+        self._final_flush = FinalFlush()
 
     def _start_restore_hooks(self, data_dir: Path, extensions: Sequence[str]) -> None:
         self._restore_monitor.start(RestoreHooks(data_dir, "worker", load_extensions(extensions)))
 
+    def _close_locks(self, on_overrun: Callable[[], None] = lambda: None) -> float:
+        self._upload_if_running(self._stop_starting_work())
+        user_code_ended_s = super()._close_locks(self._start_upload)
+        self._final_flush.used_s = time.monotonic() - user_code_ended_s
+        return user_code_ended_s
+
+    def _upload_if_running(self, works: Sequence[StoppingWork]) -> None:
+        if any(work.list_other_threads() for work in works):
+            self._start_upload()
+
+    def _start_upload(self) -> None:
+        self._final_flush.start_upload(self)
+
     def close(self) -> None:
         self._restore_monitor.close()
         super().close()
+        self._final_flush.finish(self)
+        self._calls.close()  # The flush has connected again.
 
 
 class _SupervisingClient(_WorkerClient):
@@ -94,7 +114,9 @@ class _SupervisingClient(_WorkerClient):
             from ...locks.shutdown import wait_for_work
 
             with self._directory.announce_closing():
-                wait_for_work([each.begin_shutdown() for each in list(self._task_runners.values())])
+                works = [each.begin_shutdown() for each in list(self._task_runners.values())]
+                self._upload_if_running(works)
+                wait_for_work(works, self._start_upload)
 
     def close(self) -> None:
         atexit.unregister(self.close)
@@ -194,6 +216,7 @@ def connect(
         if _has_external_node(directory, socket_path):
             client = _WorkerClient(f"unix:{socket_path}")
             _wait_for_quorum(client, wait_s)
+            client._final_flush.is_needed = node_config.cluster.recover
             client._start_restore_hooks(directory.path.parent, extensions)
             return client
         if key_file is not None:
@@ -204,7 +227,8 @@ def connect(
             request = _choose_request(directory, caller, others, node_config)
             _raise_recent_failure(directory, request)
             if config is None and (kept_config := request.arguments["config"]):
-                socket_path = resolve_config(kept_config, None, None)[0].socket_path().absolute()
+                node_config, _ = resolve_config(kept_config, None, None)
+                socket_path = node_config.socket_path().absolute()
             in_use = [request, directory.read_request(), *(other.request for other in others)]
             sealed.store(directory, key_file, filter(None, in_use))
             directory.write_request(request)
@@ -217,6 +241,8 @@ def connect(
             client.close()
             raise
     supervisor.start()
+    has_kept_recover = bool(request.arguments.get("recover"))
+    client._final_flush.is_needed = node_config.cluster.recover or has_kept_recover
     client._start_restore_hooks(directory.path.parent, extensions)
     return client
 

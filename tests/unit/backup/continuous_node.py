@@ -6,6 +6,7 @@ from pathlib import Path
 
 from backed_up import BackedUp
 
+from heroctl_core.backup.continuous.member_uploads import MemberUploads
 from heroctl_core.backup.continuous.progress import REQUESTED_BY
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.continuous.sender import SegmentSender
@@ -39,13 +40,15 @@ class ContinuousNode(BackedUp):
         self.node.replicator.machine.ensure_journal()
         self.begin()
 
-    def begin(self) -> None:
+    def begin(self, member_uploads: MemberUploads | None = None) -> None:
         """Simulate a restart, which keeps only the disk and the replicated records."""
         replicator = self.node.replicator
         self.spool = Spool(self.folder / "unsent")
         collisions = self.open_collision_check()
         self.senders = {
-            name: SegmentSender(replicator, self.backups, store, self.spool, self.clock, collisions)
+            name: SegmentSender(
+                replicator, self.backups, store, self.spool, self.clock, collisions, member_uploads
+            )
             for name, store in self.changes.items()
         }
         self.segment_writer = SegmentWriter(
@@ -58,6 +61,7 @@ class ContinuousNode(BackedUp):
             self.clock,
             node="memory",
             every_s=EVERY_S,
+            member_uploads=member_uploads,
         )
 
     def advance(self, seconds: float = EVERY_S) -> None:
