@@ -6,7 +6,7 @@ multiplied by 30, and one restore test is added. Only the leader uses the bucket
 enough. The busy cluster changes a row every five minutes.
 
 `recover` is measured on three embedded members, without jumps of the clock: the requests for their
-sign of life in ten minutes, and all requests from a total loss until the members serve again.
+sign of life in 30 minutes, and all requests from a total loss until the members serve again.
 Needs gcc.
 """
 
@@ -34,7 +34,7 @@ _UPLOAD_INTERVAL_S: Final = 60
 _STEP_S = 300
 _HOUR_S = 3600
 _DAY_S = 86_400
-_SIGN_WINDOW_S: Final = 600
+_SIGN_WINDOW_S: Final = 1800  # One upload more or less then changes the result by under 2%.
 _PARTS: Final = ("idle", "busy", "recover")
 _KINDS: Final = ("PUT", "LIST", "GET", "HEAD", "DELETE")
 _MEMBER: Final = """
@@ -52,14 +52,19 @@ _FIGURES: Final = {
     "downloaded_mb": ("downloaded objects", "MB"),
     "stored_mb": ("stored", "MB"),
 }
-LINES: Final = tuple(
+_USAGE_LINES: Final = tuple(
     Line(f"{load}_{key.lower()}", f"{load}: {text}", unit)
     for load in ("idle", "busy")
     for key, (text, unit) in _FIGURES.items()
 ) + tuple(
     Line(f"{part}_{kind.lower()}", f"{text}: {kind}", "requests")
-    for part, text in (("recover", "recover, for each member"), ("recovery", "one recovery"))
+    for part, text in (("recover", "recover, three members"), ("recovery", "one recovery"))
     for kind in _KINDS
+)
+LINES: Final = (
+    *_USAGE_LINES,
+    Line("sign_put_daily", "uploads of the sign by three members", "a day", at_most=3000),
+    Line("sign_get_daily", "reads of the sign by three members", "a day"),
 )
 
 
@@ -113,9 +118,12 @@ def _measure_recover() -> dict[str, float]:
         site.bucket.take_usage()
         _start_members(site)
         recovery = site.bucket.take_usage().requests
-    scale = MONTH_DAYS * _DAY_S / _SIGN_WINDOW_S / len(processes)
+    scale = MONTH_DAYS * _DAY_S / _SIGN_WINDOW_S
     monthly = {f"recover_{kind.lower()}": signs[kind] * scale for kind in _KINDS}
-    return monthly | {f"recovery_{kind.lower()}": recovery[kind] for kind in _KINDS}
+    daily = {
+        f"sign_{kind}_daily": monthly[f"recover_{kind}"] / MONTH_DAYS for kind in ("put", "get")
+    }
+    return monthly | daily | {f"recovery_{kind.lower()}": recovery[kind] for kind in _KINDS}
 
 
 def _start_members(site: AgingSite) -> list[subprocess.Popen[bytes]]:
