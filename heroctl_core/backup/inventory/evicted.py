@@ -22,11 +22,17 @@ def infer_evicted_records(
     digest are as short as in the name. Like a recorded copy, this one counts as good until
     verification finds otherwise.
     """
-    if len(runs) < limits.BACKUP_RECORDS:
-        return
+    if len(runs) >= limits.BACKUP_RECORDS:
+        yield from infer_records_before(runs[-1].started_ms, destination, sizes, archives)
+
+
+def infer_records_before(
+    before_ms: int, destination: str, sizes: Mapping[str, int], archives: Iterable[Archive]
+) -> Iterator[Archive]:
+    """Yield a record with a good copy for each unrecorded snapshot from before `before_ms`."""
     for name in sorted(sizes.keys() - {archive.name for archive in archives}, reverse=True):
         parsed = parse_archive_name(name)
-        if parsed is not None and parsed.created_ms < runs[-1].started_ms:
+        if parsed is not None and parsed.created_ms < before_ms:
             yield Archive(
                 name,
                 parsed.cluster_id,

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import DAY_MS, is_future_dated, rfc3339
@@ -30,6 +31,7 @@ from ...catalogue.records.declarations import (
     ARCHIVES,
     HOLD,
     MISSED_WRITES,
+    ORIGIN,
     POLICY_AGE,
     RESTORE_TESTS,
     RETENTION,
@@ -53,7 +55,7 @@ from ..inventory.destination_contents import (
     reconcile,
     remove_copy_from_record,
 )
-from ..inventory.evicted import infer_evicted_records
+from ..inventory.evicted import infer_evicted_records, infer_records_before
 from ..naming.names import SKIP_MARKER_PREFIX, VERSION_SEPARATOR, segment_listing_marker
 from ..naming.ownership import Owner, TimelineCheck
 from ..storage.base import BackupStorage
@@ -252,6 +254,10 @@ class Retention:
         evicted = infer_evicted_records(
             self.name, undamaged, self._backups.archives(), self._backups.runs()
         )
+        if deploy := self._read_hold_of_deploy():
+            archives = self._backups.archives()
+            dropped = infer_records_before(deploy.restored_ms, self.name, undamaged, archives)
+            evicted = chain(evicted, dropped)
         now_ms = self._read_conservative_time_ms()
         facts = RetentionFacts(
             owner=self.owner,
@@ -370,7 +376,21 @@ class Retention:
             return replace(plan, segments=segment_plan)
         return plan
 
+    def _read_hold_of_deploy(self) -> RetentionHold | None:
+        """Return the hold of an automatic recovery that has not shortened the recovery window.
+
+        Each one renews the hold and drops the records of verified snapshots. If they were treated
+        like other restores, a service that is deployed weekly would never delete a change segment.
+        """
+        hold = self._backups.retention_hold()
+        is_automatic = "intact_epoch" in (ORIGIN.read(self._backups) or {})
+        if not is_automatic or hold is None or hold.policy is None:
+            return None
+        return hold if hold.policy.changes_days <= self._policy.changes_days else None
+
     def _read_hold_on_segments(self) -> RetentionHold | None:
+        if self._read_hold_of_deploy():
+            return None
         hold = self._read_retention_hold()
         if hold is None or is_keeping_pre_restore_segments(hold, self._read_conservative_time_ms()):
             return hold

@@ -13,7 +13,7 @@ from heroctl_core.backup.pruning.retention import get_policy_in_force
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.records.backup_records import RetentionHold
-from heroctl_core.catalogue.records.declarations import HOLD
+from heroctl_core.catalogue.records.declarations import HOLD, ORIGIN
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.change_segment import SegmentHeader
@@ -126,3 +126,29 @@ def test_invalid_stored_policy_is_rejected(change: dict[str, object]) -> None:
     assert RetentionPolicy.parse({**asdict(MONTHLY), "added_later": 1}) == MONTHLY
     with pytest.raises(ValueError, match="retention"):
         RetentionPolicy.parse({**asdict(MONTHLY), **change})
+
+
+@pytest.mark.parametrize(
+    ("is_automatic", "stored_days", "is_deleted"),
+    [(True, 2, True), (True, 7, False), (False, 2, False)],
+)
+def test_segments_expire_although_every_deploy_restores(
+    shop: Shop, stored_days: int, *, is_automatic: bool, is_deleted: bool
+) -> None:
+    far = MemoryStorage("far")
+    changes = MemoryStorage("far", shop.clock)
+    revision = outline_of(4).manifest.header.revision
+    head = SegmentHeader(OURS, ((1, "ab"),), 1, revision - 1, revision)
+    shop.clock.set_time_ms(NOW_MS - 4 * DAY_MS)
+    changes.put_bytes(build_segment_name(head, "ab" * 32), b"changes")
+    shop.clock.set_time_ms(NOW_MS)
+    shop.put(far, outline_of(3))  # The last deploy has dropped its record.
+    shop.fill(far, [0])
+    restored = outline_of(0.5).manifest.header
+    policy = RetentionPolicy(5, 3, changes_days=stored_days)
+    HOLD.write(shop.backups, RetentionHold(1, restored.revision, restored.created_ms, policy))
+    if is_automatic:
+        ORIGIN.write(shop.backups, {"epoch": 1, "intact_epoch": 1})
+    plan = shop.retention(far, changes=changes, changes_days=2).plan_all().segments
+    assert plan is not None
+    assert bool(plan.deletes) is is_deleted
