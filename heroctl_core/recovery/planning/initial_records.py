@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Final
+
 from ...base.clock import rfc3339
 from ...base.codec import unpack
 from ...catalogue.records.backup_records import RetentionHold
@@ -12,6 +15,8 @@ from ...state.rows import BACKUPS
 from ...values.timeline_ids import shorten_id
 from .copies import is_copy
 from .plan import RestorePlan
+
+_OLDER_GENERATIONS_MAX: Final = 100
 
 
 def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> dict[str, bytes]:
@@ -67,6 +72,16 @@ def _choose_missed_writes_record(plan: RestorePlan, replaced: View | None) -> Mi
     return earlier if earlier.last_revision or is_fully_listed else build_missed_writes_record(plan)
 
 
+def limit_seen_revisions(seen: Mapping[str, int], restored_revision: int) -> dict[str, int]:
+    """Drop the oldest generations, so that the record can be written after hundreds of deploys.
+
+    An entry up to `restored_revision` only shortens listings.
+    """
+    older = sorted((name for name in seen if seen[name] <= restored_revision), key=int)
+    dropped = set(older[:-_OLDER_GENERATIONS_MAX])
+    return {name: revision for name, revision in seen.items() if name not in dropped}
+
+
 def build_missed_writes_record(plan: RestorePlan) -> MissedWrites | None:
     """Return the record of the revisions that a plan showed, or None if it replaces no cluster."""
     head = plan.archive.header
@@ -87,6 +102,6 @@ def build_missed_writes_record(plan: RestorePlan) -> MissedWrites | None:
         epoch=plan.present.epoch + 1 if plan.options.online else plan.epoch,
         restored=head.revision,
         continued=plan.revision,
-        seen=seen,
+        seen=limit_seen_revisions(seen, head.revision),
         is_continuous=head.retention is not None and head.retention.changes_days > 0,
     )
