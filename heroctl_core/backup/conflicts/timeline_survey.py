@@ -14,7 +14,7 @@ from ...crypto.keys import BackupKey
 from ...errors import Damaged, HeroctlError, PermissionMissing, StorageDenied, StorageUnavailable
 from ...raft.interface import Replicator
 from ...values.timeline_ids import list_ancestry, shorten_id
-from ..inventory.catalog import Catalog, Location, ManifestCache
+from ..inventory.catalog import Catalog, Location, ManifestCache, SegmentEndCache
 from ..naming.ownership import Owner, SegmentOwnership, TimelineCheck
 from ..naming.timelines import (
     TAKEOVER_GRACE_MS,
@@ -128,6 +128,7 @@ class TimelineSurveyor:
         self._cluster = cluster
         self._keys = keys
         self._manifests: ManifestCache = {}
+        self._segment_ends: SegmentEndCache = {}
         self._access = WriteOnlyCheck()
 
     @property
@@ -226,7 +227,12 @@ class TimelineSurveyor:
         """Return the stored states, damaged snapshots, errors and other ids of one location."""
         watchdog = Watchdog(is_patient=False)
         catalog = Catalog(
-            [location], self._cluster, self._keys, manifests=self._manifests, watchdog=watchdog
+            [location],
+            self._cluster,
+            self._keys,
+            manifests=self._manifests,
+            segment_ends=self._segment_ends,
+            watchdog=watchdog,
         )
         points = catalog.snapshot_points
         own_ids = self.read_ancestor_timeline_ids()[-1:]

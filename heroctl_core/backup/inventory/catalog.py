@@ -58,7 +58,9 @@ from .segments import SegmentStore, Warn, get_segment_timeline
 _MAX_FORMER_VERSIONS: Final = 10
 _DIRECTORY_TIMEOUT_S: Final = 120.0
 _TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
+_PARALLEL_SEGMENT_BYTES: Final = 256 * 1024  # Larger ones would take too much memory together.
 
+SegmentEndCache = MutableMapping[str, TimelinePoint]  # by segment name, which includes a digest
 ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which includes a digest
 
 
@@ -149,6 +151,7 @@ class Catalog:
     It lists once and caches the result, so use it for one operation, from one thread. `keys`
     decrypt the last segment of each timeline, which holds its time. `errors` collects the listings
     that failed. Destinations are listed in parallel, and `watchdog` gives up on one that hangs.
+    `manifests` and `segment_ends` keep what was read for the next catalog with the same keys.
     """
 
     def __init__(
@@ -159,6 +162,7 @@ class Catalog:
         warn: Warn = lambda _: None,
         manifests: ManifestCache | None = None,
         watchdog: Watchdog | None = None,
+        segment_ends: SegmentEndCache | None = None,
     ) -> None:
         watchdog = watchdog or Watchdog()
         self.locations = [location.guard(watchdog) for location in locations]
@@ -177,6 +181,7 @@ class Catalog:
         self._move_markers: list[tuple[BackupStorage, ArchiveName]] = []
         self._keys = keys
         self._manifests = {} if manifests is None else manifests
+        self._segment_ends = {} if segment_ends is None else segment_ends
         self._outages: dict[BackupStorage, list[StorageError]] = defaultdict(list)
 
     @cached_property
@@ -357,12 +362,38 @@ class Catalog:
         for name, segment in self.segments.list_after_snapshots(cluster_id, revisions).items():
             if self.ownership.owns(segment):
                 tails[get_segment_timeline(segment)].append((name, segment))
-        for key, tail in tails.items():
+        for tail in tails.values():
             tail.sort(key=lambda item: item[1].revision, reverse=True)
+        self._cache_ends_of_past_generations(dict(tail[0] for tail in tails.values()))
+        for key, tail in tails.items():
             for name, segment in tail[:_TAIL_ATTEMPTS]:
                 if point := self._read_segment_end_point(name, segment, timelines.get(key)):
                     yield point
                     break
+
+    def _cache_ends_of_past_generations(self, last_segments: Mapping[str, SegmentName]) -> None:
+        """Read in parallel, because each deploy that discards the disk leaves a generation.
+
+        The two newest generations may still grow, so they are left out. A segment that fails is
+        read again by `_read_segment_end_point`, which handles the error.
+        """
+        recent = sorted({segment.generation for segment in last_segments.values()})[-2:]
+        reads = {
+            name: partial(self._download_segment_end, name)
+            for name, segment in last_segments.items()
+            if segment.generation not in recent and name not in self._segment_ends
+        }
+        sizes = {name: self.segments.get_size_bytes(name) for name in reads}
+        small = {name: reads[name] for name in reads if sizes[name] <= _PARALLEL_SEGMENT_BYTES}
+        for name, end in call_in_parallel(small).items():
+            if isinstance(end, TimelinePoint):
+                self._segment_ends[name] = end
+
+    def _download_segment_end(self, name: str) -> TimelinePoint:
+        decoded = self.segments.read(name, self._keys)
+        head = decoded.head
+        times = decoded.time_ms, decoded.real_ms
+        return TimelinePoint(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
 
     def _read_segment_end_point(
         self, name: str, segment: SegmentName, timeline: Timeline | None
@@ -372,7 +403,7 @@ class Catalog:
         Returns None if the segment is damaged or missing.
         """
         try:
-            decoded = self.segments.read(name, self._keys)
+            return self._segment_ends.get(name) or self._download_segment_end(name)
         except ObjectMissing:
             return None
         except (NoKey, WrongKey, UnsupportedVersion, StorageError) as error:
@@ -388,9 +419,6 @@ class Catalog:
             )
         except ArchiveError:
             return None
-        head = decoded.head
-        times = decoded.time_ms, decoded.real_ms
-        return TimelinePoint(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
 
 
 def _find_segment_listing_start_revisions(

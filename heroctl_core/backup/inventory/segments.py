@@ -265,6 +265,10 @@ class SegmentStore:
             and name == strip_version(name)
         }
 
+    def get_size_bytes(self, name: str) -> int:
+        """Return the stored size of a listed segment."""
+        return self._stored[name].size_bytes
+
     def read(self, name: str, keys: Sequence[BackupKey]) -> ChangeSegment:
         """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
         data = self._download_segment(name)

@@ -217,7 +217,14 @@ def find_abandoned_points(
 
 def find_surviving_timelines(timelines: Sequence[Timeline]) -> list[Timeline]:
     """Return the timelines that no other one has replaced or superseded."""
-    remaining = [old for old in timelines if not any(is_replaced(old, new) for new in timelines)]
+    # Deploys may leave hundreds of timelines, which are too many to compare each pair.
+    named_by: dict[str, list[Timeline]] = defaultdict(list)
+    for new in timelines:
+        for timeline_id in new.replaces:
+            named_by[timeline_id].append(new)
+    remaining = [
+        old for old in timelines if not any(is_replaced(old, new) for new in named_by[old.id])
+    ]
     return [old for old in remaining if not any(is_superseded(old, new) for new in remaining)]
 
 

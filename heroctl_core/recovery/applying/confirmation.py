@@ -17,7 +17,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import TypeVar
 
-from ...backup.inventory.catalog import Catalog, Location, ManifestCache
+from ...backup.inventory.catalog import Catalog, Location, ManifestCache, SegmentEndCache
 from ...backup.naming.timelines import group_timelines
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.factory import open_claim_storage, open_segment_storage, open_storage
@@ -109,6 +109,7 @@ class ConfirmationAttempt:
         self._unavailable: dict[str, StorageUnavailable] = {}
         self._watchdog = Watchdog(note, is_patient=False)
         self._manifests: ManifestCache = {}
+        self._segment_ends: SegmentEndCache = {}
         # The last revision of each timeline, by destination, from the restore or the last check.
         self._known_ends = dict.fromkeys(self._destinations, own.seen)
         self._unpublished: dict[str, str] = {}  # The reason, by destination.
@@ -242,6 +243,7 @@ class ConfirmationAttempt:
             own.cluster_name,
             self._keys,
             manifests=self._manifests,
+            segment_ends=self._segment_ends,
             watchdog=self._watchdog,
         )
         ends = _list_timeline_ends(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from backed_up import BackedUp
@@ -118,3 +119,19 @@ def test_surveys_and_missed_write_check_list_from_the_known_end(
     site.bucket.store_snapshot(site.new)
     assert surveyor.check_before_deleting("far").other_history is None
     assert site.listed == 2
+
+
+def test_repeated_check_downloads_only_the_ends_of_the_newest_generations(
+    site: RestoredSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for deploy in range(2, 8):
+        site.old = site.new
+        site.bucket.store_snapshot(site.old)
+        site.names.append(site.store_changes())
+        site.new = restore(site.old, 1, deploy * CONTINUED)
+    attempt = site.open_attempt({})
+    attempt.check()
+    get = Mock(wraps=site.bucket.segments.get)
+    monkeypatch.setattr(site.bucket.segments, "get", get)
+    attempt.check()
+    assert [call.args[0] for call in get.call_args_list] == site.names[-2:]
