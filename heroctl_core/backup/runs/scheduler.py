@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -183,6 +184,21 @@ class DestinationTasks:
     has_moved: Callable[[], bool] = lambda: False
 
 
+class Urgency:
+    """The period in which a node that opens or closes is waiting for a snapshot."""
+
+    def __init__(self) -> None:
+        self._until_s = 0.0  # This is a monotonic time.
+
+    def extend(self, duration_s: float) -> None:
+        """Make the period last for at least `duration_s` from now."""
+        self._until_s = max(self._until_s, time.monotonic() + duration_s)
+
+    def is_active(self) -> bool:
+        """Check whether the period has yet to end."""
+        return time.monotonic() < self._until_s
+
+
 class Scheduler:
     """The threads that run the backup planner and each destination's periodic tasks."""
 
@@ -193,13 +209,13 @@ class Scheduler:
         closing: threading.Event,
         counters: BackupCounters,
         request_check: Callable[[], None] = lambda: None,
-        hurried: threading.Event | None = None,
+        urgency: Urgency | None = None,
     ) -> None:
         """Create the threads. Setting `closing` cancels the tasks in progress.
 
-        The scheduler sets `hurried` while the tasks should retry without their usual backoff.
+        `urgency` is shared with the tasks that shorten their backoff after `hurry`.
         """
-        self._hurried = hurried or threading.Event()
+        self._urgency = urgency or Urgency()
         self._planner_wakeup = threading.Event()
         self.counters = counters
         self._request_check = request_check
@@ -242,15 +258,13 @@ class Scheduler:
         self.stop()
         join_threads(self._threads, _CLOSE_TIMEOUT_S)
 
-    def hurry(self) -> None:
-        """Start due runs immediately and retry uploads every second, until `end_hurry`."""
-        self._hurried.set()
-        self._planner_wakeup.set()
-        self._wake_destination_threads()
-
-    def end_hurry(self) -> None:
-        """Return to the usual intervals."""
-        self._hurried.clear()
+    def hurry(self, duration_s: float) -> None:
+        """Start due runs immediately and retry uploads every second, for at least `duration_s`."""
+        was_active = self._urgency.is_active()
+        self._urgency.extend(duration_s)
+        if not was_active:
+            self._planner_wakeup.set()
+            self._wake_destination_threads()
 
     def request_timeline_check(self) -> None:
         """Make a destination thread check for conflicting timelines now. This does not block."""
@@ -276,7 +290,7 @@ class Scheduler:
 
     def _wait_for_next_round(self) -> bool:
         """Pause the planner, and return whether it should continue."""
-        self._planner_wakeup.wait(_HURRIED_INTERVAL_S if self._hurried.is_set() else _INTERVAL_S)
+        self._planner_wakeup.wait(_HURRIED_INTERVAL_S if self._urgency.is_active() else _INTERVAL_S)
         self._planner_wakeup.clear()
         return not self._closing.is_set()
 
@@ -287,7 +301,7 @@ class Scheduler:
             for task in destination.tasks:
                 if not destination.has_moved():
                     _call_logging_errors(task, destination.name)
-            changed.wait(_INTERVAL_S if self._hurried.is_set() else _RETRY_S)
+            changed.wait(_INTERVAL_S if self._urgency.is_active() else _RETRY_S)
 
 
 def _call_logging_errors(task: Callable[[], object], destination: str | None = None) -> None:

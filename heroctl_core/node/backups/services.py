@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from ...values.backups import ClusterPosition
 
 _POLL_S: Final = 0.02
+_HURRY_S: Final = 1.0  # This bridges the pauses of a caller that polls.
 _SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"
 _ARGUMENT_ENABLE_HINT: Final = "to turn them on, pass backup= to open() or connect()"
 _LOCAL_ENABLE_HINT: Final = (
@@ -65,7 +66,8 @@ log: Final = logging.getLogger("heroctl.backup")
 class NodeBackups:
     """The backup services of one node, kept in line with the latest configuration.
 
-    Use it from one thread. Only `find_config_warnings` and `restore_tests` are thread-safe.
+    Use it from one thread. Only `find_config_warnings`, `restore_tests` and
+    `wait_for_first_snapshot` are thread-safe.
     """
 
     def __init__(
@@ -447,17 +449,14 @@ class NodeBackups:
         until_s = time.monotonic() + timeout_s
         if (scheduler := self._scheduler) is None or not self._config.backup.storage:
             return False
-        scheduler.hurry()
-        try:
-            while True:
-                with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
-                    if self._has_stored_snapshot():
-                        return True
-                if time.monotonic() >= until_s or self._are_backups_blocked():
-                    return False
-                time.sleep(_POLL_S)
-        finally:
-            scheduler.end_hurry()
+        while True:
+            with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
+                if self._has_stored_snapshot():
+                    return True
+            scheduler.hurry(_HURRY_S)
+            if time.monotonic() >= until_s or self._are_backups_blocked():
+                return False
+            time.sleep(_POLL_S)
 
     def _are_backups_blocked(self) -> bool:
         status = self._replicator.status()
@@ -485,7 +484,7 @@ class NodeBackups:
         from ...backup.continuous.final_upload import FinalUpload
 
         self._continuous.begin_closing()  # A reload may have replaced the service.
-        self._scheduler.hurry()
+        self._scheduler.hurry(timeout_s)
         self._final_upload = FinalUpload(self._replicator, self._backups, self._continuous)
         self._final_upload.wait(gate, timeout_s)
 

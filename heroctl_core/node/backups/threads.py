@@ -29,7 +29,7 @@ from ...backup.repair.reading import ObjectReader
 from ...backup.repair.service import SelfRepair
 from ...backup.runs.run import BackupCounters, Runner
 from ...backup.runs.save import SnapshotSaver
-from ...backup.runs.scheduler import DestinationTasks, RunPlanner, Scheduler
+from ...backup.runs.scheduler import DestinationTasks, RunPlanner, Scheduler, Urgency
 from ...backup.runs.upload import SnapshotUploader
 from ...backup.shared_directory import publish_visibility
 from ...backup.storage.base import BackupStorage
@@ -78,7 +78,7 @@ def open_scheduler(
     block = config.backup
     node = config.node.name
     closing = threading.Event()
-    hurried = threading.Event()
+    urgency = Urgency()
     tally = BackupCounters()
     with wrap_os_errors(data_dir.backups):
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
@@ -145,7 +145,7 @@ def open_scheduler(
             spool_dir=data_dir.spool,
             collisions=collisions,
             is_closing=closing.is_set,
-            is_hurried=hurried.is_set,
+            is_hurried=urgency.is_active,
         )
         retention = open_retention(
             config,
@@ -201,7 +201,7 @@ def open_scheduler(
         closing,
         tally,
         monitor.request_check,
-        hurried,
+        urgency,
     )
 
 
