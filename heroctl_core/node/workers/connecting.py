@@ -172,7 +172,8 @@ def connect(
         alerts: The channels that receive alerts, as for `ControlPlane.open`. Name each function as
             `"module:attribute"`, because the node's process imports and calls it.
         recover: Whether empty members restore the latest backup instead of forming a new cluster.
-            The call still returns after `wait_s`, and reads raise NotApplied until then.
+            The call still returns after `wait_s`, and reads raise NotApplied until then. Closing
+            the client flushes the backups, for up to seven seconds.
         max_state_bytes: A lower limit for the state, as for `ControlPlane.open`.
         socket: Ignored, because this node always opens its Unix socket.
         bootstrap: Whether a server without peers may create a new cluster in an empty directory.
