@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from contextlib import suppress
+from datetime import timedelta
 from itertools import count
 from typing import Final
 
@@ -47,7 +48,7 @@ def _main(release: str, key_file: str, url: str, health: str) -> None:
         cp.settings.put("release", release)
         _report("write", time.monotonic())
         threading.Thread(target=_write_until_refused, args=(cp, release)).start()
-        cp.task("tick", every=1)(_run_task)
+        cp.task("tick", every=timedelta(seconds=1))(_run_task)
         with cp.lock("migration"):
             _report("lock", time.monotonic())
         for row in cp.settings.list("row/"):
