@@ -14,7 +14,7 @@ from ...base.schedule import Schedule
 from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.reads import check_type, wait_until_current
-from ...catalogue.records.backup_records import Archive, Copy, Run, RunState, to_json
+from ...catalogue.records.backup_records import Archive, Copy, CopyState, Run, RunState, to_json
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.collisions import read_collision
 from ...catalogue.records.declarations import RUNS
@@ -389,7 +389,10 @@ def _find_why_run_is_stalled(run: Run, archive: Archive | None, status: RaftStat
     connected = {member.name for member in status.members if member.connected}
     if archive is not None and find_uploads_without_source_file(archive, connected):
         return f"node {run.node}, which has the snapshot file, is unreachable"
-    if run.state in (RunState.REQUESTED, RunState.RUNNING) and status.leader_id is None:
+    copies = () if archive is None else archive.copies.values()
+    is_uploading = any(copy.state is CopyState.PENDING for copy in copies)
+    is_unfinished = run.state in (RunState.REQUESTED, RunState.RUNNING) or is_uploading
+    if is_unfinished and status.leader_id is None:
         return "the cluster has no leader"
     return None
 
