@@ -470,21 +470,28 @@ class ControlPlane(NodeCoordination):
             has_socket = socket or bool(node_config.raft.peers) or node_config.cluster.recover
             node._serving.listen(node_config, on_socket=has_socket, on_network=has_api_address)
             if node._recovery is not None and wait_s > 0:
-                node._recovery.wait()
-            until_s = time.monotonic() + wait_s
-            if not alone or node._recovery is not None:
-                wait_for_quorum(node._runtime, wait_s)
-            while node._recovery is not None and wait_s > 0 and not node._recovery.is_settled():
-                node._recovery.wait()  # The cluster that it had met has ended in the meantime.
+                node._wait_for_recovery(wait_s)
+            elif not alone:
                 wait_for_quorum(node._runtime, wait_s)
             wait_for_replay(node._runtime)
-            if node._handover is not None and node._recovery is not None and wait_s > 0:
-                node._handover.wait_until_recoverable(until_s)
         except BaseException:
             node.close()
             raise
         node._hooks.enable_restore_hooks()
         return node
+
+    def _wait_for_recovery(self, wait_s: float) -> None:
+        """Wait for a cluster, and then up to `wait_s` until an empty node could recover that."""
+        from .node.opening import wait_for_quorum
+
+        assert self._recovery is not None and self._handover is not None
+        while True:
+            self._recovery.wait()
+            until_s = time.monotonic() + wait_s
+            wait_for_quorum(self._runtime, wait_s)
+            if self._recovery.is_settled():  # Otherwise the cluster that it met has ended.
+                break
+        self._handover.wait_until_recoverable(until_s)
 
     def within(self, seconds: float) -> Self:
         """Return a view of this node whose calls have a timeout. Closing it closes the node.

@@ -138,7 +138,7 @@ def check_state_divergence(facts: AlertFacts) -> ProblemsBySubject:
 
 def check_split_brain(facts: AlertFacts) -> ProblemsBySubject:
     """Report a split-brain conflict between the restored generation and other nodes."""
-    message = f"the generation that was restored on {facts.node} is contested by other nodes"
+    message = f"the generation of {facts.node} is contested by other nodes"
     return {facts.node: AlertProblem(message)} if facts.contested else {}
 
 

@@ -192,6 +192,7 @@ class FinalState:
         lock_pause_ms: What remained of the lock pause after the node's own recovery.
         intact_epoch: The first epoch since whose start no write has been lost.
         lost_until_ms: A time by which the writes that earlier restores have lost were made.
+        copied_key_ids: The keys of which an operator has confirmed a copy. Backups omit that.
     """
 
     revision: int
@@ -199,6 +200,7 @@ class FinalState:
     lock_pause_ms: int
     intact_epoch: int
     lost_until_ms: int
+    copied_key_ids: tuple[str, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

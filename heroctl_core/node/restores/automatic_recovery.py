@@ -252,6 +252,7 @@ class AutomaticRecovery:
                 others_destroyed=True,
                 _is_automatic=True,
                 _final=final,
+                _copied_key_ids=() if final is None else final.copied_key_ids,
             )
             # The node gets its cluster in this block, which must not cancel the last steps.
             with cancellation_scope(lambda: None):

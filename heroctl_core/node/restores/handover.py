@@ -39,7 +39,7 @@ class Handover:
         self._signs = signs
         self._backups = backups
         self._has_started_empty = runtime.generations.directory.header is None
-        self._is_ready = not self._has_started_empty
+        self._is_ready = not runtime.generations.may_need_recovery
         self._last_sign: SignOfLife | None = None
         self._closing = threading.Event()
         self._thread = create_library_thread(self._run, name="heroctl-handover")
@@ -54,7 +54,7 @@ class Handover:
     def start(self) -> None:
         """Start signing. A sole node with data first looks for a successor, for three seconds."""
         self._signs.start()
-        if self._has_started_empty:
+        if not self._is_ready:
             self._thread.start()
             return
         until_s = time.monotonic() + READ_TIMEOUT_S

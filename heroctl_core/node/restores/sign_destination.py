@@ -17,7 +17,14 @@ from ...base.clock import Clock
 from ...base.thread_pool import DaemonThreadPool
 from ...config.model import Storage
 from ...crypto.keys import BackupKey
-from ...errors import ArchiveError, Busy, HeroctlError, ObjectMissing, StorageUnavailable
+from ...errors import (
+    ArchiveError,
+    Busy,
+    HeroctlError,
+    ObjectMissing,
+    StorageDenied,
+    StorageUnavailable,
+)
 from ...raft.generations.rules import Hold
 from ...recovery.automatic.sign_of_life import (
     SIGN_BYTES_MAX,
@@ -75,6 +82,9 @@ class SignDestination:
 
     Attributes:
         name: The name of the destination.
+        is_offsite: Whether it outlives the site.
+        is_readable: Whether the last attempt could read the sign.
+        is_locked: Whether the last failure was a denied upload to a readable destination.
         failure: Why the last attempt failed, and what to do about it.
         failing_since_s: The monotonic time at which the current failures began, or infinity.
         stored: The last sign that this node has stored, or has seen another member store.
@@ -82,6 +92,9 @@ class SignDestination:
 
     def __init__(self, config: Storage, cluster: str, node: SigningNode, clock: Clock) -> None:
         self.name = config.name
+        self.is_offsite = config.offsite
+        self.is_readable = False
+        self.is_locked = False
         self.failure: Hold | None = None
         self.failing_since_s = math.inf
         self.stored: SignOfLife | None = None
@@ -170,10 +183,12 @@ class SignDestination:
         try:
             sealed = self._read() if needs_response else _call_within(READ_TIMEOUT_S, self._read)
         except (HeroctlError, TimeoutError):
+            self.is_readable = False
             if sign.final is not None and has_gap:
                 raise
             self._has_overwritten_unread |= has_gap
         else:
+            self.is_readable = True
             if self._give_way_to(sealed, sign):
                 return False
             self._known = sealed
@@ -228,6 +243,7 @@ class SignDestination:
         if self.failure is None:
             log.warning("%s; %s", *failure)
             self.failing_since_s = self._attempted_at.monotonic_s
+        self.is_locked = self.is_readable and isinstance(error, StorageDenied)
         self.failure = failure
 
     # -- Requests

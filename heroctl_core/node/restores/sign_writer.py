@@ -65,16 +65,23 @@ class SignWriter:
     @property
     def warnings(self) -> tuple[str, ...]:
         """The current problems with the sign, each with its remedy."""
-        return tuple(f"{hold.reason}; {hold.hint}" for hold in self._list_problems(0.0))
+        problems = self._list_problems(self._destinations, 0.0)
+        return tuple(f"{hold.reason}; {hold.hint}" for hold in problems)
 
     @property
     def obstacle(self) -> Hold | None:
         """A problem that has lasted long enough for the alert `recovery_blocked`, or None."""
-        return next(iter(self._list_problems(_ALERT_AFTER_S)), None)
+        destinations = self._destinations
+        needed = [each for each in destinations if not _has_substitute(each, destinations)]
+        return next(iter(self._list_problems(needed, _ALERT_AFTER_S)), None)
+
+    @property
+    def _destinations(self) -> list[SignDestination]:
+        return [uploader.destination for uploader in self._uploaders.values()]
 
     def has_stored(self, timeline: str) -> bool:
         """Return whether a destination has a sign of this timeline."""
-        signs = (uploader.destination.stored for uploader in self._uploaders.values())
+        signs = (destination.stored for destination in self._destinations)
         return any(sign is not None and sign.timeline == timeline for sign in signs)
 
     def start(self) -> None:
@@ -142,18 +149,25 @@ class SignWriter:
             self._uploaders = uploaders
         return list(uploaders.values())
 
-    def _list_problems(self, min_age_s: float) -> list[Hold]:
+    def _list_problems(self, destinations: list[SignDestination], min_age_s: float) -> list[Hold]:
         if self._node.describe_cluster() is None:  # The node has its own warning, and is silent.
             return []
         latest_s = self._clock.monotonic_s() - min_age_s
         problems = []
         if self._node.has_final_marker() and self._started_s <= latest_s:
             problems.append(_FINAL_SIGN_REMAINS)
-        for uploader in self._uploaders.values():
-            destination = uploader.destination
+        for destination in destinations:
             if (failure := destination.failure) and destination.failing_since_s <= latest_s:
                 problems.append(failure)
         return problems
+
+
+def _has_substitute(locked: SignDestination, destinations: list[SignDestination]) -> bool:
+    """Return whether a recovery would find the sign elsewhere that a bucket lock refuses."""
+    return locked.is_locked and any(
+        other.is_readable and other.failure is None and (other.is_offsite or not locked.is_offsite)
+        for other in destinations
+    )
 
 
 def _log_unexpected_error(attempt: Future[None]) -> None:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...base.clock import Clock
+from ...catalogue.records.declarations import KEY_COPIES
 from ...catalogue.records.last_loss import read_last_loss
 from ...crypto.keys import BackupKey
 from ...raft.generations import markers
@@ -86,5 +87,7 @@ class SigningMember:
         pause_s = self._generations.lock_pause_ends_s - self._clock.monotonic_s()
         pause_ms = math.ceil(1000 * min(max(0.0, pause_s), LOCK_PAUSE_S))
         has_locks = bool(machine.leases)
-        final = FinalState(revision, has_locks, pause_ms, loss.intact_epoch, loss.until_ms)
+        key_ids = (key.key_id for key in self.list_keys())
+        copied = tuple(each for each in key_ids if KEY_COPIES[each].read_state(machine))
+        final = FinalState(revision, has_locks, pause_ms, loss.intact_epoch, loss.until_ms, copied)
         return replace(sign, final=final)

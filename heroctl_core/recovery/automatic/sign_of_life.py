@@ -52,6 +52,7 @@ def seal_sign(sign: SignOfLife, cluster: str, key: BackupKey) -> bytes:
             "lock_pause_ms": final.lock_pause_ms,
             "intact_epoch": final.intact_epoch,
             "lost_until_ms": final.lost_until_ms,
+            "copied_keys": list(final.copied_key_ids),
         }
     return encrypt_with_key(pack(value), key, _LABEL, build_sign_name(cluster).encode())
 
@@ -76,6 +77,7 @@ def open_sign(sealed: bytes, cluster: str, keys: Sequence[BackupKey]) -> SignOfL
                 int(value["lock_pause_ms"]),
                 int(value["intact_epoch"]),
                 int(value["lost_until_ms"]),
+                tuple(map(str, value["copied_keys"])),
             )
         return SignOfLife(str(value["timeline"]), voters, int(value["time_ms"]), final)
     except (KeyError, TypeError, ValueError) as error:

@@ -150,6 +150,16 @@ def test_failure_is_a_warning_immediately_and_an_alert_after_a_minute(world):
     assert (member.writer.warnings, member.writer.obstacle) == ((), None)
 
 
+def test_unlocked_destination_ends_the_alert_about_a_locked_one(world):
+    world.main.failures["put"] = PermissionMissing("main: the object is locked")
+    alone = Member(world)
+    with_second = Member(world, destinations=("main", "second"))
+    world.run([alone, with_second], 70)
+    assert alone.writer.obstacle is not None
+    assert with_second.writer.obstacle is None
+    assert with_second.writer.warnings
+
+
 def test_established_node_does_not_give_way_although_another_destination_fails(world):
     world.storages["second"].failures["put"] = OUTAGE
     member = Member(world, destinations=("main", "second"))
