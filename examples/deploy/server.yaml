@@ -18,7 +18,8 @@ cluster:
 ##   heroctl config share.
 #  shared: false
 ##   If true, empty nodes restore the latest backup instead of forming a new cluster, once the old
-##   cluster has been silent for 90 seconds. It needs continuous backup in this file.
+##   cluster has said that it stopped, or has been silent for 90 seconds. It needs continuous backup
+##   in this file.
 #  recover: false
 
 ## Settings of this node.
