@@ -239,9 +239,9 @@ class SiteMachine:
 class _UnpluggedTransport(Transport):
     """A Raft transport that neither listens nor dials."""
 
-    def __init__(self, listen: str, *arguments: Any) -> None:
+    def __init__(self, listen: str | None, *arguments: Any) -> None:
         super().__init__(None, *arguments)
-        self.address = listen
+        self.address = listen or ""
 
     def set_dial_addresses(self, *_: object) -> None:
         pass

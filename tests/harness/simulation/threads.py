@@ -36,6 +36,7 @@ from heroctl_core.base.clock import SystemClock
 _PACKAGES: Final = ("heroctl_core", "heroctl_cli")
 _START_S: Final = 1_795_003_200  # 2026-11-18T12:00:00Z
 _SHORTEST_WAIT_S: Final = 0.0001  # Even a thread that polls without a pause lets time pass.
+_SHORTEST_POLL_S: Final = 0.01
 _ENDLESS_S: Final = 3600
 _real_epoll: Final = select.epoll
 _real_recv: Final = socket.socket.recv
@@ -57,6 +58,9 @@ class _Scheduler:
     def __init__(self) -> None:
         self.now_s = 0.0
         self.tasks: dict[threading.Thread, _Task] = {}
+        self.suspended_s: dict[str, float] = {}  # Since when each process has been suspended.
+        self.clock_lags_s: dict[str, float] = {}
+        self.timer_slack_s = 0.0
         self.main = self.current = _Task(getcurrent(), "")
 
     def wait(self, is_ready: Callable[[], object], timeout_s: float | None) -> bool:
@@ -66,6 +70,8 @@ class _Scheduler:
         task.is_ready = is_ready
         task.deadline_s = math.inf
         if timeout_s is not None:
+            if timeout_s >= _SHORTEST_POLL_S:
+                timeout_s = max(timeout_s, self.timer_slack_s)
             task.deadline_s = self.now_s + max(timeout_s, _SHORTEST_WAIT_S)
         if task is self.main:
             self._run_other_tasks()
@@ -84,6 +90,8 @@ class _Scheduler:
             is_idle = True
             next_s = main.deadline_s
             for task in list(self.tasks.values()):
+                if task.process in self.suspended_s:
+                    continue
                 if task.deadline_s <= self.now_s or task.is_ready():
                     is_idle = False
                     self.resume(task, task.runner.switch)
@@ -108,6 +116,18 @@ def let_time_pass(seconds: float) -> None:
     _scheduler.wait(bool, seconds)
 
 
+def wait_until(condition: Callable[[], object], seconds: float) -> bool:
+    """Run the other threads until a condition that never blocks holds. Return whether it does."""
+    return _scheduler.wait(condition, seconds)
+
+
+@contextmanager
+def slow_down_polling(interval_s: float) -> Iterator[None]:
+    """Extend short timeouts to `interval_s`, which makes a long wait cheaper to simulate."""
+    with patch.object(_scheduler, "timer_slack_s", interval_s):
+        yield
+
+
 def skip_time(seconds: float) -> None:
     """Move the clocks forward without running any thread, as if all machines were suspended."""
     _scheduler.now_s += seconds
@@ -123,6 +143,23 @@ def start_process(name: str) -> Iterator[None]:
     """Assign the threads that the block starts, and their descendants, to the process `name`."""
     with patch.object(_scheduler.main, "process", name):
         yield
+
+
+def suspend_process(name: str) -> None:
+    """Stop running the threads of a process, including the caller if it is one of them."""
+    _scheduler.suspended_s.setdefault(name, _scheduler.now_s)
+    if get_process() == name:
+        _scheduler.wait(lambda: name not in _scheduler.suspended_s, None)
+
+
+def resume_process(name: str, *, has_clock_stopped: bool = False) -> None:
+    """Continue a process. Its monotonic clock may have stood still, as when a machine sleeps."""
+    passed_s = _scheduler.now_s - _scheduler.suspended_s.pop(name, _scheduler.now_s)
+    if has_clock_stopped:
+        _scheduler.clock_lags_s[name] = _scheduler.clock_lags_s.get(name, 0.0) + passed_s
+        for task in _scheduler.tasks.values():
+            if task.process == name:
+                task.deadline_s += passed_s
 
 
 def end_process(name: str) -> None:
@@ -231,7 +268,7 @@ def _receive(connection: socket.socket, *arguments: int) -> bytes:
 
 
 def _read_monotonic_s() -> float:
-    return _scheduler.now_s
+    return _scheduler.now_s - _scheduler.clock_lags_s.get(_scheduler.current.process, 0.0)
 
 
 def _limit_to_this_thread(real: Callable[..., object], simulated: Callable[..., object]) -> object:
@@ -251,7 +288,7 @@ def _find_replacements() -> list[tuple[object, str, object]]:
     replacements: dict[int, object] = {
         id(time.monotonic): _read_monotonic_s,
         id(time.perf_counter): _read_monotonic_s,
-        id(time.monotonic_ns): lambda: int(_scheduler.now_s * 1e9),
+        id(time.monotonic_ns): lambda: int(_read_monotonic_s() * 1e9),
         id(time.time): lambda: _START_S + _scheduler.now_s,
         id(time.time_ns): lambda: int((_START_S + _scheduler.now_s) * 1e9),
         id(time.sleep): let_time_pass,
@@ -293,6 +330,8 @@ def simulate_threads(seed: str) -> Iterator[None]:
     ]
     random.seed(seed)
     _scheduler.now_s = 1000.0
+    _scheduler.suspended_s.clear()
+    _scheduler.clock_lags_s.clear()
     with ExitStack() as stack:
         for owner, name, simulated in replacements:
             value = simulated
