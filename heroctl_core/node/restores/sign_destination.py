@@ -39,6 +39,7 @@ from ...recovery.source.claims import list_claims
 SIGN_INTERVAL_S: Final = 30.0
 READ_TIMEOUT_S: Final = 3.0
 _RETRY_S: Final = 5.0
+_LATE_S: Final = 2.0
 _GAP_S: Final = 75.0  # A successor restores after 90 s without a new sign.
 _DOUBT_S: Final = 90.0  # A successor that was still restoring has stored its sign by then.
 
@@ -119,7 +120,10 @@ class SignDestination:
 
     def store(self, sign: SignOfLife) -> None:
         """Read the stored sign, and overwrite it unless this node gives way or need not sign."""
-        self._attempted_at = now = self._read_clocks()
+        now = self._read_clocks()
+        if now.measure_since(self._attempted_at) > SIGN_INTERVAL_S + _LATE_S:
+            self._known = None  # A renewal since the last attempt may be too old to rely on.
+        self._attempted_at = now
         self._content = self._describe_content(sign)
         try:
             if not self._read_and_overwrite(sign):
@@ -174,7 +178,7 @@ class SignDestination:
     def _read_and_overwrite(self, sign: SignOfLife) -> bool:
         """Return True once the sign is current, or False if this node has given way."""
         has_gap = self._has_gap()
-        known = None if has_gap else self._known
+        known = self._known
         self._known = None
         if not self._is_in_doubt():
             self._has_overwritten_unread = False

@@ -196,3 +196,10 @@ def test_node_that_overwrote_an_unread_sign_uploads_nothing_beside_a_later_claim
         member.writer.check_not_replaced("main")
     world.run([member], 90)  # A running successor would have signed again.
     member.writer.check_not_replaced("main")
+
+
+def test_member_that_wakes_up_does_not_rely_on_a_renewal_of_unknown_age(world):
+    sleeper, other = (Member(world, is_sole=False) for _ in range(2))
+    world.run([sleeper, other], 1)
+    world.now_s += 55
+    assert world.run([sleeper], 1)
