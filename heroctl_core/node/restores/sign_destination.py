@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Protocol
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.factory import CLAIMS, open_claim_storage
 from ...backup.storage.watchdog import Watchdog
+from ...backup.storage.write_only import WRITE_PROBE
 from ...base.clock import Clock
 from ...base.thread_pool import DaemonThreadPool
 from ...config.model import Storage
@@ -175,7 +176,7 @@ class SignDestination:
         needs_claims |= self._has_overwritten_unread
         return needs_claims and self._find_later_claim(sign) is not None
 
-    def _read_and_overwrite(self, sign: SignOfLife) -> bool:
+    def _read_and_overwrite(self, sign: SignOfLife, *, is_retry: bool = False) -> bool:
         """Return True once the sign is current, or False if this node has given way."""
         has_gap = self._has_gap()
         known = self._known
@@ -186,10 +187,15 @@ class SignDestination:
         needs_response = has_gap and self._node.is_sole()
         try:
             sealed = self._read() if needs_response else _call_within(READ_TIMEOUT_S, self._read)
-        except (HeroctlError, TimeoutError):
+        except (HeroctlError, TimeoutError) as error:
             self.is_readable = False
             if sign.final is not None and has_gap:
                 raise
+            if needs_response and isinstance(error, StorageUnavailable) and not is_retry:
+                # The outage may end just now, so the first upload must not be the sign.
+                with suppress(StorageDenied):
+                    self._storage.put_bytes(WRITE_PROBE, b"")
+                return self._read_and_overwrite(sign, is_retry=True)
             self._has_overwritten_unread |= has_gap
         else:
             self.is_readable = True

@@ -203,3 +203,16 @@ def test_member_that_wakes_up_does_not_rely_on_a_renewal_of_unknown_age(world):
     world.run([sleeper, other], 1)
     world.now_s += 55
     assert world.run([sleeper], 1)
+
+
+def test_outage_that_ends_after_the_read_does_not_destroy_the_sign_of_a_successor(world):
+    def end_outage(*arguments):
+        world.main.failures.clear()
+        MemoryStorage.put_bytes(world.main, *arguments)
+
+    world.start_successor()
+    world.main.failures["get"] = OUTAGE
+    world.main.put_bytes = end_outage
+    member = Member(world)
+    assert not world.run([member], 1)
+    assert member.successor == LATER.timeline
