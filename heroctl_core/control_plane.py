@@ -875,10 +875,8 @@ class ControlPlane(NodeCoordination):
         self._node_backups.begin_closing()
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._close_locks(on_overrun=self._node_backups.start_upload)
+        self._stop_recovery(since_s)
         with limit_waits_until(since_s + _REQUESTS_END_S):
-            if self._recovery is not None:
-                self._recovery.close()
-                self._lifecycle._confirmer.wait()  # Until then, its writes cannot be stored.
             self._lifecycle._confirmer.close()
             if self._handover is not None:
                 self._handover.stop()
@@ -909,6 +907,24 @@ class ControlPlane(NodeCoordination):
             self._periodic_tasks.close()
             self._reseal_task.close()
         self._data_dir.close()
+
+    def _stop_recovery(self, since_s: float) -> None:
+        """Stop recovering, and withdraw a claim unless acknowledged writes need it.
+
+        A claim without a snapshot blocks the next recovery, and the time may not suffice for one.
+        """
+        confirmer = self._lifecycle._confirmer
+        gate = self._catalogue.writer.gate
+        if self._recovery is None or gate is None:
+            return
+        with limit_waits_until(since_s + _REQUESTS_END_S):
+            self._recovery.close()
+            if confirmer.is_running:
+                gate.close()
+                if gate.has_pending_writes or self._node_backups.has_recent_changes:
+                    confirmer.wait()
+        with limit_waits_until(since_s + _RECOVER_UPLOAD_ENDS_S):
+            confirmer.close(_RECOVER_UPLOAD_ENDS_S)
 
     def __repr__(self) -> str:
         return f"<ControlPlane {self.config.node.name} of cluster {self.config.cluster.name}>"

@@ -31,9 +31,11 @@ from ..state.cluster_commands import (
 )
 from ..state.command_kinds import to_operation
 from ..state.commands import (
+    AppendMetrics,
     ClaimIngress,
     Command,
     Expectation,
+    ExpireMetrics,
     PutJobStatus,
     Transaction,
     get_checked_document,
@@ -71,7 +73,11 @@ _GRACE_S: Final = 1.0
 _IDS_PER_BATCH: Final = 256
 _UNREACHABLE_REVISION: Final = 2**63 - 1
 _ROW_LIMIT_EXEMPT: Final = frozenset({CommitRestore.kind, PutBackupRecord.kind, TakeLock.kind})
-_BACKUP_KINDS: Final = frozenset({PutBackupRecord.kind, DeleteBackupRecord.kind, SaveSnapshot.kind})
+# A closing node still accepts these, because change segments do not contain their rows.
+_UNGATED_KINDS: Final = frozenset(
+    command.kind
+    for command in (PutBackupRecord, DeleteBackupRecord, SaveSnapshot, AppendMetrics, ExpireMetrics)
+)
 
 
 WRITE_GUARANTEES: Final = f"""\
@@ -285,7 +291,7 @@ class CommandWriter:
         check_command_size(envelope)
         if machine.size_bytes >= self.state_limit_bytes and not machine.has_outcome(scoped_id):
             self.check_growth(partial(estimate_growth_bytes, kind, body, machine.get))
-        is_internal = actor is LEADER or kind in _BACKUP_KINDS
+        is_internal = actor is LEADER or kind in _UNGATED_KINDS
         return PreparedWrite(envelope, scoped_id, request_id, is_internal)
 
     def _authorize(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Command:

@@ -86,7 +86,7 @@ class Service:
         """Return three members whose state is stored, with the leader last."""
         peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
         nodes = [self.open(listen=address, peers=peers, wait_s=0) for address in peers]
-        assert all(node._node_backups.wait_for_first_snapshot(DEADLINE_S) for node in nodes)
+        assert all(wait(node._node_backups.request_first_snapshot) for node in nodes)
         self.store_first_write(nodes[0])
         return sorted(nodes, key=lambda node: node.status().raft.role == "leader")
 

@@ -44,7 +44,7 @@ def refused(monkeypatch):
 
     def guard(upload):
         def guarded(storage, name, *arguments, **options):
-            if name.endswith(tuple(suffixes)) and not storage.name.startswith("local:"):
+            if name.endswith(tuple(suffixes)):
                 raise StorageUnavailable(f"{storage.name}: 503 Service Unavailable")
             return upload(storage, name, *arguments, **options)
 
@@ -153,6 +153,26 @@ def test_stop_during_the_claim_keeps_the_writes_of_that_time(site, monkeypatch):
     assert list_names(deploy(site, "third")) == {"first", "second"}
 
 
+def test_stop_during_the_claim_withdraws_it_if_nothing_was_written(site, monkeypatch):
+    run_release(site, "first")
+    with monkeypatch.context() as slow:
+        slow.setattr(confirmation, "CLAIM_WAIT_S", ENDLESS_S)
+        slow.setattr(confirmation.Confirmer, "wait", lambda _: pytest.fail("it waits"))
+        with site.open("second", wait_s=0):
+            wait(lambda: list(site.bucket.glob("claims/*.claim")))
+    assert not list(site.bucket.glob("claims/*.claim"))
+    assert list_names(deploy(site, "third")) == {"first"}
+
+
+def test_recovery_that_cannot_confirm_does_not_become_ready(site, refused):
+    run_release(site, "first")
+    refused.add(".claim")
+    node = site.open("second", wait_s=0)
+    wait_for_warning(node, "Not confirmed")
+    node._handover.wait_until_recoverable(time.monotonic())
+    assert not node.status().is_ready
+
+
 def test_only_a_process_that_started_empty_stores_a_final_sign(site):
     run_release(site, "node")
     assert site.read_sign().final is not None
@@ -238,7 +258,7 @@ def test_old_disk_grants_no_lock_while_its_final_sign_remains(site, refused, mon
     assert wait(lambda: node.lock("migration", wait_s=0))
 
 
-def test_old_disk_gives_way_to_its_successor_until_it_is_resumed(site):
+def test_old_disk_gives_way_to_its_successor_until_it_is_resumed(site, monkeypatch):
     run_release(site, "old")
     run_release(site, "new")
     sealed = (site.bucket / SIGN).read_bytes()
@@ -253,7 +273,11 @@ def test_old_disk_gives_way_to_its_successor_until_it_is_resumed(site):
     wait_for_warning(old, "CONTESTED")
     resume(old)
     wait(lambda: "-g1-" in site.read_sign().timeline)
-    assert wait(lambda: old.lock("migration", wait_s=0))
+    wait(lambda: old.lock("migration", wait_s=0)).release()
+    assert main.run(["backup", "run", "--accept-older", "--addr", old.address]) == 0
+    old.close()
+    monkeypatch.setattr(rules, "SILENCE_S", 0.0)
+    assert list_names(deploy(site, "next")) == {"old"}
 
 
 @pytest.mark.parametrize("upload", ["flush", "run", "close"])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -15,7 +14,6 @@ from ...base.deadlines import limit_wait
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import LOCAL_PREFIX, RunState
 from ...catalogue.records.backup_store import Backups, read_damage
-from ...catalogue.records.collisions import read_collision
 from ...catalogue.records.declarations import (
     CONFIG_DIGESTS,
     HOLD,
@@ -52,7 +50,6 @@ if TYPE_CHECKING:
     from ...recovery.selftest.restore_tests import RestoreTests
     from ...values.backups import ClusterPosition
 
-_POLL_S: Final = 0.02
 _HURRY_S: Final = 1.0  # This bridges the pauses of a caller that polls.
 _SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"
 _ARGUMENT_ENABLE_HINT: Final = "to turn them on, pass backup= to open() or connect()"
@@ -67,7 +64,7 @@ class NodeBackups:
     """The backup services of one node, kept in line with the latest configuration.
 
     Use it from one thread. Only `find_config_warnings`, `restore_tests` and
-    `wait_for_first_snapshot` are thread-safe.
+    `request_first_snapshot` are thread-safe.
     """
 
     def __init__(
@@ -441,32 +438,20 @@ class NodeBackups:
         names = [storage.name for storage in self._config.backup.storage]
         return any(find_newest_snapshot_at(name, archives, lineage[-1].number) for name in names)
 
-    def wait_for_first_snapshot(self, timeout_s: float) -> bool:
-        """Wait until a destination has a snapshot of this generation, and return whether one has.
-
-        The scheduler is hurried in the meantime. The wait ends early if backups cannot run.
-        """
-        until_s = time.monotonic() + timeout_s
-        if (scheduler := self._scheduler) is None or not self._config.backup.storage:
-            return False
-        while True:
-            with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
-                if self._has_stored_snapshot():
-                    return True
+    def request_first_snapshot(self) -> bool:
+        """Return whether a destination has a snapshot of this generation, and hurry it if not."""
+        with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
+            if self._has_stored_snapshot():
+                return True
+        if (scheduler := self._scheduler) is not None:
             scheduler.hurry(_HURRY_S)
-            if time.monotonic() >= until_s or self._are_backups_blocked():
-                return False
-            time.sleep(_POLL_S)
+        return False
 
-    def _are_backups_blocked(self) -> bool:
-        status = self._replicator.status()
-        machine = self._replicator.machine
-        if status.role == "stopped" or status.fencing == "contested":
-            return True
-        if machine.is_paused or machine.is_rehearsal:
-            return True
-        names = [storage.name for storage in self._config.backup.storage]
-        return read_collision(self._replicator, self._backups, names) is not None
+    @property
+    def has_recent_changes(self) -> bool:
+        """Whether the journal has a change, as it does from a restored node's first write on."""
+        journal = self._replicator.machine.journal
+        return journal is not None and journal.first_change_time_after(0) is not None
 
     def begin_closing(self) -> None:
         """With `recover`, upload changes now and then every second. This does not block."""

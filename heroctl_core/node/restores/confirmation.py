@@ -77,15 +77,20 @@ class Confirmer:
         if self._is_intended():
             self._thread.start()
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the node is still trying to confirm itself."""
+        return self._thread.is_alive() and not self._runtime.generations.confirmed
+
     def wait(self) -> None:
         """Give an automatic confirmation that has met no objection the time to finish."""
         if (self._runtime.generations.confirmation_note or _CHECKING).startswith(_CHECKING):
             join_threads([self._thread], CLAIM_WAIT_S + _CLOSE_TIMEOUT_S)
 
-    def close(self) -> None:
+    def close(self, timeout_s: float = _CLOSE_TIMEOUT_S) -> None:
         """Stop confirming, and withdraw a claim that is still waiting."""
         self._closing.set()
-        join_threads([self._thread], _CLOSE_TIMEOUT_S)
+        join_threads([self._thread], timeout_s)
 
     def confirm(self) -> list[str]:
         """Confirm for an operator, and return a warning for each unchecked destination.
@@ -228,8 +233,13 @@ class Confirmer:
         )
 
     def _publish_and_wait(self, attempt: ConfirmationAttempt) -> None:
+        self._raise_if_closing()
         attempt.publish()
-        if self._closing.wait(CLAIM_WAIT_S):
+        self._closing.wait(CLAIM_WAIT_S)
+        self._raise_if_closing()
+
+    def _raise_if_closing(self) -> None:
+        if self._closing.is_set():
             raise Interrupted("this node is closing")
 
     def _check_final_sign(self, attempt: ConfirmationAttempt, restore_id: str) -> float:
@@ -275,6 +285,7 @@ class Confirmer:
                 problems = attempt.check()
             if not is_attended:
                 lock_pause_s = self._check_final_sign(attempt, header.restore_id)
+            self._raise_if_closing()
             self._conflicts.confirm(
                 header.restore_id, overrides_conflict=is_attended, lock_pause_s=lock_pause_s
             )

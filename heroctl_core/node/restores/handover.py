@@ -9,6 +9,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from ...base.threads import create_library_thread, join_threads
+from ...catalogue.records.last_loss import read_last_loss
 from ...errors import FileFault
 from ...raft.interface import Mode
 from ...recovery.automatic.sign_of_life import SignOfLife
@@ -69,7 +70,7 @@ class Handover:
         """Block until an empty node could recover this one, or warn at the monotonic `until_s`."""
         while not (self._closing.is_set() or self._has_finished_starting()):
             if time.monotonic() >= until_s:
-                if self._has_quorum():
+                if self._may_serve():
                     self._become_ready_without_backup()
                 return
             time.sleep(_POLL_S)
@@ -108,7 +109,7 @@ class Handover:
         until_s = math.inf
         while not (self._is_ready or self._closing.wait(_POLL_S)):
             now_s = time.monotonic()
-            until_s = min(until_s, now_s + _UNREADY_MAX_S) if self._has_quorum() else math.inf
+            until_s = min(until_s, now_s + _UNREADY_MAX_S) if self._may_serve() else math.inf
             if self._has_finished_starting():
                 self._is_ready = True
             elif now_s >= until_s:
@@ -123,11 +124,15 @@ class Handover:
         if (sign := self._member.describe_cluster()) is None:
             return False
         self._signs.store_if_due()
-        has_snapshot = self._backups.wait_for_first_snapshot(_POLL_S)
+        has_snapshot = self._backups.request_first_snapshot()
         return has_snapshot and self._signs.has_stored(sign.timeline)
 
-    def _has_quorum(self) -> bool:
-        return self._runtime.status().mode in (Mode.NORMAL, Mode.DEGRADED)
+    def _may_serve(self) -> bool:
+        """Return whether there is a quorum, and no automatic recovery that may still withdraw."""
+        status = self._runtime.status()
+        if status.fencing == "unconfirmed" and read_last_loss(self._runtime.machine) is not None:
+            return False
+        return status.mode in (Mode.NORMAL, Mode.DEGRADED)
 
     def _become_ready_without_backup(self) -> None:
         if not self._is_ready:

@@ -114,7 +114,8 @@ class SignDestination:
 
     def is_due(self, sign: SignOfLife) -> bool:
         """Return whether the interval has passed, or the sign's content or key is new."""
-        is_urgent = self.failure is not None or self._node.has_final_marker()
+        is_failing = self.failure is not None and not self.is_locked
+        is_urgent = is_failing or self._node.has_final_marker()
         interval_s = _RETRY_S if is_urgent else SIGN_INTERVAL_S
         is_new = self._describe_content(sign) != self._content
         return is_new or self._read_clocks().measure_since(self._attempted_at) >= interval_s

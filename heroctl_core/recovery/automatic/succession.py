@@ -34,7 +34,8 @@ def describe_replacement(timeline: str) -> str:
     return (
         f"another node has recovered this cluster as timeline {timeline}; to continue with that "
         "state, stop this node and move its data directory away; to keep this node's state "
-        "instead, stop the other one and run: heroctl cluster resume"
+        "instead, stop the other one and run: heroctl cluster resume, then "
+        "heroctl backup run --accept-older"
     )
 
 

@@ -37,7 +37,11 @@ def test_released_record_is_written_back_unchanged(catalogue: Catalogue, name: s
     value = record.read(catalogue.backups)
     if is_typeddict(record.kind) and value:
         # These fields are optional, and older releases ignore them.
-        added = {"flush": {"progress"}, "members": {"notified_by"}}.get(name, set())
+        added = {
+            "flush": {"progress"},
+            "members": {"notified_by"},
+            "origin": {"intact_epoch", "lost_until_ms"},
+        }.get(name, set())
         assert value.keys() | added == get_type_hints(record.kind).keys()
 
     record.delete(catalogue.backups)

@@ -45,6 +45,9 @@ def test_cause_is_printed_before_its_effect(
 def test_lock_pause_is_shown_without_a_warning(
     cli: Cli, served: ServedNode, pause_s: float, reported_s: int | None, words: str
 ) -> None:
+    fencing = "unconfirmed" if pause_s == math.inf else "serving"
+    restored = replace(served.node.replicator.status(), fencing=fencing)
+    served.node.replicator.status = lambda: restored
     before = cli("status")
     assert "locks" not in before.out
     paused = replace(served.node.replicator.status(), _lock_pause_s=pause_s)
@@ -53,6 +56,12 @@ def test_lock_pause_is_shown_without_a_warning(
     assert re.search(f"^locks +available {words}", done.out, re.MULTILINE)
     assert (done.err, done.out.splitlines()[0]) == (before.err, before.out.splitlines()[0])
     assert json.loads(cli("status", "-o", "json").out)["lock_pause_s"] == reported_s
+
+
+def test_final_sign_is_not_shown_as_a_restore(cli: Cli, served: ServedNode) -> None:
+    paused = replace(served.node.replicator.status(), _lock_pause_s=math.inf)
+    served.node.replicator.status = lambda: paused
+    assert re.search("^locks +unavailable while another node", cli("status").out, re.MULTILINE)
 
 
 def test_recovery_point_appears_in_status_api_and_metrics(cli: Cli, served: ServedNode) -> None:
