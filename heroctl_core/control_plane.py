@@ -897,15 +897,16 @@ class ControlPlane(NodeCoordination):
         with limit_waits_until(since_s + (_RECOVER_UPLOAD_ENDS_S if gate else _UPLOAD_ENDS_S)):
             if gate is not None:
                 self._node_backups.store_last_writes(gate, _RECOVER_UPLOAD_ENDS_S)
-            self._node_backups.warn_if_nothing_is_stored()
+            else:
+                self._node_backups.warn_if_nothing_is_stored()
             self._node_backups.close(extra_upload_s=_UPLOAD_ENDS_S)
         with limit_waits_until(since_s + (_THREADS_END_S if gate else _TRANSFER_ENDS_S)):
             self._runtime.close()
         with limit_waits_until(since_s + _THREADS_END_S):
-            if self._handover is not None:
-                self._handover.close()
             self._periodic_tasks.close()
             self._reseal_task.close()
+            if self._handover is not None:
+                self._handover.close()
         self._data_dir.close()
 
     def _stop_recovery(self, since_s: float) -> None:

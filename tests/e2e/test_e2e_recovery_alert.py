@@ -18,10 +18,14 @@ from heroctl_core.node.monitoring import alert_service
 from heroctl_core.node.restores.sign_writer import SignWriter
 from heroctl_core.raft.generations.rules import Hold
 from heroctl_core.values.alerts import Alert
-from tests.e2e.test_e2e_automatic_recovery import Site, site
 from tests.harness.polling import wait
+from tests.harness.recovering_site import Site, open_site
 
-__all__ = ["site"]
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    with open_site(tmp_path, monkeypatch) as site:
+        yield site
 
 
 class Inbox:

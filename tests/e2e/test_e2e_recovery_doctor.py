@@ -16,10 +16,8 @@ from heroctl_core.node.backups import recovery_doctor
 from heroctl_core.node.backups.doctor import examine_backup_setup
 from heroctl_core.recovery.source.claims import build_claim_name
 from heroctl_core.values.timeline_ids import format_timeline_id
-from tests.e2e.test_e2e_automatic_recovery import SIGN, Site, site, wait_for_warning
 from tests.harness.polling import wait
-
-__all__ = ["site"]
+from tests.harness.recovering_site import SIGN, Site, open_site, wait_for_warning
 
 RECOVERS = "ok: an empty node would recover revision"
 
@@ -27,6 +25,12 @@ RECOVERS = "ok: an empty node would recover revision"
 @pytest.fixture(autouse=True)
 def _retry_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recovery_doctor, "_RETRY_DELAYS_S", (0.0,))
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    with open_site(tmp_path, monkeypatch) as site:
+        yield site
 
 
 @pytest.fixture
@@ -80,6 +84,26 @@ def test_own_copy_does_not_hide_a_damaged_snapshot(site: Site, node: ControlPlan
         snapshot.write_bytes(snapshot.read_bytes()[:-100] + bytes(100))
     finding = examine_backup_setup(node.config)[-1]
     assert finding.level == "fail" and "would not recover" in finding.text
+
+
+def test_loss_of_the_newest_segment_is_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("heroctl_core.backup.repair.service.SelfRepair.run_due", lambda _: None)
+    node = site.open("node")
+    site.store_greeting(node)
+    max(site.bucket.rglob("*.piece")).unlink()
+    [finding] = examine(node)
+    assert finding.startswith("fail") and "but the backups end at" in finding
+    node.backups.run()
+    assert examine(node)[0].startswith(RECOVERS)
+
+
+def test_replaced_node_is_not_called_recoverable(site: Site, node: ControlPlane) -> None:
+    node.close()
+    site.open("successor").close()
+    node = site.open("node")
+    wait_for_warning(node, "CONTESTED")
+    [finding] = examine(node)
+    assert finding.startswith("fail") and "another node has recovered this cluster" in finding
 
 
 def test_open_claim_is_named_without_the_advice_to_restore(site: Site, node: ControlPlane) -> None:

@@ -82,6 +82,8 @@ class Spool:
         try:
             data = self._segment_path(segment).read_bytes()
         except OSError as error:
+            if segment not in self.segments:  # Another thread has just deleted it as obsolete.
+                return None
             log.warning("%s cannot be read: %s", self._segment_path(segment), error.strerror)
         else:
             if parsed is not None and sha256(data).hexdigest().startswith(parsed.sha256):

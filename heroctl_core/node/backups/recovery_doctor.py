@@ -44,8 +44,9 @@ class RecoveryContext:
     Attributes:
         timeline: The timeline that the node serves as a member of a confirmed cluster.
         members: The address of each member of that cluster by name, this node's first.
-        wait: Why the node has not finished its own recovery.
+        wait: Why the node has not finished its own recovery, or is contested.
         sign_warnings: The current problems with its sign of life.
+        uploaded: The last revision that each destination has acknowledged.
         spool_dir: The directory for temporary files.
     """
 
@@ -53,6 +54,7 @@ class RecoveryContext:
     members: Mapping[str, str] = field(default_factory=dict)
     wait: Hold | None = None
     sign_warnings: Sequence[str] = ()
+    uploaded: Mapping[str, int] = field(default_factory=dict)
     spool_dir: Path | None = None
 
 
@@ -61,10 +63,16 @@ def observe_recovery(node: NodeParts, signs: SignWriter | None) -> RecoveryConte
     status = node.runtime.status()
     sign = describe_cluster(node.runtime)
     members = sorted(status.members, key=lambda member: member.member_id != status.member_id)
+    lags = summary.exposures if (summary := node.backups.lag_summary) and sign else ()
+    wait = find_recovery_wait(node.runtime)
+    if contested := node.runtime.generations.contested:
+        reason, _, hint = contested.partition("; ")
+        wait = Hold(reason, hint)
     return RecoveryContext(
         timeline=None if sign is None else sign.timeline,
         members={} if sign is None else {member.name: member.address for member in members},
-        wait=find_recovery_wait(node.runtime),
+        wait=wait,
+        uploaded={lag.destination: lag.acknowledged_revision for lag in lags},
         sign_warnings=() if signs is None else signs.warnings,
         spool_dir=node.data_dir.spool,
     )
@@ -93,7 +101,7 @@ def diagnose_recovery(
         findings.append(Finding(level, _SUBJECT, f"this node is waiting: {wait.reason}", wait.hint))
         if level is Level.FAIL:  # The real obstacle matters more than a supposed one.
             return findings
-    verdict = _judge_forecast(forecast, context.timeline)
+    verdict = _judge_forecast(forecast, context)
     if verdict.level is Level.OK and any(finding.level is Level.FAIL for finding in findings):
         return findings
     return [verdict, *findings]
@@ -110,7 +118,7 @@ def _forecast_with_retries(
     )
     forecast = attempt()
     for delay_s in _RETRY_DELAYS_S if context.wait is None else ():
-        has_failed = _judge_forecast(forecast, context.timeline).level is Level.FAIL
+        has_failed = _judge_forecast(forecast, context).level is Level.FAIL
         if not has_failed or list_unreadable(forecast.readings):
             break
         time.sleep(delay_s)
@@ -118,8 +126,9 @@ def _forecast_with_retries(
     return forecast
 
 
-def _judge_forecast(forecast: RecoveryForecast, timeline: str | None) -> Finding:
+def _judge_forecast(forecast: RecoveryForecast, context: RecoveryContext) -> Finding:
     """Describe a forecast without the hint of its hold, which would replace a running cluster."""
+    timeline = context.timeline
     decision = forecast.decision
     latest = forecast.latest
     if decision.action is RecoveryAction.FOUND:
@@ -132,6 +141,11 @@ def _judge_forecast(forecast: RecoveryForecast, timeline: str | None) -> Finding
         return _report_obstacle(decision.hold.reason, _choose_remedy(forecast, timeline))
     if timeline not in (None, latest.timeline):
         reason = f"it would restore timeline {latest.timeline}, but this node serves {timeline}"
+        return _report_obstacle(reason, _BACK_UP)
+    readable = (reading.name for reading in forecast.readings if reading.error is None)
+    uploaded = max(context.uploaded.get(name, 0) for name in readable)
+    if uploaded > latest.revision:  # The loss of the newest segment leaves no gap yet.
+        reason = f"revision {uploaded} was stored, but the backups end at {latest.revision}"
         return _report_obstacle(reason, _BACK_UP)
     state = f"revision {latest.revision} of {rfc3339(latest.time_ms)}"
     return ok_finding(_SUBJECT, f"an empty node would recover {state}")

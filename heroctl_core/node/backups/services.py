@@ -466,6 +466,9 @@ class NodeBackups:
         gate.close()
         if self._continuous is None or self._scheduler is None:
             return
+        is_unconfirmed = self._replicator.status().fencing == "unconfirmed"
+        if is_unconfirmed and not (gate.has_pending_writes or self.has_recent_changes):
+            return  # It has only what it has restored.
         from ...backup.continuous.final_upload import FinalUpload
 
         self._continuous.begin_closing()  # A reload may have replaced the service.

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _POLL_S: Final = 0.05
 _UNREADY_MAX_S: Final = 30.0  # A destination that fails must not keep the service down.
+_AFTER_FINAL_SIGN_S: Final = 10.0  # A successor is likelier then, and locks need the response.
 _CLOSE_TIMEOUT_S: Final = 2.0
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -53,12 +54,13 @@ class Handover:
         return None
 
     def start(self) -> None:
-        """Start signing. A sole node with data first looks for a successor, for three seconds."""
+        """Start signing. A sole node with data first looks briefly for a successor."""
         self._signs.start()
         if not self._is_ready:
             self._thread.start()
             return
-        until_s = time.monotonic() + READ_TIMEOUT_S
+        timeout_s = _AFTER_FINAL_SIGN_S if self._member.has_final_marker() else READ_TIMEOUT_S
+        until_s = time.monotonic() + timeout_s
         while self._member.is_sole() and (left_s := until_s - time.monotonic()) > 0:
             if self._runtime.status().fencing != "starting" or self._runtime.fault is not None:
                 self._signs.store_if_due()
