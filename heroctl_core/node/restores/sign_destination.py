@@ -35,6 +35,7 @@ from ...recovery.automatic.sign_of_life import (
     seal_sign,
 )
 from ...recovery.automatic.succession import is_successor
+from ...recovery.facts import Claim
 from ...recovery.source.claims import list_claims
 
 SIGN_INTERVAL_S: Final = 30.0
@@ -111,6 +112,7 @@ class SignDestination:
         self._stored_at = _Moment()
         self._steady_from_s = math.inf
         self._has_overwritten_unread = False  # It may have overwritten the sign of a successor.
+        self._has_given_way = False  # If it still serves, an operator has resumed it.
 
     def is_due(self, sign: SignOfLife) -> bool:
         """Return whether the interval has passed, or the sign's content or key is new."""
@@ -160,7 +162,8 @@ class SignDestination:
             raise
         except HeroctlError:  # A denial does not end by itself, and must not stop the backups.
             return
-        if is_replaced:
+        # Another thread may have given way during the requests.
+        if is_replaced or self._node.describe_cluster() is None:
             raise StorageUnavailable(
                 f"{self.name}: another node may have replaced this one", hint="run heroctl status"
             )
@@ -175,7 +178,10 @@ class SignDestination:
                 needs_claims = True
         # This is read last, because the other thread may have overwritten the sign just now.
         needs_claims |= self._has_overwritten_unread
-        return needs_claims and self._find_later_claim(sign) is not None
+        if needs_claims:
+            return self._find_later_claim(sign) is not None
+        # A successor signs only after its claim, and this node reads that up to 30 s later.
+        return not self._has_given_way and any(map(self._is_recent, self._list_later_claims(sign)))
 
     def _read_and_overwrite(self, sign: SignOfLife, *, is_retry: bool = False) -> bool:
         """Return True once the sign is current, or False if this node has given way."""
@@ -184,6 +190,7 @@ class SignDestination:
         self._known = None
         if not self._is_in_doubt():
             self._has_overwritten_unread = False
+            self._has_given_way = False
         # A node that may have been replaced needs the response more than a punctual sign.
         needs_response = has_gap and self._node.is_sole()
         try:
@@ -221,7 +228,9 @@ class SignDestination:
             timeline = self._find_later_claim(sign) or sign.timeline
         if not is_successor(timeline, sign.timeline):
             return False
-        return sign.final is not None or self._node.give_way(timeline)
+        is_read_only = sign.final is not None or self._node.give_way(timeline)
+        self._has_given_way = True
+        return is_read_only
 
     def _has_same_content(self, sealed: bytes | None, sign: SignOfLife) -> bool:
         try:
@@ -281,9 +290,15 @@ class SignDestination:
             self._known = sealed
 
     def _find_later_claim(self, sign: SignOfLife) -> str | None:
+        return next((claim.timeline for claim in self._list_later_claims(sign)), None)
+
+    def _list_later_claims(self, sign: SignOfLife) -> list[Claim]:
         claims = list_claims(self._storage, self._cluster)
-        timelines = (claim.timeline for claim in claims)
-        return next((each for each in timelines if is_successor(each, sign.timeline)), None)
+        return [claim for claim in claims if is_successor(claim.timeline, sign.timeline)]
+
+    def _is_recent(self, claim: Claim) -> bool:
+        stored_ms = self._storage.head(claim.path.removeprefix(CLAIMS)).modified_ms
+        return self._clock.time_ms() - stored_ms < 1000 * _DOUBT_S
 
 
 def _call_within(timeout_s: float, read: Callable[[], bytes | None]) -> bytes | None:

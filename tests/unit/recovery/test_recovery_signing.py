@@ -31,7 +31,7 @@ class World:
     """Two destinations and a clock."""
 
     def __init__(self):
-        self.storages = {name: MemoryStorage(name) for name in ("main", "second")}
+        self.storages = {name: MemoryStorage(name, self) for name in ("main", "second")}
         self.main = self.storages["main"]
         self.now_s = 0.0
         self.slept_s = 0.0
@@ -216,3 +216,15 @@ def test_outage_that_ends_after_the_read_does_not_destroy_the_sign_of_a_successo
     member = Member(world)
     assert not world.run([member], 1)
     assert member.successor == LATER.timeline
+
+
+def test_node_that_wakes_up_uploads_nothing_while_a_successor_confirms_itself(world):
+    member = Member(world)
+    world.run([member], 100)
+    world.slept_s += 100
+    assert world.run([member], 1)
+    world.main.put_bytes(build_claim_name("shop", LATER.timeline), b"")
+    with pytest.raises(StorageUnavailable, match="may have replaced"):
+        member.writer.check_not_replaced("main")
+    world.now_s += 100  # The claim of a successor that never signed does not delay a later start.
+    Member(world).writer.check_not_replaced("main")
