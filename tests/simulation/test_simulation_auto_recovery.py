@@ -11,9 +11,10 @@ from functools import cache
 
 import pytest
 
+from tests.harness.simulation.auto_recovery.deploys import DEPLOYS
 from tests.harness.simulation.auto_recovery.real_nodes import EPISODES
-from tests.harness.simulation.auto_recovery.weakened import RECOVERY_WITHOUT
-from tests.harness.simulation.simulate import main, run_real_recovery, run_recover
+from tests.harness.simulation.auto_recovery.weakened import DEPLOY_WITHOUT, RECOVERY_WITHOUT
+from tests.harness.simulation.simulate import main, run_deploy, run_real_recovery, run_recover
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +36,34 @@ FAILURES = {
     "recover-loss": (3, "a damaged state"),
     "recover-sign-age": (30, "ran on without recover"),
     "recover-hint": (3, "the printed command was refused"),
+    "recover-one-signer": (0, "times in a minute"),
+    "recover-old-renewal": (37, "can store it"),
+    "recover-last-sign": (3, "needs the retired key"),
 }
+# For each rule of deploys, the episode, the first seed and step, and the expected violation.
+DEPLOY_FAILURES = {
+    "recover-handover": ("clean stops in a row", 0, "lost writes"),
+    "recover-first-snapshot": ("crash after opening", 0, "has stored no snapshot"),
+    "recover-last-upload": ("clean stops in a row", 0, "lost writes"),
+    "recover-write-gate": ("clean stops in a row", 0, "lost writes"),
+    "recover-final-sign": ("clean stops in a row", 0, "slow start"),
+    "recover-final-revision": ("failing stop", 3, "lost writes"),
+    "recover-final-locks": ("clean stops in a row", 1, "two holders"),
+    "recover-final-pause": ("clean stops in a row", 3, "two holders"),
+    "recover-final-marker": ("crash while closing", 8, "two holders"),
+    "recover-final-claims": ("old disk", 19, "two holders"),
+    "recover-final-recheck": ("old disk", 11, "two holders"),
+    "recover-ordinary-sign": ("overlap", 0, "skipped the silence"),
+    "recover-give-way": ("late return", 0, "has not given way"),
+    "recover-established": ("restore test", 0, "an established node has given way"),
+    "recover-wall-clock": ("late return", 8, "has not given way"),
+    "recover-late-upload": ("late return", 4, "conflicting timelines"),
+    "recover-recent-claim": ("suspension", 15, "conflicting timelines"),
+    "recover-second-read": ("late return", 0, "has not given way"),
+}
+needs_epoll = pytest.mark.skipif(
+    sys.platform != "linux", reason="the simulated threads wait with epoll"
+)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -57,6 +85,10 @@ def test_seeds_exercise_every_kind_of_history() -> None:
         "outages",
         "reads refused",
         "second losses",
+        "episodes: change key and stop",
+        "episodes: replace members",
+        "signs of 0.9.0 members",
+        "suspended members whose clock stood still",
     }
     assert not {event for event in events if not stats[event]}
 
@@ -65,7 +97,7 @@ def test_seed_is_deterministic() -> None:
     assert run_recover(0).digest == run_once(0).digest
 
 
-@pytest.mark.parametrize("rule", RECOVERY_WITHOUT)
+@pytest.mark.parametrize("rule", sorted(RECOVERY_WITHOUT.keys() - DEPLOY_WITHOUT.keys()))
 def test_removing_a_rule_is_caught(rule: str) -> None:
     start, words = FAILURES[rule]
     runs = (run_recover(seed, rule) for seed in range(start, start + 300))
@@ -87,7 +119,58 @@ def worker() -> Iterator[Executor]:
 
 @pytest.mark.long
 @pytest.mark.process
-@pytest.mark.skipif(sys.platform != "linux", reason="the simulated threads wait with epoll")
+@needs_epoll
 @pytest.mark.parametrize("episode", EPISODES)
 def test_real_node_recovers(worker: Executor, episode: str) -> None:
     assert worker.submit(run_real_recovery, 0, None, episode).result().violation is None
+
+
+def find_deploy_failure(rule: str, episode: str, start: int, words: str) -> bool:
+    runs = (run_deploy(seed, rule, (episode, seed)) for seed in range(start, start + 15))
+    return any(words in (run.violation or "") for run in runs)
+
+
+@pytest.mark.process
+@needs_epoll
+@pytest.mark.parametrize("episode", DEPLOYS)
+def test_deploy_keeps_the_invariants(worker: Executor, episode: str) -> None:
+    step = DEPLOYS[episode][1] // 2
+    assert worker.submit(run_deploy, step, None, (episode, step)).result().violation is None
+
+
+@pytest.mark.process
+@needs_epoll
+@pytest.mark.parametrize(
+    ("episode", "words"),
+    [
+        ("clean stops in a row", "lost writes"),
+        ("crash after opening", "no recovery"),
+        ("late return", "has not given way"),
+    ],
+)
+def test_rules_of_release_0_9_fail(worker: Executor, episode: str, words: str) -> None:
+    assert worker.submit(find_deploy_failure, "recover-handover", episode, 0, words).result()
+
+
+@pytest.mark.long
+@pytest.mark.process
+@needs_epoll
+@pytest.mark.parametrize("rule", DEPLOY_WITHOUT)
+def test_removing_a_rule_of_deploys_is_caught(worker: Executor, rule: str) -> None:
+    assert worker.submit(find_deploy_failure, rule, *DEPLOY_FAILURES[rule]).result()
+
+
+@pytest.mark.long
+@pytest.mark.process
+@needs_epoll
+@pytest.mark.parametrize(
+    "episode", ["crash while opening", "crash while closing", "old disk", "suspension"]
+)
+def test_seeds_go_beyond_the_last_step_and_are_deterministic(
+    worker: Executor, episode: str
+) -> None:
+    case = episode, DEPLOYS[episode][1] - 1
+    first, second = (worker.submit(run_deploy, 9, None, case).result() for _ in range(2))
+    assert first.stats["deploys: with a second destination"]
+    assert first.stats["deploys: beyond the last step"]
+    assert first == second

@@ -45,7 +45,7 @@ from unittest.mock import patch
 from heroctl_core.errors import HeroctlError
 
 from .auto_recovery.history import RecoveryHistory
-from .auto_recovery.weakened import RECOVERY_WITHOUT, remove_recovery_rule
+from .auto_recovery.weakened import DEPLOY_WITHOUT, RECOVERY_WITHOUT, remove_recovery_rule
 from .auto_recovery.world import RecoveryWorld
 from .backups import BackupModel
 from .calls import CALLS_WITHOUT, build_world
@@ -77,6 +77,7 @@ _SNAPSHOTS_ONLY_INTERVAL: Final = 5
 _SITE_INTERVAL: Final = 8
 _SITE_WORLDS: Final = {1: "agreement", 2: "operations", 3: "requests"}  # By the seed's remainder.
 _REAL_RECOVERY_INTERVAL: Final = 20
+_DEPLOY_INTERVAL: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,6 +249,19 @@ def run_recover(seed: int, without: str | None = None) -> Run:
 def run_real_recovery(seed: int, without: str | None = None, episode: str | None = None) -> Run:
     """Run one disaster on real nodes. No other thread of this process may work meanwhile."""
     from .auto_recovery.real_nodes import RealNodeHistory  # This loads the command line.
+
+    return _run_on_site(seed, without, lambda *parts: RealNodeHistory(*parts).run(episode))
+
+
+def run_deploy(seed: int, without: str | None = None, case: tuple[str, int] | None = None) -> Run:
+    """Run one episode of deploys at one step. No other thread of this process may work."""
+    from .auto_recovery.deploys import DeployHistory, choose_case
+
+    episode, step = case or choose_case(seed // _DEPLOY_INTERVAL)
+    return _run_on_site(seed, without, lambda *parts: DeployHistory(*parts).run(episode, step))
+
+
+def _run_on_site(seed: int, without: str | None, run_history: Callable[..., None]) -> Run:
     from .site import open_site
 
     stats = Counter[str]()
@@ -258,18 +272,20 @@ def run_real_recovery(seed: int, without: str | None = None, episode: str | None
     ):
         try:
             with open_site(f"{seed} site", Path(directory)) as site:
-                RealNodeHistory(site, Random(f"{seed} stage"), stats).run(episode)
+                run_history(site, Random(f"{seed} stage"), stats)
         except (*DEFECTS, HeroctlError) as error:
             violation = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
     return Run(seed, violation, stats, site.digest(), "recover")
 
 
 def run_recover_and_real_nodes(seed: int, without: str | None = None) -> Run:
-    """Call `run_recover`, and for some seeds also `run_real_recovery`, which takes longer."""
-    run = run_recover(seed, without)
-    if run.violation is not None or seed % _REAL_RECOVERY_INTERVAL != _REAL_RECOVERY_INTERVAL - 1:
+    """Call `run_recover`, and for some seeds also a stage with real nodes, which takes longer."""
+    run = run_recover(seed, None if without in DEPLOY_WITHOUT else without)
+    has_deploy = seed % _DEPLOY_INTERVAL == 0
+    has_disaster = seed % _REAL_RECOVERY_INTERVAL == _REAL_RECOVERY_INTERVAL - 1
+    if run.violation is not None or not (has_deploy or has_disaster):
         return run
-    real_run = run_real_recovery(seed, without)
+    real_run = run_deploy(seed, without) if has_deploy else run_real_recovery(seed, without)
     return replace(real_run, stats=run.stats + real_run.stats)
 
 

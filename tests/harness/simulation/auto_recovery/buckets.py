@@ -12,7 +12,7 @@ from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.base.clock import Clock
 from heroctl_core.errors import PermissionMissing, StorageUnavailable
-from heroctl_core.recovery.automatic.sign_of_life import build_sign_name
+from heroctl_core.recovery.automatic.sign_of_life import SIGN_BYTES_MAX, build_sign_name
 from heroctl_core.recovery.facts import Claim, TimelineEnd
 from heroctl_core.recovery.planning.confirmation_rules import DestinationListing
 from heroctl_core.values.timeline_ids import Lineage, list_ancestry
@@ -61,6 +61,7 @@ class Bucket:
         self.claims: list[Claim] = []
         self.used_since_s: float | None = None
         self.signed_s: float | None = None
+        self.sign_uploads = 0
         self._clock = clock
         self._snapshots = MemoryStorage(name, clock)
         self._signs = MemoryStorage(name, clock)
@@ -74,6 +75,7 @@ class Bucket:
             raise StorageUnavailable(f"{self.name}: 503 Service Unavailable", hint=OUTAGE_HINT)
         if operation == "put_bytes" and name == SIGN:
             self.signed_s = self._clock.monotonic_s()
+            self.sign_uploads += 1
             self._record_use()
         elif operation != "put_bytes" and self.is_write_only:
             raise PermissionMissing(f"{self.name}: access denied")
@@ -94,6 +96,9 @@ class Bucket:
             self._snapshots.put_bytes(name, b"")
         self.states[state.timeline] = state
         self._record_use()
+
+    def read_sign(self) -> bytes:
+        return self._signs.read_start(SIGN, SIGN_BYTES_MAX)
 
     def delete_sign(self) -> None:
         self._signs.delete(SIGN)

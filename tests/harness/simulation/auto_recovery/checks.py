@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from .buckets import StoredState
+from .buckets import Bucket, StoredState
 from .machines import Process
 
 if TYPE_CHECKING:
@@ -15,6 +15,8 @@ _UNNOTICED_S: Final = 10.0
 _SILENCE_S: Final = 90.0
 # A member that has run for less may have started in an outage, and not yet have written its sign.
 _STARTING_S: Final = 15.0
+_SIGN_AGE_MAX_S: Final = 60.0
+_RETRY_S: Final = 5.0
 
 
 class RecoveryChecks:
@@ -22,6 +24,24 @@ class RecoveryChecks:
 
     def __init__(self, world: RecoveryWorld) -> None:
         self._world = world
+        self._able_since_s: dict[tuple[Process, Bucket], float] = {}
+
+    def check_signs(self) -> None:
+        """Check that the sign changes every 60 s wherever a member can store it."""
+        world = self._world
+        self._able_since_s = {
+            (process, bucket): self._able_since_s.get((process, bucket), world.now_s)
+            for process in world.processes
+            for bucket in process.buckets
+            if _can_sign(process, bucket)
+        }
+        for (process, bucket), since_s in self._able_since_s.items():
+            age_s = world.now_s - (bucket.signed_s or 0.0)
+            # Release 0.9.0 does not notice that its monotonic clock has stood still.
+            grace_s = 30.0 if process.machine.has_old_release else _RETRY_S
+            if age_s > _SIGN_AGE_MAX_S and world.now_s - since_s >= grace_s:
+                name = process.machine.name
+                world.fail(f"silence: the sign is {age_s:g} s old although {name} can store it")
 
     def check_reads(self, process: Process) -> None:
         """Check that an empty node refuses reads while a destination has backups."""
@@ -73,3 +93,9 @@ class RecoveryChecks:
             since_s = other.confirmed_s
             if is_signing and since_s is not None and world.now_s - since_s > _STARTING_S:
                 world.fail(f"takeover: {subject} while {other.machine.deployment.name} runs")
+
+
+def _can_sign(process: Process, bucket: Bucket) -> bool:
+    if bucket.is_down or (bucket.name, "put_bytes") in process.machine.failing_requests:
+        return False
+    return process.settings.recovers and process.confirmed_s is not None

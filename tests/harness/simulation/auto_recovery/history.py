@@ -9,6 +9,7 @@ from typing import Final
 from heroctl_core.crypto.keys import BackupKey
 
 from .machines import Deployment
+from .member_episodes import MemberEpisodes
 from .operator import HintOperator
 from .world import RecoveryWorld
 
@@ -18,7 +19,7 @@ _ALL_STORED_S: Final = 65.0  # After this time, a running cluster has a current 
 
 
 class RecoveryHistory:
-    """One first start, followed by a few disasters. The operator settles after each of them."""
+    """One first start, followed by disasters and a deploy. The operator settles after each."""
 
     def __init__(self, world: RecoveryWorld) -> None:
         self._world = world
@@ -56,6 +57,8 @@ class RecoveryHistory:
                 if world.stats["automatic restores of the copy"]:
                     return  # It was allowed to, and the manual states that risk.
                 self._settle()
+            if len(self._production.machines) > 1:
+                MemberEpisodes(world, self._settle).run()
 
     def _settle(self) -> None:
         """Let the operator end all waits, and then replace the machines that are gone."""

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
     HeroctlError,
@@ -18,13 +15,12 @@ from heroctl_core.errors import (
     StorageUnavailable,
     WrongKey,
 )
-from heroctl_core.node.restores.sign_writer import SignWriter, describe_cluster
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations import markers
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.generations.rules import Hold
-from heroctl_core.raft.interface import Generation, Member
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.recovery.automatic.destinations import read_destination
 from heroctl_core.recovery.automatic.observations import DestinationReading, LatestState
@@ -39,6 +35,7 @@ from heroctl_core.recovery.planning.confirmation_rules import (
 
 from .buckets import CLUSTER, OUTAGE_HINT, Bucket, StoredState
 from .disks import MemoryDirectory, RestoreReceipt
+from .signers import MemberSigner
 
 if TYPE_CHECKING:
     from .world import RecoveryWorld
@@ -92,6 +89,8 @@ class Machine:
     process: Process | None = None
     is_gone: bool = False  # It cannot be started.
     is_isolated: bool = False
+    has_old_release: bool = False  # Its next process signs as 0.9.0 does.
+    failing_requests: set[tuple[str, str]] = field(default_factory=set)  # Bucket and operation.
 
 
 class Process:
@@ -125,17 +124,7 @@ class Process:
         self._read_due_s = 0.0
         self._signs_read: dict[str, bytes] = {}
         self._claimed_s: float | None = None
-        storages = tuple(Storage("local", each.name, path=Path(each.name)) for each in self.buckets)
-        config = SimpleNamespace(
-            cluster=SimpleNamespace(name=CLUSTER), backup=SimpleNamespace(storage=storages)
-        )
-        member = SimpleNamespace(
-            describe_cluster=lambda: describe_cluster(cast("Any", _ReplicatorView(self, world))),
-            list_keys=lambda: [self.cluster.key],
-            is_sole=lambda: False,
-            has_final_marker=lambda: False,
-        )
-        self._sign_writer = SignWriter(cast("Any", member), lambda: cast("Any", config), world)
+        self.signer = MemberSigner(self, world)
 
     @property
     def is_running(self) -> bool:
@@ -181,7 +170,7 @@ class Process:
         if self.generations.confirmed and self.is_voter and self.confirmed_s is None:
             self.confirmed_s = self._world.now_s
         if self.settings.recovers:
-            self._sign_writer.store_if_due()
+            self.signer.store_if_due()
 
     # -- The host of the generation rules
 
@@ -348,26 +337,3 @@ def _list_open_claims(state: StoredState, buckets: Sequence[Bucket]) -> tuple[Cl
     ends = tuple(end for bucket in buckets for end in bucket.list_ends())
     claims = tuple(claim for bucket in buckets for claim in bucket.claims)
     return find_open_claims(StoredEnds(ends, claims=claims), state.cluster_id, state.lineage)
-
-
-class _ReplicatorView:
-    """The part of a member's `Replicator` that the sign of life is made from."""
-
-    machine: Final = SimpleNamespace(is_incomplete=False, is_rehearsal=False)
-
-    def __init__(self, process: Process, world: RecoveryWorld) -> None:
-        self._process = process
-        self.time_ms = world.time_ms
-        self.clock_ms = world.time_ms
-
-    def status(self) -> SimpleNamespace:
-        process = self._process
-        cluster = process.cluster
-        voters = cluster.voters.items()
-        return SimpleNamespace(
-            member_id=process.disk.member_id,
-            members=[Member(member_id, "", address, True, True) for address, member_id in voters],
-            fencing="serving" if process.generations.confirmed else "unconfirmed",
-            cluster_id=cluster.header.cluster_id,
-            lineage=cluster.header.lineage,
-        )

@@ -122,6 +122,18 @@ class RealNodeHistory:
         for command in _COMMAND.findall(warning.partition("run on one node:")[2]):
             machine.require(f"{command} {YES}" if "restore" in command else command)
 
+    def _redeploy(self, old: SiteMachine, names: set[str]) -> SiteMachine:
+        """Stop a node cleanly, and return its successor, which must not wait for the silence."""
+        old.node.close()
+        old.kill()
+        self._key_file = old.directory / "cluster.key"
+        new = self._start_new_machine()
+        let_time_pass(self._rng.uniform(5, 10))
+        if not new.is_active():
+            self._site.fail(f"slow start: {new.node.status().warnings}")
+        self._expect_recovery(new, names)
+        return new
+
     # -- Episodes
 
     def lose_disk_twice(self, production: SiteMachine) -> None:
@@ -195,6 +207,21 @@ class RealNodeHistory:
         self._key_file = production.directory / "cluster.key"
         self._expect_recovery(self._start_new_machine(), {"first", "second"})
 
+    def change_key_between_deploys(self, production: SiteMachine) -> None:
+        """Change the key across clean stops, and start the first disk, which has the old one."""
+        kit = self._site.kit
+        second = self._redeploy(production, {"first"})
+        second.require(f"key change {kit}")
+        second.require(f"key install {kit}")
+        third = self._redeploy(second, {"first"})
+        third.require(f"key finish {kit}")
+        third.node.settings.put("second", "not flushed")
+        fourth = self._redeploy(third, {"first", "second"})
+        production.start()
+        if production.is_active():
+            self._site.fail("split brain: a node with the retired key has not given way")
+        self._redeploy(fourth, {"first", "second"})
+
     def start_copy(self, production: SiteMachine) -> None:
         copy = self._start_new_machine()
         self._expect_hold(copy, 10, "another cluster was running")
@@ -216,5 +243,6 @@ EPISODES: Final[dict[str, Callable[[RealNodeHistory, SiteMachine], None]]] = {
     "outage": RealNodeHistory.start_during_outage,
     "damage": RealNodeHistory.damage_segment,
     "key change": RealNodeHistory.change_key,
+    "key change between deploys": RealNodeHistory.change_key_between_deploys,
     "copy": RealNodeHistory.start_copy,
 }

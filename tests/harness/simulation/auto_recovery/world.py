@@ -2,7 +2,7 @@
 
 These parts are real: the recovery procedure and its rules, the sign of life and its writer, the
 generation rules of an empty node with its hellos, and the rules of confirmation. Raft, the content
-of backups and the restore itself are imitated; real_nodes.py runs those too.
+of backups and the restore itself are imitated; real_nodes.py and deploys.py run those too.
 
 The invariants are in checks.py. In addition, every wait must end when the operator follows its
 hint, and a total loss without any other fault must end within two minutes without an operator.
@@ -32,6 +32,7 @@ from .buckets import Bucket, StoredState
 from .checks import RecoveryChecks
 from .disks import MemoryDirectory
 from .machines import Cluster, Deployment, Machine, Process
+from .signers import MemberSigner
 
 STEP_S: Final = 2.5  # A hello is valid for three seconds.
 _START_MS: Final = 1_795_003_200_000
@@ -47,7 +48,10 @@ class RecoveryWorld:
     Attributes:
         kit: The newest key file.
         inject_fault: Called in every step. A history replaces it.
+        signer: The member whose sign writer is running.
     """
+
+    signer: MemberSigner
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(f"{seed} recover")
@@ -92,7 +96,7 @@ class RecoveryWorld:
         with (
             patch.multiple(
                 sign_destination,
-                open_claim_storage=lambda storage: self.buckets[storage.name].location.claims,
+                open_claim_storage=lambda storage: self.signer.open_storage(storage.name),
                 Watchdog=SimpleNamespace(guard_each_request=lambda storage: storage),
                 DaemonThreadPool=_InlinePool,
             ),
@@ -133,6 +137,14 @@ class RecoveryWorld:
     def start_all(self, deployment: Deployment) -> None:
         for machine in deployment.machines:
             self.start(machine)
+
+    def stop(self, machine: Machine) -> None:
+        """Stop a machine's process cleanly."""
+        process = machine.process
+        if process is not None and not process.is_empty:
+            process.signer.close()
+            self.stats["clean stops of members"] += 1
+        machine.process = None
 
     def wipe(self, machine: Machine) -> None:
         """Stop a machine and give it an empty disk."""
@@ -199,6 +211,7 @@ class RecoveryWorld:
                 process.step()
         for process in self.processes:
             self.checks.check_reads(process)
+        self.checks.check_signs()
 
     def run_for(self, seconds: float) -> None:
         self.run_until(bool, seconds)
