@@ -174,3 +174,12 @@ def test_seeds_go_beyond_the_last_step_and_are_deterministic(
     assert first.stats["deploys: with a second destination"]
     assert first.stats["deploys: beyond the last step"]
     assert first == second
+
+
+@pytest.mark.process
+@needs_epoll
+def test_losing_successor_withdraws_its_claim_after_an_outage(worker: Executor) -> None:
+    run = worker.submit(run_deploy, 88, None, ("old disk", 18)).result()
+    assert run.violation is None
+    assert run.stats["deploys: outages"]
+    assert run.stats["deploys: old nodes that continued"]

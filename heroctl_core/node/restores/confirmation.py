@@ -64,6 +64,7 @@ class Confirmer:
         self._lock = threading.Lock()  # Attempts run one at a time.
         self._locations: dict[Storage, Location] = {}  # Each remembers its write probe.
         self._closing = threading.Event()
+        self._last_published: ConfirmationAttempt | None = None
         self._has_lost = False  # The declaration is kept, so that the next start checks again.
         self._thread = create_library_thread(self._run, name="heroctl-confirm")
 
@@ -281,6 +282,7 @@ class Confirmer:
                 self._check_final_sign(attempt, header.restore_id)
             problems = attempt.check()
             if backup.enabled and backup.storage:  # Otherwise it never writes there.
+                self._last_published = attempt
                 self._publish_and_wait(attempt)
                 problems = attempt.check()
             if not is_attended:
@@ -295,6 +297,8 @@ class Confirmer:
                 # This timeline can never be backed up, so its clients must not continue writing.
                 reason = f"{error.message}; {error.hint}. {_SERVE_ANYWAY}"
                 self._has_lost = self._conflicts.contest(header.restore_id, reason)
+            if self._has_lost and (earlier := self._last_published) and earlier is not attempt:
+                earlier.withdraw()  # An outage may have kept that claim, which blocks the winner.
             raise
         if is_attended:
             self._conflicts.wait_until_resumed()
