@@ -16,9 +16,9 @@ import random
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-from ...backup.storage.write_only import WriteOnlyCheck
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
 from ...errors import HeroctlError, Interrupted, RecoveryError
@@ -28,6 +28,7 @@ from .generation_conflicts import GenerationConflicts
 
 if TYPE_CHECKING:
     from ...backup.inventory.catalog import Location
+    from ...backup.storage.write_only import WriteOnlyCheck
     from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
     from ...recovery.applying.confirmation import ConfirmationAttempt
@@ -60,7 +61,6 @@ class Confirmer:
         self._conflicts = conflicts
         self._get_config = get_config
         self._keys = keys
-        self._write_only_check = WriteOnlyCheck()
         self._lock = threading.Lock()  # Attempts run one at a time.
         self._locations: dict[Storage, Location] = {}  # Each remembers its write probe.
         self._closing = threading.Event()
@@ -212,6 +212,13 @@ class Confirmer:
         generations = self._runtime.generations
         if (generations.confirmation_note or "").startswith(_CHECKING):  # A refusal matters more.
             generations.confirmation_note = f"{_CHECKING} ({text})"
+
+    @cached_property
+    def _write_only_check(self) -> WriteOnlyCheck:
+        """The check that all attempts share, so that they upload only one probe."""
+        from ...backup.storage.write_only import WriteOnlyCheck  # Raft starts without this code.
+
+        return WriteOnlyCheck()
 
     def _open_attempt(self, *, is_attended: bool) -> ConfirmationAttempt:
         # This import loads the archive and storage code.
