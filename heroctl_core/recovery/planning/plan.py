@@ -340,8 +340,8 @@ def _warn_about_survivors(
     names = ", ".join(f"{peer.address} ({peer.name})" for peer in survivors)
     warning = (
         f"running members may have newer writes, which this restore discards: {names}; if heroctl "
-        f"status there shows a revision above {head.revision}, run this instead on the member with "
-        f"the highest: {KEEP_SURVIVOR_COMMANDS}"
+        f"status there shows a revision above {head.revision:d}, run this instead on the member "
+        f"with the highest: {KEEP_SURVIVOR_COMMANDS}"
     )
     return [warning]
 
