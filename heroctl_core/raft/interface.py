@@ -228,8 +228,8 @@ class RaftStatus:
         mode: The availability of the cluster, as seen by this node.
         mode_since_ms: When the current mode began, in Unix milliseconds.
         tick_age_s: Seconds since the event loop last published this status.
-        last_contact_s: How far a stale read may lag behind the cluster, in seconds. It is 0 on the
-            leader, and infinite until this node has first caught up with a leader's commit index.
+        last_contact_s: How far a stale read may lag behind the cluster, in seconds. It is
+            infinite until this node has first caught up with a leader's commit index.
         fencing: One of serving, starting, unconfirmed, contested and suspended.
         members: The members of the latest configuration.
         lineage: The cluster's generations, oldest first.

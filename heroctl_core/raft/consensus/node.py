@@ -37,6 +37,7 @@ from ..dumps.install import DumpReceiver, DumpSender, DumpStore
 from ..generations.messages import SUSPENDED_HINT
 from ..health.clocks import Clocks
 from ..health.divergence import DivergenceDetector
+from ..health.freshness import Freshness, FreshnessProbe
 from ..health.latency import LatencyMonitor
 from ..health.partial_frames import PartialFrames
 from ..health.stalls import StallDetector
@@ -52,7 +53,7 @@ from ..requests.admin_operations import AdminExecutor
 from ..requests.admin_requests import AdminRequests
 from ..requests.leader_calls import LeaderCalls
 from ..requests.proposals import Proposals
-from ..requests.reads import Freshness, Reads
+from ..requests.reads import Reads
 from ..requests.reply import AnyReply, OutcomeFuture
 from . import elections, inbound, votes
 from .catch_up import plan_catch_up
@@ -118,6 +119,7 @@ class RaftNode:
         self.proposals = Proposals(clock, wake)
         self.reads = Reads(clock, wake, number=rng.getrandbits(62))
         self.freshness = Freshness()
+        self.freshness_probe = FreshnessProbe(self.reads, clock.monotonic_s())
         self.clocks = Clocks(self)
         self.admin_requests = AdminRequests(self, wake, number=rng.getrandbits(62))
         self.elections = Elections(clock, rng, timing.election_timeout_s)
@@ -412,6 +414,8 @@ class RaftNode:
         due = now >= self._heartbeat_due_s
         self._detect_leader_change()
         self.admin_requests.send_pending()
+        if due and self.leader_id is not None:
+            self.freshness_probe.start_if_due(now)
         if self.leading:
             self.leadership.run_leader_iteration(now, due=due)
         else:

@@ -34,8 +34,7 @@ class StatusSample(NamedTuple):
         """Return the status with its ages updated to the current time."""
         age_s = clock.monotonic_s() - self.at_s
         value = self.value
-        contact = 0.0 if value.role == "leader" and value.mode is not Mode.READ_ONLY else age_s
-        return replace(value, tick_age_s=age_s, last_contact_s=value.last_contact_s + contact)
+        return replace(value, tick_age_s=age_s, last_contact_s=value.last_contact_s + age_s)
 
 
 def sample_status(
@@ -171,10 +170,11 @@ def _determine_fencing_state(generations: GenerationActions, node: RaftNode | No
 def compute_staleness_s(node: RaftNode | None, now_s: float) -> float:
     """Return how many seconds a stale read on this node may lag behind the cluster.
 
-    A deposed leader that has not noticed yet may lag by one more election timeout.
+    The result is too low by at most AGE_TOLERANCE_S; see raft/health/freshness.py.
     """
     if node is None:
         return math.inf
+    current_at_s = node.freshness.current_at_s
     if node.leading and node.leadership.has_applied_all_committed() and node.has_quorum():
-        return 0.0
-    return now_s - node.freshness.current_at_s
+        current_at_s = now_s
+    return now_s - min(current_at_s, node.freshness_probe.trusted_until_s)

@@ -7,12 +7,10 @@ be applied before reading. All pending reads share one round.
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from ...base.clock import Clock
 from ...errors import HeroctlError, NoLeader
@@ -78,6 +76,13 @@ class Reads:
         if self._closed_error is not None:
             fail_if_pending(future, self._closed_error())
         self.wake()
+        return future
+
+    def submit_from_engine(self) -> Future[int]:
+        """Add a read to the current event-loop iteration, without causing another one."""
+        future: Future[int] = OutcomeFuture()
+        self._inbox.append((self.clock.monotonic_s() + READ_TIMEOUT_S, future))
+        self.drain_inbox()
         return future
 
     @property
@@ -205,48 +210,3 @@ class Reads:
         done = [n for n, futures in self._requested.items() if all(f.done() for f in futures)]
         for number in done:
             del self._requested[number]
-
-
-class _CommitNotice(NamedTuple):
-    term: int
-    commit_index: int
-    at_s: float
-
-
-@dataclass(slots=True)
-class Freshness:
-    """Tracks how stale this node's state machine may be.
-
-    `current_at_s` is the last monotonic time for which this node has applied everything that its
-    leader knew to be committed. Contact with a leader is not enough: a node that returns after an
-    hour hears from the leader long before it has received that hour's entries or a snapshot.
-    """
-
-    current_at_s: float = -math.inf
-    _pending_notice: _CommitNotice | None = None  # A commit index that is not applied yet.
-
-    @property
-    def awaited_index(self) -> int:
-        """A leader's commit index that this node has yet to apply, or 0."""
-        return 0 if self._pending_notice is None else self._pending_notice.commit_index
-
-    def record_leader_commit(self, term: int, commit_index: int, now_s: float) -> None:
-        """Record that the leader of `term` reported `commit_index`."""
-        # Track one at a time: under load, the latest commit index is always ahead.
-        if self._pending_notice is None:
-            self._pending_notice = _CommitNotice(term, commit_index, now_s)
-
-    def record_applied_index(self, index: int, term: int) -> None:
-        """Record that entries up to `index`, an entry of `term`, have been applied.
-
-        The term matters because a leader does not know how much is committed until it has committed
-        an entry of its own term.
-        """
-        notice = self._pending_notice
-        if notice is not None and index >= notice.commit_index and term >= notice.term:
-            self.current_at_s = notice.at_s
-            self._pending_notice = None
-
-    def record_leader_up_to_date(self, now_s: float) -> None:
-        """Record that this node is an up-to-date leader with a quorum."""
-        self.current_at_s = now_s

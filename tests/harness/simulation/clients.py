@@ -21,6 +21,7 @@ from typing import Any, Final
 from heroctl_core.base import codec
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.consensus.node import RaftNode
+from heroctl_core.raft.health.freshness import AGE_TOLERANCE_S
 from heroctl_core.raft.health.status import compute_staleness_s
 from heroctl_core.state.commands import DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode
@@ -34,8 +35,6 @@ KEYS: Final = 6
 CALL_DEADLINE_S: Final = 10.0  # The engine's deadline on a slow clock, plus the longest disk stall.
 ATTEMPTS: Final = 4
 RETRY_DELAY_MAX_S: Final = 10.0
-# A stale read may exceed its reported age by an election, a disk stall and a network delay.
-STALENESS_SLACK_S: Final = 6.0
 
 
 @dataclass(slots=True, eq=False)
@@ -120,7 +119,7 @@ class Clients:
         age_s = compute_staleness_s(node, node.clock.monotonic_s())
         if read_job_value(node.machine, key) != self.applications.value_at(key, revision):
             raise Violation(f"a stale read of {key} shows what revision {revision} never had")
-        at = bisect_right(self._acknowledged_at_s, now_s - age_s / 0.9 - STALENESS_SLACK_S)
+        at = bisect_right(self._acknowledged_at_s, now_s - (age_s + AGE_TOLERANCE_S) / 0.9)
         if at and self._acknowledged_revisions[at - 1] > revision:
             raise Violation(
                 f"a stale read says it is {age_s:.2f} s old, but lacks revision "

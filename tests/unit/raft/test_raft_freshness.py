@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
+from heroctl_core.raft.health.freshness import Freshness
 from heroctl_core.raft.health.status import compute_staleness_s
-from heroctl_core.raft.requests.reads import Freshness
 from tests.harness.in_memory.raft_bench import RaftBench, append_entries
 
 
