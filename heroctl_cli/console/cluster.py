@@ -56,7 +56,7 @@ class ClusterApi(TypedApi):
             try:
                 return send(query)
             except NotApplied:
-                self.age_s = 0.0
+                self.age_s = _treat_unknown_age_as_infinite(self.status["age_s"])
         response = send({**(query or {}), "consistency": "stale"})
         self.age_s = max(self.age_s, response.age_s or 0.0)
         return response

@@ -120,8 +120,9 @@ class Answer:
         revision: The revision of the node's state.
         generation: The generation of the cluster.
         leader: The current leader, if the node knows one.
-        age_s: The seconds since the node last heard from a quorum, or None if the response is not
-            stale.
+        age_s: How many seconds a stale response may be behind the cluster. It is None for other
+            responses, and if the age is unknown because the node has not caught up since it
+            started.
     """
 
     body: Any = field(repr=False)  # It may contain a secret or a new token.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Iterator
 
 from .. import limits
@@ -42,6 +44,8 @@ def read_values(
         ("secret", secrets or [], secret_prefixes or []),
         ("setting", settings or [], setting_prefixes or []),
     )
+    reader = node._state_reader
+    as_of_s = time.monotonic() - reader.get_age_s()  # The node may catch up during the read.
     view = node.view(consistency=consistency)
     if consistency == "stale" and not view.revision:
         raise NoLeader("this node has not received the cluster's state", hint="use another node")
@@ -59,9 +63,10 @@ def read_values(
                 raise CommandRejected("too_large", message, hint="select a longer prefix")
     fields = b'"revision":%d,"items":[%b]' % (view.revision, b",".join(encoded))
     if consistency == "stale":
+        age_s = time.monotonic() - as_of_s
         # A node that has had no leader since it started knows only when its state last changed.
-        reader = node._state_reader
-        age_s = min(reader.get_age_s(), max(0, reader.clock_ms() - view.time_ms) / 1000)
+        if math.isinf(age_s):
+            age_s = max(0, reader.clock_ms() - view.time_ms) / 1000
         fields += b',"age_s":%.3f' % age_s
     return ApiReply(b"{%b}" % fields)
 

@@ -35,21 +35,22 @@ class NodeStateHeaders:
         self._node = node
         self._refresh_at_s = 0.0
         self._headers: dict[str, str] = {}
-        self._age_s: float | None = None
+        self._as_of_s = -math.inf
 
     @property
     def age_s(self) -> float | None:
         """The number of seconds by which this node may be behind, or None if unknown."""
         self._refresh_node_status()
-        return self._age_s
+        return time.monotonic() - self._as_of_s if self._as_of_s > -math.inf else None
 
-    def build_headers(self, *, stale: bool) -> dict[str, str]:
-        """Return a new dict of headers. If `stale` is set, include the age of the node's state."""
+    def measure_as_of_s(self) -> float:
+        """Return the monotonic time up to which the node has every write, or minus infinity."""
+        return time.monotonic() - self._node._state_reader.get_age_s()
+
+    def build_headers(self) -> dict[str, str]:
+        """Return a new dict of headers."""
         self._refresh_node_status()
-        headers = {"X-Heroctl-Revision": str(self._node.revision), **self._headers}
-        if stale and (age_s := self._node._state_reader.get_age_s()) < math.inf:
-            headers["X-Heroctl-Age"] = f"{age_s:.3f}"
-        return headers
+        return {"X-Heroctl-Revision": str(self._node.revision), **self._headers}
 
     def _refresh_node_status(self) -> None:
         now_s = time.monotonic()
@@ -57,7 +58,7 @@ class NodeStateHeaders:
             status = self._node.status()
             self._headers = _build_status_headers(status)
             self._refresh_at_s = now_s + _REFRESH_INTERVAL_S
-            self._age_s = status.age_s
+            self._as_of_s = now_s - status.raft.last_contact_s
 
 
 def _build_status_headers(status: Status) -> dict[str, str]:
@@ -93,6 +94,7 @@ class HttpExchange:
     __slots__ = (
         *("_body", "_node_headers", "_started_s", "failed_count", "is_remote_read", "write_count"),
         *("actor", "id", "may_be_behind", "query", "request", "request_id", "route", "status"),
+        "_as_of_s",
     )
 
     def __init__(self, request: IncomingRequest, node_headers: NodeStateHeaders) -> None:
@@ -113,6 +115,7 @@ class HttpExchange:
             else f"{_ID_PREFIX}-{next(_REQUEST_COUNTER)}"
         )
         self._node_headers = node_headers
+        self._as_of_s = -math.inf
         self._started_s = time.perf_counter()
 
     def parse_query(self) -> None:
@@ -126,6 +129,12 @@ class HttpExchange:
             if name in query:
                 raise UsageError(f"query parameter {name[:40]!r} is repeated; specify it only once")
             query[name] = value
+        if query.get("consistency") == "stale":
+            self.record_state_age()
+
+    def record_state_age(self) -> None:
+        """Record the state's age before a stale read, because the node may catch up during it."""
+        self._as_of_s = self._node_headers.measure_as_of_s()
 
     def check_body_type_and_size(self, max_bytes: int) -> None:
         """Reject the request if its headers announce a body that is not JSON or is too large."""
@@ -207,7 +216,9 @@ class HttpExchange:
 
     def build_response_headers(self, *, stale: bool = False) -> dict[str, str]:
         """Return the headers that every response includes."""
-        headers = self._node_headers.build_headers(stale=stale)
+        headers = self._node_headers.build_headers()
+        if stale and self._as_of_s > -math.inf:
+            headers["X-Heroctl-Age"] = f"{time.monotonic() - self._as_of_s:.3f}"
         headers["X-Request-Id"] = self.id
         return headers
 

@@ -52,6 +52,7 @@ class ArchiveTransfers:
         """Write and verify a snapshot in the spool, then stream it with its digest."""
         self._check_concurrent_transfer_limit(exchange)
         async with self._create_spool_directory(exchange.actor.name) as directory:
+            exchange.record_state_age()
             path, saved, summary = await self._pool.run(
                 exchange.actor.name,
                 lambda: restores.save_snapshot(self._node, exchange.actor, call, directory),
