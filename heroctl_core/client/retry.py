@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from copy import copy
 from typing import Final, NoReturn
 
 from ..base.addresses import API_PORT
 from ..errors import (
     CommandRejected,
+    Compacted,
     HeroctlError,
     NodeFault,
     NotApplied,
@@ -38,8 +39,9 @@ LAST_NODE_CONNECT_TIMEOUT_S: Final = 5.0
 # Repeating a long response is expensive, so it may pause longer than a first byte may take.
 _BODY_PAUSE_FACTOR: Final = 3
 _RENEWING_ATTEMPTS: Final = 3  # Without a limit, a list that always breaks would never end.
+_BALANCED_ATTEMPTS: Final = 8  # A sole address may be a load balancer in front of several nodes.
 _COOLDOWN_S: Final = 1.0
-_INCONCLUSIVE_ERRORS: Final = (NodeFault, NotApplied, OutcomeUnknown, Unreachable)
+_INCONCLUSIVE_ERRORS: Final = (Compacted, NodeFault, NotApplied, OutcomeUnknown, Unreachable)
 _DISCONNECT_ERRORS: Final = (MalformedResponse, ConnectionError)
 _UNREACHABLE_HINT: Final = 'check that a node runs there, or set other addresses: HEROCTL_ADDR, Client("https://HOST:7100")'
 _CHECK_OUTCOME_HINT: Final = "check whether it took effect before you repeat it"
@@ -97,6 +99,10 @@ class RetryState:
 
     Without `is_patient`, which suits interactive use, a node that has failed is not tried again.
     """
+
+    # Only the requests of watches set these.
+    lagging_nodes: Collection[NodeAddress] = ()  # They accept a cursor, but have no later changes.
+    _compacted_errors: tuple[Compacted, ...] = ()
 
     def __init__(
         self,
@@ -327,6 +333,8 @@ class RetryState:
 
     def handle_error_response(self, node: NodeAddress, error: HeroctlError, now_s: float) -> float:
         """Handle an error response: return the delay until the next attempt, or raise the error."""
+        if isinstance(error, Compacted):
+            return self._handle_compacted(node, error, now_s)
         is_unknown = isinstance(error, OutcomeUnknown) and self._call.request_id is not None
         # A caller that has lost its permission cannot learn the outcome of its earlier attempt.
         is_unknown |= self.may_be_done and error.reason == "denied"
@@ -351,6 +359,16 @@ class RetryState:
             self._nodes.mark_failed(node, now_s)
             self._excluded |= set() if self._is_patient else {node}
         return self._schedule_retry(now_s, pause_s)
+
+    def _handle_compacted(self, node: NodeAddress, error: Compacted, now_s: float) -> float:
+        """Try the other nodes for a few seconds, because each has its own history of changes."""
+        self._compacted_errors += (error,)
+        self.until_s = min(self.until_s, now_s + SILENCE_S)
+        self._excluded.update(self.lagging_nodes)
+        may_be_balanced = len(self._nodes.order) == 1 and not node.is_local
+        if not may_be_balanced or len(self._compacted_errors) == _BALANCED_ATTEMPTS:
+            self._excluded.add(node)
+        return self._schedule_retry(now_s)
 
     def _extend_attempt_timeout(self, error: ResponseLost | ConnectFailed) -> None:
         """Double the attempt timeout after a timeout. Other failures say nothing about latency."""
@@ -384,11 +402,13 @@ class RetryState:
         """Raise the final error if the time ran out while the request waited for an attempt."""
         if now_s < self.until_s:
             return
-        if self._unreachable or self._last_rejection:
+        if self._unreachable or self._last_rejection or self._compacted_errors:
             self._raise_final_error()
         raise NotApplied("the request timed out before it was sent", hint=_SUBMIT_LESS_HINT)
 
     def _raise_final_error(self) -> NoReturn:
+        if self._compacted_errors:
+            raise self._compacted_errors[0]
         failures = list(self._unreachable.values())
         if self._last_rejection is None:
             hint = failures[0].hint or (_UNREACHABLE_HINT if self._is_patient else None)

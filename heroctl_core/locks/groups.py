@@ -8,8 +8,9 @@ import math
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Any, Final, Self
 
 from .. import limits
@@ -18,7 +19,7 @@ from ..base.forks import detect_fork
 from ..base.quoting import quote
 from ..base.service import Service
 from ..base.threads import create_library_thread, join_threads
-from ..errors import CommandRejected, HeroctlError
+from ..errors import CommandRejected, Compacted, HeroctlError, SlowConsumer
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name
 from .session import LockSession
@@ -159,11 +160,14 @@ class Groups(Service):
         path = f"locks/{build_group_prefix(group)}"
 
         def iter_member_lists() -> Iterator[list[GroupMember]]:
-            with self._watch(path) as changes:
-                yield list(members := self.members(group))
-                for _ in changes:
-                    if (current := self.members(group)) != members:
-                        yield list(members := current)
+            members = None
+            while True:
+                # The members are read again, so missed changes do not matter.
+                with suppress(Compacted, SlowConsumer), self._watch(path) as changes:
+                    for _ in chain([None], changes):
+                        if (current := self.members(group)) != members:
+                            yield list(members := current)
+                    return
 
         return iter_member_lists()
 

@@ -5,7 +5,8 @@ retry.py decides whether and where a request is retried.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import Final, TypeVar
@@ -15,7 +16,7 @@ from ..batches import AttemptFailure, AttemptResult, BatchMember
 from ..credentials import ClientCredentials
 from ..dialing import NodeAddress, is_permanent_failure
 from ..retry import SILENCE_S, NodeSelector, ResponseOverdue, RetryState
-from ..wire import Answer, ClientRequest, ConnectFailed, ResponseLost
+from ..wire import Answer, ClientRequest, ConnectFailed, ResponseLost, build_call
 from .backend import dial, get_connection_owner, sleep
 from .connection import EventStream, HttpConnection
 from .hedging import AttemptActions, AttemptOverdue, HedgedRequest
@@ -24,6 +25,8 @@ from .pool import MAX_CONNECTIONS, ConnectionPool
 T = TypeVar("T")
 
 _CONNECT_ONLY: Final = ClientRequest("GET", "")  # It stands in where only a connection is needed.
+
+_NODE_SEARCH_S: Final = 2.0
 
 IDLE_TIMEOUT_S: Final = 30.0  # A silent event stream is given up after this time.
 # Hedged requests hold no slot. Beyond this number, an attempt that times out is closed.
@@ -91,9 +94,31 @@ class ClientTransport:
         """Make one attempt at the writes of a `Batch`, and return the result of each."""
         return await self._get_pool(node).writes.attempt_batch(self._attempt_writes, writes)
 
-    async def open_event_stream(self, call: ClientRequest, timeout_s: float) -> EventStream:
-        """Open an event stream on the first node that accepts it within `timeout_s`."""
-        return await self.retry_event_stream(call, self.create_retry_state(call, timeout_s))
+    async def prefer_current_node(self, timeout_s: float) -> None:
+        """Switch to a node that has every acknowledged write, if one is found quickly.
+
+        This takes at most a quarter of `timeout_s`. It makes a linearizable read of nothing,
+        because a node that has just been cut off still says that it is ready.
+        """
+        if len(self.nodes.order) == 1:
+            return
+        call = build_call("POST", "/v1/values", body={})
+        until_s = monotonic() + min(_NODE_SEARCH_S, timeout_s / 4)
+        tries = RetryState(call, self.nodes, until_s, is_patient=False)
+        with suppress(HeroctlError):  # A stream needs no quorum, and reports other errors itself.
+            await self.resume_request(call, tries, lambda: None)
+
+    async def open_event_stream(
+        self, call: ClientRequest, timeout_s: float, lagging_nodes: Collection[NodeAddress] = ()
+    ) -> EventStream:
+        """Open an event stream on the first node that accepts it within `timeout_s`.
+
+        Raises:
+            Compacted: No reachable node has the changes. The `lagging_nodes` do not count.
+        """
+        tries = self.create_retry_state(call, timeout_s)
+        tries.lagging_nodes = lagging_nodes
+        return await self.retry_event_stream(call, tries)
 
     async def retry_event_stream(self, call: ClientRequest, tries: RetryState) -> EventStream:
         """Open an event stream on the first node that accepts it before `tries` ends."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from ...base.service import Service
+from ...errors import Compacted
 from ...locks.groups import (
     GroupMember,
     Membership,
@@ -116,10 +118,16 @@ class AsyncGroups(Service):
         path = f"locks/{build_group_prefix(group)}"
 
         async def yield_member_lists() -> AsyncIterator[list[GroupMember]]:
-            async with await self._watch(path) as changes:
-                yield list(members := await self.members(group))
-                async for _ in changes:
-                    if (current := await self.members(group)) != members:
-                        yield list(members := current)
+            members = None
+            while True:
+                # The members are read again, so missed changes do not matter.
+                with suppress(Compacted):
+                    async with await self._watch(path) as changes:
+                        if (current := await self.members(group)) != members:
+                            yield list(members := current)
+                        async for _ in changes:
+                            if (current := await self.members(group)) != members:
+                                yield list(members := current)
+                    return
 
         return yield_member_lists()

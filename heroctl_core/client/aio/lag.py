@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from time import monotonic
 
 from ...errors import Compacted, NotApplied, Unreachable
+from ..dialing import NodeAddress
 from ..wire import MAX_LAG_S, ClientRequest, ServerSentEvent
 from .calls import ClientTransport
 from .connection import EventStream
@@ -27,7 +28,9 @@ class LagFailover:
         self._calls = calls
         self._timeout_s = timeout_s
         self._lagging_bookmarks = 0  # How many in a row have said that the node is behind.
-        self._was_move_compacted = False  # Since this node fell behind.
+        # Both are kept until a stream is current again.
+        self._lagging_nodes: set[NodeAddress] = set()
+        self._was_move_compacted = False
 
     @property
     def is_due(self) -> bool:
@@ -37,8 +40,12 @@ class LagFailover:
     def record_events(self, events: Iterable[ServerSentEvent]) -> None:
         """Record what the stream has delivered."""
         for event in events:
-            self._lagging_bookmarks = self._lagging_bookmarks + 1 if _is_late(event) else 0
-            self._was_move_compacted &= self._lagging_bookmarks > 0
+            if _is_late(event):
+                self._lagging_bookmarks += 1
+            else:
+                self._lagging_bookmarks = 0
+                self._lagging_nodes.clear()
+                self._was_move_compacted = False
 
     def reset(self) -> None:
         """Forget the bookmarks of the previous stream."""
@@ -48,8 +55,9 @@ class LagFailover:
         """Return a new stream for `call`, or `lagging` if no node accepts it."""
         self.reset()
         self._calls.nodes.mark_failed(lagging.node, monotonic())
+        self._lagging_nodes.add(lagging.node)
         try:
-            stream = await self._calls.open_event_stream(call, self._timeout_s)
+            stream = await self._calls.open_event_stream(call, self._timeout_s, self._lagging_nodes)
         except (NotApplied, Unreachable):
             return lagging
         except Compacted:

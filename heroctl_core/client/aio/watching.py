@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from time import monotonic
 from typing import Final, Self
 
-from ...errors import NodeFault, RightsChanged
+from ...errors import Compacted, NodeFault, RightsChanged, SlowConsumer
 from ...values.rows import Change
 from ..documents import parse_change
 from ..retry import ResponseOverdue
@@ -55,11 +55,13 @@ class Watch:
             This watch.
 
         Raises:
-            Compacted: The changes after the cursor are no longer available.
+            Compacted: No reachable node has the changes after the cursor.
             Denied: The caller may see nothing under the prefix.
             Invalid: The prefix or the cursor is not valid.
             Unreachable: No node responded.
         """
+        if self.cursor is None:
+            await self._calls.prefer_current_node(self._timeout_s)
         await self._fill_buffer()
         self.cursor = self._events.popleft().cursor  # The first event is a bookmark.
         return self
@@ -125,6 +127,8 @@ class Watch:
         """Return the next events, or none if the stream was silent and may have been replaced."""
         try:
             return await stream.read_events()
+        except (Compacted, SlowConsumer) as error:  # A node's history may still have the changes.
+            raise ResponseLost(error.message) from error
         except ResponseOverdue as silence:
             self._stream = await self._calls.replace_silent_stream(
                 self._build_call(), stream, silence

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl
 
 from ...base.files import wrap_os_errors
 from ...base.formatting import format_repr_digest
-from ...errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
+from ...errors import Compacted, Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
 from ...limits import MIB, TRANSFER_TIMEOUT_S
 from ..intermediaries import parse_media_type
 from ..response_parser import ResponseHead
@@ -246,8 +246,8 @@ class EndpointMixin:
     ) -> Iterator[ServerSentEvent]:
         """Yield the server-sent events of a route. Unlike `watch`, this ends when its node does.
 
-        If the node falls silent or is cut off from the cluster, the stream continues on a new
-        connection, after the last cursor.
+        If the node falls silent, is cut off from the cluster or no longer has the changes, the
+        stream continues on a new connection, after the last cursor.
 
         Args:
             path: The percent-encoded path, such as "/v1/watch".
@@ -275,6 +275,11 @@ class EndpointMixin:
                     events = []
                     call = _build_resuming_call(path, resumed_query)
                     stream = self._calls.replace_silent_stream(call, stream, silence)
+                except Compacted:  # Another node may have the changes.
+                    events = []
+                    call = _build_resuming_call(path, resumed_query)
+                    stream = self._calls.open_event_stream(call, self._timeout_s)
+                    previous.close()
                 lag.record_events(events)
                 for event in events:
                     resumed_query["since"] = event.cursor or None
