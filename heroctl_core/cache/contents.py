@@ -100,6 +100,7 @@ class CacheContents(Generic[T]):
         `age_s` is the most by which the rows now trail the cluster. Pass infinity if the lag is
         unknown, for example while more changes are on their way.
         """
+        as_of_s = seconds_since_boot() - age_s  # The callbacks below may be slow.
         if self._reloading is not None:
             old = self.rows
             new = self._reloading
@@ -112,7 +113,7 @@ class CacheContents(Generic[T]):
             self._is_loaded = True
         self._apply_buffered_changes(cursor)
         self.is_current |= age_s < math.inf
-        self._as_of_s = max(self._as_of_s, seconds_since_boot() - age_s)
+        self._as_of_s = max(self._as_of_s, as_of_s)
 
     def _apply_buffered_changes(self, cursor: str) -> None:
         if self._pending and _parse_cursor_revision(cursor) >= self._pending_revision:

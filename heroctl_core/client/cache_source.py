@@ -11,8 +11,9 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
+from ..base.portable import seconds_since_boot
 from ..cache.contents import CacheContents
 from ..errors import NodeFault, NotApplied, Unreachable
 from .blocking.calls import ClientTransport
@@ -23,11 +24,35 @@ from .wire import MAX_LAG_S, ResponseLost, ServerSentEvent, build_call
 
 T = TypeVar("T")
 
+_CLOCK_RATIO_MAX: Final = 1.001  # The client's clock may run this much faster than the node's.
+
+
+class StreamDelay:
+    """Measures how long the bookmarks of one stream have waited in buffers."""
+
+    def __init__(self, started_s: float) -> None:
+        self._started_s = started_s
+
+    def measure_s(self, elapsed_s: float | None, now_s: float) -> float:
+        """Return the delay of a bookmark that was sent `elapsed_s` after the stream began.
+
+        Nodes up to 0.9.0 do not report that time, so their delay is not counted.
+        """
+        if elapsed_s is None:
+            return 0.0
+        # A bookmark cannot arrive before it was sent.
+        latest_start_s = now_s - _CLOCK_RATIO_MAX * elapsed_s
+        self._started_s = min(self._started_s, latest_start_s)
+        return latest_start_s - self._started_s
+
 
 class HttpCacheSource(Generic[T]):
     """The `CacheSource` that reads one collection from the watch endpoint."""
 
-    def __init__(self, calls: ClientTransport, prefix: str, parse: Callable[[Document], T]) -> None:
+    def __init__(
+        self, calls: ClientTransport, prefix: str, parse: Callable[[Document], T], timeout_s: float
+    ) -> None:
+        self._timeout_s = timeout_s  # Of the first load.
         self._calls = calls
         self._prefix = prefix
         self._parse = parse
@@ -38,13 +63,16 @@ class HttpCacheSource(Generic[T]):
 
     def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents`. The node decides whether to resume or send all rows."""
+        if contents.cursor is None:
+            self._calls.prefer_current_node(self._timeout_s)
         stream = self._open_watch_stream(contents.cursor)
+        delay = StreamDelay(seconds_since_boot())
         self._active_stream = stream
         self._has_new_changes = True
         try:
             while not self._is_closed:
                 for event in stream.read_events():
-                    self._apply_watch_event(contents, event)
+                    self._apply_watch_event(contents, event, delay)
                 updated.set()
         except (ResponseLost, NodeFault) as error:
             self._calls.nodes.mark_failed(stream.node, monotonic())
@@ -84,13 +112,16 @@ class HttpCacheSource(Generic[T]):
         if (stream := self._active_stream) is not None:
             stream.abort()
 
-    def _apply_watch_event(self, contents: CacheContents[T], event: ServerSentEvent) -> None:
+    def _apply_watch_event(
+        self, contents: CacheContents[T], event: ServerSentEvent, delay: StreamDelay
+    ) -> None:
         body: Any = event.body
         if event.name == "rows":
             contents.begin_reload()
         elif event.name == "bookmark":
             age_s = math.inf if body["age_s"] is None else body["age_s"]
-            contents.advance_to(event.cursor, age_s)
+            delay_s = delay.measure_s(body.get("elapsed_s"), seconds_since_boot())
+            contents.advance_to(event.cursor, age_s + delay_s)
             if age_s > MAX_LAG_S and not self._has_new_changes:
                 raise ResponseLost("the node is behind the cluster")
             self._has_new_changes = False

@@ -275,6 +275,8 @@ class RaftStatus:
     _unconfirmed_warning: str | None = field(default=None, kw_only=True)  # One of `warnings`.
     # Seconds until a restored cluster grants locks. It is infinite until the cluster is confirmed.
     _lock_pause_s: float = field(default=0.0, kw_only=True)
+    # The epoch and revision of the newest change that watches deliver.
+    _last_event: tuple[int, int] = field(default=(0, 0), kw_only=True)
     _slow_parts: SlowParts = field(default_factory=SlowParts, kw_only=True)
     # Why this node cannot complete writes although it has a leader.
     _write_obstacle: str | None = field(default=None, kw_only=True)

@@ -24,7 +24,8 @@ _EVENTS: Final = Schema(
     description="Server-sent events with JSON data. `put` and `delete` events have `cursor`, "
     "`revision`, `action`, `kind`, `name`, and the document as `value`. A `bookmark` event "
     "confirms that all changes up to its `cursor` have been sent, by a node that may be `age_s` "
-    "seconds behind. A `rows` event is followed by a `put` for each row and then a `bookmark`. "
+    "seconds behind. With `rows`, it also has `elapsed_s`, the time since the stream began. "
+    "A `rows` event is followed by a `put` for each row and then a `bookmark`. "
     "An `end` event carries a problem document. `prefix` is a collection followed by a name "
     "prefix, such as jobs/web.",
 )

@@ -91,6 +91,11 @@ class WatchHistory:
     def __len__(self) -> int:
         return self._count
 
+    @property
+    def last_revision(self) -> int:
+        """The revision of the newest event, or `floor`. Only the appending thread may read it."""
+        return self._current_events[-1][0] if self._current_events else self.floor
+
     def extend(self, events: list[Event]) -> None:
         """Append the events of the next revision."""
         size = self._current_bytes

@@ -13,6 +13,7 @@ from ...cache.contents import CacheContents, OnChange
 from ...cache.mapping import check_follow_arguments
 from ...errors import NodeFault, UsageError
 from ...raft.interface import Replicator
+from .cursor_age import CursorAge
 from .registry import Watches
 from .subjects import WatchableResource
 
@@ -81,6 +82,7 @@ class _LocalSource(Generic[T]):
         invalidate its cursor, and reloading local rows is cheap.
         """
         prefix = self._prefix
+        age = CursorAge(self._node.replicator.status)
         since, rows = self._node.watches.rows(prefix)
         contents.begin_reload()
         for row in rows:
@@ -88,17 +90,16 @@ class _LocalSource(Generic[T]):
         # Open the watch only now, because the node's history holds more changes than a watch's
         # queue.
         with self._node.watches.open(prefix, since=since, notify=self._wakeup.set) as watch:
-            contents.advance_to(since, self._measure_staleness_s())
+            contents.advance_to(since, age.measure_s(since))
             while not self._is_closed:
                 updated.set()
                 self._wakeup.wait(_REFRESH_INTERVAL_S)
                 self._wakeup.clear()
-                # Read the age first: later changes only make the cache fresher.
-                age_s = self._measure_staleness_s()
                 for change in watch.take():
                     value = None if change.action == "delete" else self._convert(change.value)
                     contents.apply_change(change.cursor, change.revision, change.name, value)
-                contents.advance_to(watch.cursor, age_s)
+                cursor = watch.cursor
+                contents.advance_to(cursor, age.measure_s(cursor))
 
     def wake(self) -> None:
         """Make the streaming thread report its position now."""
@@ -108,6 +109,3 @@ class _LocalSource(Generic[T]):
         """Make the streaming thread stop."""
         self._is_closed = True
         self._wakeup.set()
-
-    def _measure_staleness_s(self) -> float:
-        return self._node.replicator.status().last_contact_s

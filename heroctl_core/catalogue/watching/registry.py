@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
@@ -43,6 +44,7 @@ from ...state.events import Event, WatchHistory
 from ...values.rows import Change
 from ..access_control.authorization import OPERATOR, Actor, list_acl_dependencies
 from ..reads import call_between_entries, require_complete_state, wait_until_current
+from .cursor_age import CursorAge
 from .subjects import KeyRange, WatchableCollections, WatchableResource
 from .watch import EMPTY_RANGE, Watch, parse_cursor, parse_marked_cursor
 
@@ -71,6 +73,7 @@ class Watches(Service):
         self.collections = WatchableCollections(
             resources, lambda: dict(replicator.status()._extensions)
         )
+        self._start_id = os.urandom(8).hex()
         self._lock = threading.Lock()
         self._changed = threading.Event()
         # The first dispatch takes the machine's history. Until a watch starts the dispatcher,
@@ -203,7 +206,8 @@ class Watches(Service):
 
         The hash is appended to the cache's cursor, so that the cache is reloaded when the hash
         changes. It differs between clusters, after a restore that starts a new generation of the
-        cluster, and between actors that may see different rows under the prefix.
+        cluster, after each restart of a sole voter, and between actors that may see different rows
+        under the prefix.
 
         Args:
             prefix: The watched prefix.
@@ -217,11 +221,15 @@ class Watches(Service):
         if not status.cluster_id:
             require_complete_state(self._replicator.machine)  # Its error may have the reason.
             raise NotApplied("this node has not joined a cluster yet", hint="use another node")
-        restored = [link.restore_id for link in status.lineage[-1:]]
+        history_ids = [link.restore_id for link in status.lineage[-1:]]
+        if sum(member.voter for member in status.members) == 1:
+            history_ids.append(self._start_id)  # No peer would notice a rollback of its disk.
         visibility = self.collections.list_visibility_rules(key_range, actor)
-        return sha256(pack([status.cluster_id, restored, list(key_range), visibility])).hexdigest()[
-            :16
-        ]
+        digest = sha256(pack([status.cluster_id, history_ids, list(key_range), visibility]))
+        return digest.hexdigest()[:16]
+
+    def _create_cursor_age(self) -> CursorAge:
+        return CursorAge(self._replicator.status)
 
     def _open_watch(
         self,

@@ -78,8 +78,9 @@ class RemoteService(Service):
         on_change: OnChange[T] | None,
     ) -> LocalCopy[T]:
         check_follow_arguments(prefix, on_change)
-        source = HttpCacheSource(self._client._background_calls, f"{collection}/{prefix}", parse)
         timeout_s = math.inf if self._client._has_default_timeout else self._client._timeout_s
+        calls = self._client._background_calls
+        source = HttpCacheSource(calls, f"{collection}/{prefix}", parse, timeout_s)
         with source.explain_timeout():
             return open_cache(noun, source, on_change, timeout_s, prefix)
 

@@ -113,6 +113,7 @@ def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStat
         last_contact_s=compute_staleness_s(node, empty_sample.at_s),
         members=node.list_members(),
         outdated_members=tuple(name for name, schema in schemas if schema < SCHEMA),
+        _last_event=(node.machine.epoch, node.machine.history.last_revision),
         _lock_pause_s=max(0.0, node.locks.grants_from_s - empty_sample.at_s),
         _peer_keys=list_peer_keys(node),
         _schemas=schemas,

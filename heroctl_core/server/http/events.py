@@ -6,11 +6,14 @@ The id of each event is its cursor, so a browser or client that reconnects repor
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from ... import limits
+from ...base.portable import seconds_since_boot
+from ...catalogue.watching.cursor_age import CursorAge
 from ...catalogue.watching.subjects import SHARED_FOR_S
 from ...errors import HeroctlError
 from ...responses.resources import ChangeJson
@@ -82,19 +85,30 @@ def encode_rows_event(revision: int) -> bytes:
     return _encode_event("rows", {"cursor": "", "revision": revision}, "")
 
 
-def encode_bookmark_event(cursor: str, mark: str, age_s: float | None) -> bytes:
-    """Encode a `bookmark` event, which confirms that all changes up to `cursor` were sent.
+class BookmarkEncoder:
+    """Encodes the `bookmark` events of one stream. Create it when the response starts.
 
-    `age_s` is the number of seconds by which this node may be behind.
+    `mark` is the suffix of a cache's cursors, or "" for another watch.
     """
-    _, _, revision = cursor.partition(".")
-    marked_cursor = append_cursor_mark(cursor, mark)
-    age_s = None if age_s is None else round(age_s, 3)
-    return _encode_event(
-        "bookmark",
-        {"cursor": marked_cursor, "revision": int(revision), "age_s": age_s},
-        marked_cursor,
-    )
+
+    def __init__(self, mark: str, age: CursorAge) -> None:
+        self.mark = mark
+        self._age = age
+        self._started_s = seconds_since_boot()
+
+    def encode(self, cursor: str, *, has_backlog: bool) -> bytes:
+        """Encode the event that confirms that all changes up to `cursor` were sent."""
+        elapsed_s = seconds_since_boot() - self._started_s
+        age_s = math.inf if has_backlog else self._age.measure_s(cursor)
+        marked_cursor = append_cursor_mark(cursor, self.mark)
+        body: dict[str, object] = {
+            "cursor": marked_cursor,
+            "revision": int(cursor.partition(".")[2]),
+            "age_s": round(age_s, 3) if age_s < math.inf else None,
+        }
+        if self.mark:
+            body["elapsed_s"] = round(elapsed_s, 3)
+        return _encode_event("bookmark", body, marked_cursor)
 
 
 def encode_end_event(error: HeroctlError) -> bytes:

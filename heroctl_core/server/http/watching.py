@@ -96,8 +96,9 @@ class WatchHandler:
                 watch.end(_make_node_stopping_error())
             return watch
 
+        age = watches._create_cursor_age()
         watch = await open_watch(watches.resume if call.parse_flag("rows") else watches.open, since)
-        mark = watch.mark
+        bookmarks = events.BookmarkEncoder(watch.mark, age)
         try:
             self._check_permissions_unchanged(exchange)
             await request.start_streamed_response(
@@ -109,7 +110,7 @@ class WatchHandler:
                     await self._close_watch(watch)
                     watch = await open_watch(watches.open, since)
                     self._check_permissions_unchanged(exchange)
-                await self._stream_changes(exchange, watch, mark, changes_ready)
+                await self._stream_changes(exchange, watch, bookmarks, changes_ready)
             except HeroctlError as error:
                 await request.write_chunk(events.encode_end_event(error), _READ_TIMEOUT_S)
                 request.finish_streamed_response()
@@ -162,7 +163,11 @@ class WatchHandler:
             raise RightsChanged("policies or tokens changed while the watch was being opened")
 
     async def _stream_changes(
-        self, exchange: HttpExchange, watch: Watch, mark: str, changes_ready: _ChangeSignal
+        self,
+        exchange: HttpExchange,
+        watch: Watch,
+        bookmarks: events.BookmarkEncoder,
+        changes_ready: _ChangeSignal,
     ) -> None:
         """Send the watch's changes and periodic bookmarks until the watch ends.
 
@@ -171,6 +176,7 @@ class WatchHandler:
             TimeoutError: The client has stopped reading.
         """
         request = exchange.request
+        mark = bookmarks.mark
         timer = _BookmarkTimer(changes_ready.wake)
         request.connection.on_close = timer.expire_now
 
@@ -179,9 +185,7 @@ class WatchHandler:
             is_behind = watch.wait(0)
             if not is_behind:
                 timer.restart()
-            return events.encode_bookmark_event(
-                watch.cursor, mark, None if is_behind else exchange.age_s
-            )
+            return bookmarks.encode(watch.cursor, has_backlog=is_behind)
 
         def send_without_waiting() -> bool:
             if not request.connection.is_writable:
