@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
-from heroctl_core.raft.health.freshness import Freshness
-from heroctl_core.raft.health.status import compute_staleness_s
+import pytest
+
+from heroctl_core.raft.health.freshness import AGE_TOLERANCE_S, Freshness
+from heroctl_core.raft.health.status import StatusSample, compute_staleness_s
+from heroctl_core.raft.interface import Mode
+from heroctl_core.raft.network import frame_types
 from tests.harness.in_memory.raft_bench import RaftBench, append_entries
 
 
@@ -49,3 +54,49 @@ def test_returning_node_is_stale_until_it_catches_up() -> None:
     assert compute_staleness_s(away, bench.clock.monotonic_s()) >= 3.0
     bench.run(1.0)
     assert compute_staleness_s(away, bench.clock.monotonic_s()) < 0.3
+
+
+def measure_age_s(bench: RaftBench, letter: str) -> float:
+    return compute_staleness_s(bench.nodes[letter], bench.clock.monotonic_s())
+
+
+@pytest.mark.parametrize("paused", ["a", "c"], ids=["leader", "follower"])
+def test_messages_that_waited_for_a_paused_node_do_not_make_it_current(paused: str) -> None:
+    bench = RaftBench()
+    leader = bench.start_cluster()
+    bench.run(2.0)
+    term = leader.core.term
+    last = bench.list_log_positions("a")[-1]
+    seq = leader.replication.seq
+    sender, frame = {
+        "a": ("b", [frame_types.APPEND_RESPONSE, term, seq, last[0] + 1, True]),
+        "c": ("a", append_entries(term, previous=last, commit=last[0], seq=seq)),
+    }[paused]
+    node = bench.nodes.pop(paused)
+    bench.run(5.0)
+    written = bench.write("b", 1)
+    bench.run(10.0)
+    assert written.result(0)
+    bench.nodes[paused] = node
+    bench.receive(paused, sender, frame)
+    assert node.machine.revision < bench.nodes["b"].machine.revision
+    assert measure_age_s(bench, paused) >= 15.0 - AGE_TOLERANCE_S - 1e-6
+    bench.run(2.0)
+    assert measure_age_s(bench, paused) < 0.3
+
+
+@pytest.mark.parametrize("letters", ["a", "abc"])
+def test_idle_nodes_stay_current(letters: str) -> None:
+    bench = RaftBench()
+    bench.start_cluster(letters)
+    for _ in range(50):
+        bench.run(0.1)
+        assert max(measure_age_s(bench, letter) for letter in letters) < 0.3
+
+
+def test_status_of_a_blocked_leader_ages() -> None:
+    clock = RaftBench().clock
+    at_s, empty = StatusSample.without_node(clock)
+    leading = replace(empty, role="leader", mode=Mode.NORMAL, last_contact_s=0.0)
+    clock.advance(40.0)
+    assert StatusSample(at_s, leading).get_current_status(clock).last_contact_s == 40.0
