@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 # New proposals wait while this many entries are unapplied.
 UNAPPLIED_ENTRIES_MAX: Final = 256
 _HELD_ENTRIES_PER_ITERATION: Final = 4  # The parts of a large call must not delay heartbeats.
+_IDLE_HEARTBEAT_MAX_S: Final = 0.5  # The age that nodes report grows between heartbeats.
 _BATCH_BYTES_MAX: Final = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
 COMMIT_WAIT_S: Final = 0.001
 CALLERS_WAIT_S: Final = 0.001
@@ -177,16 +178,18 @@ class Leadership:
             return hold.until_s - now if proposals.defer_wakeup_until(hold.enough) else 0.0
         return 0.0 if proposals.unsent_count else math.inf
 
-    def get_heartbeat_interval_factor(self) -> int:
-        """Return the factor by which to stretch the heartbeat interval while idle.
+    def get_heartbeat_interval_s(self) -> float:
+        """Return the heartbeat interval, which is stretched while idle.
 
         An idle node should use almost no CPU. A leader without followers sends nothing, and
         followers with no pending writes need fewer heartbeats.
         """
         node = self._node
+        heartbeat_s = node.timing.heartbeat_s
         if not node.leading or node.proposals.has_pending:
-            return 1
-        return 2 if node.replication.followers else 5
+            return heartbeat_s
+        factor = 2 if node.replication.followers else 5
+        return max(heartbeat_s, min(factor * heartbeat_s, _IDLE_HEARTBEAT_MAX_S))
 
     def run_leader_iteration(self, now: float, *, due: bool) -> None:
         """Run one event-loop iteration as leader. `due` is true when heartbeats are due."""

@@ -423,9 +423,7 @@ class RaftNode:
         if due or self.compaction.has_work:
             self.compaction.poll()
         if due:
-            self._heartbeat_due_s = (
-                now + self.timing.heartbeat_s * self.leadership.get_heartbeat_interval_factor()
-            )
+            self._heartbeat_due_s = now + self.leadership.get_heartbeat_interval_s()
             self.proposals.fail_expired(leading=self.leading)
             self.reads.fail_expired()
             self.admin_requests.fail_expired()

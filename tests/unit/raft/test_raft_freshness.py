@@ -100,3 +100,11 @@ def test_status_of_a_blocked_leader_ages() -> None:
     leading = replace(empty, role="leader", mode=Mode.NORMAL, last_contact_s=0.0)
     clock.advance(40.0)
     assert StatusSample(at_s, leading).get_current_status(clock).last_contact_s == 40.0
+
+
+def test_idle_leader_with_a_long_election_timeout_refreshes_its_age_at_each_heartbeat() -> None:
+    bench = RaftBench()
+    leader = bench.start_cluster("a")
+    leader.timing = leader.timing._replace(election_timeout_s=30.0)
+    bench.clock.advance(1.0)
+    assert leader.run_iteration() == pytest.approx(3.0)
