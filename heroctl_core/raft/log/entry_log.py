@@ -135,6 +135,11 @@ class RaftLog(LogState):
         return bool(self._pending)
 
     @property
+    def has_unsynced_commit(self) -> bool:
+        """Whether a crash would lower the commit index."""
+        return min(self.commit_index, self.last_index) > self._synced_checkpoint.commit_index
+
+    @property
     def segment_paths(self) -> list[Path]:
         """The files that hold the log."""
         return [segment.path for segment in self._segments]
@@ -336,11 +341,10 @@ class RaftLog(LogState):
         Call this when idle or before a clean stop, so that an offline save knows that the last
         entries were committed.
         """
-        if not self._pending:
-            commit = min(self.commit_index, self.last_index)
-            if commit > self._synced_checkpoint.commit_index:
-                self._pending.append(b"")  # `sync` adds the commit record.
-        self.sync()
+        if self.has_unsynced_commit:
+            self._append_record_and_sync(b"")  # `sync` adds the commit record.
+        else:
+            self.sync()
 
     def close(self) -> None:
         """Close the file, losing unsynced changes as a crash would. Safe to call twice."""

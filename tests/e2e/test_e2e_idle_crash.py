@@ -1,0 +1,37 @@
+"""Stale reads after an idle cluster has crashed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from cluster_fixture import ThreeNodes, copy_folder, put
+
+from heroctl_core import ControlPlane
+from heroctl_core.config.model import Node
+from tests.harness.polling import DEADLINE_S, wait
+
+pytestmark = pytest.mark.process
+
+
+def test_node_that_returns_alone_has_the_last_write(tmp_path: Path) -> None:
+    cluster = ThreeNodes(tmp_path)
+    crashed = tmp_path / "crashed"
+    try:
+        cluster.start()
+        cluster.wait_ready()
+        name = cluster.followers()[0]
+        put(cluster.nodes[name], "web", image="old")
+        put(cluster.nodes[name], "web", image="new")
+        runtime = cluster.nodes[name]._runtime
+        log = runtime.node.log
+        wait(lambda: not runtime.call(lambda: log.has_unsynced_commit).result(DEADLINE_S))
+        (tmp_path / name / "heroctl.sock").unlink()  # It cannot be copied.
+        # A copy between two iterations of the engine is what a crash leaves behind.
+        runtime.call(lambda: copy_folder(tmp_path / name, crashed)).result(DEADLINE_S)
+    finally:
+        cluster.close()
+    config = cluster.config(name, node=Node(name=name, data_dir=crashed))
+    with ControlPlane.open(config, wait_s=0) as plane:
+        wait(lambda: not plane._runtime.is_replaying)
+        assert plane.jobs.get("web", consistency="stale").spec == {"image": "new"}
