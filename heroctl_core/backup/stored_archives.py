@@ -435,6 +435,8 @@ class StoredBackups(Service):
         check_type("place", place, str | None)
         names = list(self._retentions) if place is None else [place]
         check_actor_type(actor)
+        if action != "list":
+            actor = self._backups._confirm_actor(actor)
         for name in names:
             if not actor.may(action, "backup", name):
                 is_known = place is not None or actor.may_see("backup", name)

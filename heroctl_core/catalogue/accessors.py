@@ -54,8 +54,8 @@ class CatalogueParts(HidesNames, ResourceServices):
     ) -> Future[Outcome]:
         """Submit a command without waiting for its outcome, so that writes can overlap.
 
-        This is thread-safe. It blocks only for an access control command from an actor other than
-        the operator, which needs a linearizable read first.
+        This is thread-safe. It blocks only for an actor other than the operator, whose command
+        needs a linearizable read first if it concerns access control or if this node is behind.
 
         Args:
             command: A command from a builder such as `jobs.put_command`.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..base.refusals import RefusalCounter
 from ..crypto.sealed import Keyring
+from ..errors import NodeFault, NotApplied
 from ..locks.lock import Lock, require_fencing_token
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.commands import (
@@ -99,6 +100,7 @@ class Catalogue(ResourceServices):
             return max(replicator.time_ms(), replicator.clock_ms())
 
         self.acl = Acl(self.writer, self.reader, read_token_expiry_clock_ms, entropy)
+        self.writer.revocations = self.acl._revocations
         self.ingress = Ingress(self.writer, self.reader)
         self.nodes = Nodes(self.writer, self.reader, replicator)
         self.locks = Locks(self.writer, self.reader, replicator)
@@ -209,6 +211,13 @@ class Catalogue(ResourceServices):
         check_actor_type(actor)
         if isinstance(command, CommitEffects | StageChanges):
             raise invalid_input("only the `apply` function of an extension can change its rows")
+        if actor._credential is not None:
+            try:
+                actor = self.writer.confirm_actor(actor)
+            except (NotApplied, NodeFault) as error:  # Callers expect these from the future.
+                refused: Future[Outcome] = Future()
+                refused.set_exception(error)
+                return refused
         if isinstance(command, CallExtension):
             return self.calls.submit(command, actor, request_id)
         if not actor.operator and isinstance(command, ACL_COMMANDS):

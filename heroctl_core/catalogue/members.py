@@ -86,6 +86,7 @@ class Members(Service):
             OutcomeUnknown: The member may have been removed. Check with `list`.
         """
         check_type("member", member, str)
+        actor = self._writer.confirm_actor(actor)
         check_permission(actor, "delete", "operator", member)  # The audit record may add more text.
         if revoke and self._trusts_derived_ca():
             raise UsageError(
@@ -117,6 +118,7 @@ class Members(Service):
             NotApplied: The member did not take over in time.
         """
         check_type("to", to, str)
+        actor = self._writer.confirm_actor(actor)
         self._writer.record_in_audit_log(TransferLeader(to or "*"), actor)
         [leader] = self._send_admin_request_to_leader(AdminOperation.TRANSFER, to)
         return leader
@@ -138,6 +140,7 @@ class Members(Service):
             NotApplied: There is no leader, or it did not move the time.
             OutcomeUnknown: No answer came in time; it is safe to repeat the call.
         """
+        actor = self._writer.confirm_actor(actor)
         check_permission(actor, "write", "operator", "*")
         lag_ms = self._measure_state_time_lag_ms()
         self._send_admin_request_to_leader(AdminOperation.MEMBERS, SYNC_TIME)
@@ -168,6 +171,7 @@ class Members(Service):
             Denied: The actor may not write `operator`.
             NotApplied: A member runs an older release, or the cluster has no quorum.
         """
+        actor = self._writer.confirm_actor(actor)
         check_permission(actor, "write", "operator", "*")
         if revision := read_milestone(self._reader, UPGRADED):
             return revision

@@ -62,6 +62,7 @@ from .access_control.conflict_redaction import (
     redact_outcome,
 )
 from .access_control.grants import PutOrDelete, check_escalation
+from .access_control.revocation import RevocationGuard
 from .access_control.routes import check_route_permissions, convert_to_claims
 from .audit_names import look_up_names
 from .payloads import validate_payloads
@@ -162,6 +163,7 @@ class CommandWriter:
         self.max_state_bytes: int | None = None  # The operator's lower limit for this node.
         self.gate: WriteGate | None = None  # Only a node with `recover` has one.
         self.defer: Deferral = lambda write, *, will_wait: None
+        self.revocations: RevocationGuard | None = None  # The catalogue sets it.
 
     @property
     def state_limit_bytes(self) -> int:
@@ -174,6 +176,20 @@ class CommandWriter:
         limit_bytes = self.state_limit_bytes
         if size_bytes >= limit_bytes and estimate_bytes() > 0:
             raise _build_state_full_error(size_bytes, limit_bytes)
+
+    def confirm_actor(self, actor: Actor, *, is_read: bool = False) -> Actor:
+        """Return an actor from `acl.authenticate` with its present permissions, or any other as is.
+
+        This blocks while a node that is behind catches up. The result is not checked again.
+
+        Raises:
+            Denied: The token has been revoked or has expired.
+            NotApplied: The node could not catch up.
+        """
+        check_actor_type(actor)
+        if actor._credential is None or self.revocations is None:
+            return actor
+        return self.revocations.confirm(actor._credential, is_read=is_read)
 
     def new_request_id(self) -> bytes:
         """Return a new request id for one write and all its retries."""
@@ -260,6 +276,8 @@ class CommandWriter:
         # The permission checks rely on the types.
         kind, body = _validate_command_fields(command, actor)
         if not actor.operator:
+            if actor._credential is not None:  # The hot path skips the call.
+                actor = self.confirm_actor(actor)
             bound = self._authorize(command, actor, request_id)
             claims = bound if self.is_dry_run else convert_to_claims(actor, bound)
             if claims is not bound and has_schema(

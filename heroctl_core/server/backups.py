@@ -177,6 +177,7 @@ def get_backup_timeline(node: ApiNode, actor: Actor, dest: _Destination) -> Time
     "POST /v1/backup/verify",
     guard=lambda actor: actor.check("restore", "snapshot", "*"),
     is_bound=True,
+    is_exempt_from_catch_up=True,
 )
 def verify_backup(node: ApiNode, dest: _Destination) -> VerificationJson:
     """Read and authenticate every stored object, and return the problems of each destination."""
@@ -291,7 +292,9 @@ def build_restore_test_list(node: ApiNode, actor: Actor) -> RestoreTestListJson:
     return {"kind": "restore test", "items": items, "running": node.restore_tests._running_name}
 
 
-@operation("POST /v1/backup/tests", body=IGNORED, returns={"name": str})
+@operation(
+    "POST /v1/backup/tests", body=IGNORED, returns={"name": str}, is_exempt_from_catch_up=True
+)
 def start_restore_test(node: ApiNode, actor: Actor) -> Json:
     """Start a restore test on this node and return the name under which it will be listed."""
     return {"name": node.restore_tests.start(actor=actor)}
@@ -321,7 +324,7 @@ def serialize_restore_test(test: RestoreTest, cluster: str) -> RestoreTestJson:
     }
 
 
-@operation("POST /v1/backup/doctor", body=IGNORED, is_bound=True)
+@operation("POST /v1/backup/doctor", body=IGNORED, is_bound=True, is_exempt_from_catch_up=True)
 def examine_backups(node: ApiNode, actor: Actor) -> ItemsJson[DiagnosisJson]:
     """Check everything that backups depend on, including one access to each destination."""
     return {"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]}

@@ -143,6 +143,7 @@ def sync_time(node: ApiNode, actor: Actor) -> TimeSyncJson:
     "POST /v1/cluster/join",
     body="join",
     guard=lambda actor: actor.check_operator("a node can join a cluster"),
+    is_exempt_from_catch_up=True,
 )
 def join_cluster(node: ApiNode, *, address: str) -> JoiningJson:
     """Join the cluster of the member at `address`. This node's data directory must be empty."""
@@ -154,7 +155,13 @@ def _require_operator(actor: Actor) -> None:
     actor.check_operator("a running node can change its generation")
 
 
-@operation("POST /v1/cluster/resume", body="resume", guard=_require_operator, is_bound=True)
+@operation(
+    "POST /v1/cluster/resume",
+    body="resume",
+    guard=_require_operator,
+    is_bound=True,
+    is_exempt_from_catch_up=True,
+)
 def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> StatusJson:
     """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
     skipped = node._lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
@@ -162,7 +169,13 @@ def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = Fals
     return {**status, "skipped_checks": list(skipped)} if skipped else status
 
 
-@operation("POST /v1/cluster/yield", body="yield", guard=_require_operator, is_bound=True)
+@operation(
+    "POST /v1/cluster/yield",
+    body="yield",
+    guard=_require_operator,
+    is_bound=True,
+    is_exempt_from_catch_up=True,
+)
 def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> YieldJson:
     """Resolve a split brain by abandoning this node's generation for that of the node `to`."""
     return {"done": node._lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
@@ -223,7 +236,7 @@ def advance_key_change(
     return node._key_change.advance(key_ids, actor, cut_off_clients=cut_off_clients)
 
 
-@operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED)
+@operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED, is_exempt_from_catch_up=True)
 def send_test_alerts(node: ApiNode, actor: Actor) -> ChannelTestJson:
     """Send a test message to each of this node's alert channels and return the results."""
     problems = node.alerts.test(actor=actor)

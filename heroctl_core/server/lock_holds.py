@@ -40,6 +40,7 @@ def put_lock_hold(
     body="renewal",
     returns=LockJson,
     is_urgent=True,
+    is_exempt_from_catch_up=True,
 )
 def renew_lock_hold(node: ApiNode, actor: Actor, name: str, *, holder: str) -> ApiReply:
     """Renew a named holder's lock for its TTL, counted from when the request was sent.

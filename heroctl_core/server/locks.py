@@ -75,6 +75,7 @@ def break_lock(node: ApiNode, name: str, expect: int | None, now: _Now) -> Comma
     returns=LockRenewalJson,
     is_nonblocking=True,
     is_urgent=True,
+    is_exempt_from_catch_up=True,
 )
 def renew_locks(
     node: ApiNode,
@@ -117,6 +118,7 @@ def is_waiter_report(route: Route, data: bytes) -> bool:
     returns=LockTurnJson,
     is_nonblocking=True,
     is_long_lived=True,
+    is_exempt_from_catch_up=True,
 )
 def await_lock_turn(
     node: ApiNode,

@@ -187,7 +187,7 @@ def _build_transaction_part(
     return part
 
 
-@operation("POST /v1/read", id="read", body="read", returns=ReadJson[_Document])
+@operation("POST /v1/read", id="read", body="read", returns=ReadJson[_Document], is_query=True)
 def read_documents(
     node: ApiNode, actor: Actor, call: ApiCall, consistency: Consistency, *, operations: _Reads
 ) -> ApiReply:
@@ -231,7 +231,7 @@ def _build_rejection_document(error: HeroctlError, call: ApiCall) -> ProblemJson
     return wire.build_problem_document(error)
 
 
-@operation("POST /v1/check", id="check", retry=Retry.SAFE, body="check")
+@operation("POST /v1/check", id="check", retry=Retry.SAFE, body="check", is_query=True)
 def check_operations(
     node: ApiNode, actor: Actor, call: ApiCall, *, operations: _Checks
 ) -> CheckJson:

@@ -95,6 +95,7 @@ TRANSFERS: Final = [
         _FORCED_QUERY,
         _build_restore_report_schema,
         is_bound=True,
+        is_exempt_from_catch_up=True,
     ),
 ]
 

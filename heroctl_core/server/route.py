@@ -72,6 +72,9 @@ class Route:
         is_conditional: The route supports If-Match and If-None-Match.
         is_bound: A client must not fail over, because the request concerns the node that receives
             it, or makes that node query its destinations, which is slow.
+        is_query: The route only reads the state, although its method is POST.
+        is_exempt_from_catch_up: A node that is behind runs the request immediately, so it may
+            accept a revoked token. This is for lock renewals and for requests that need no quorum.
     """
 
     method: str
@@ -93,6 +96,18 @@ class Route:
     is_long_lived: bool = False
     is_conditional: bool = False
     is_bound: bool = False
+    is_query: bool = False
+    is_exempt_from_catch_up: bool = False
+
+    @cached_property
+    def is_read(self) -> bool:
+        """Whether the route only reads."""
+        return self.method == "GET" or self.is_query
+
+    @cached_property
+    def needs_recent_permissions(self) -> bool:
+        """Whether a node that is behind must catch up before it checks the caller's token."""
+        return not (self.is_read or self.is_public or self.is_exempt_from_catch_up)
 
     # The schemas are built on first use, so that they do not delay the start of a node.
     @cached_property

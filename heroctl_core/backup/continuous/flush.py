@@ -104,6 +104,7 @@ class ContinuousBackup(Service):
         return self._flush(actor, needs_all=True)
 
     def _flush(self, actor: Actor, *, needs_all: bool) -> ClusterPosition:
+        actor = self._backups._confirm_actor(actor)
         check_permission(actor, "write", "backup", "*")
         refuse_in_rehearsal(self._replicator)
         if (threads := self._threads()) is None:

@@ -26,11 +26,14 @@ from ..writes import CommandWriter
 from .authorization import (
     OPERATOR,
     Actor,
+    Credential,
+    attach_credential,
     build_token_expired_error,
     check_actor_type,
     list_anonymous_risks,
 )
 from .policies import Policies, Roles
+from .revocation import RevocationGuard
 from .token_reset import reset_at_row_limit
 from .tokens import Tokens, format_replace_command
 
@@ -56,6 +59,7 @@ class Acl(Service):
         """Create the service. `time_ms` returns the time against which tokens expire."""
         self._reader = reader
         self._time_ms = time_ms
+        self._revocations = RevocationGuard(reader, self._look_up_actor, time_ms)
         self.policies = Policies(writer, reader)
         self.put_policy = self.policies.put
         self.get_policy = self.policies.get
@@ -139,6 +143,9 @@ class Acl(Service):
         token, the node catches up for at most 5 s, because it may not have applied the token's
         creation yet.
 
+        Each write with the actor checks its token and policies again. Authenticate every request
+        anyway, because not every read does.
+
         Args:
             text: The text of the token.
             source: The caller's address, for the audit log.
@@ -148,10 +155,13 @@ class Acl(Service):
             NotApplied: The node could not catch up, because there is no leader or no quorum.
         """
         try:
-            return self._recognise(text, source=source)
+            credential = _parse_token(text, source)
+            actor = self._look_up_actor(credential)
         except (CommandRejected, NoLeader):
             self._reader.wait_for_barrier("linearizable")
-            return self._recognise(text, source=source)
+            credential = _parse_token(text, source)
+            actor = self._look_up_actor(credential)
+        return attach_credential(actor, credential)
 
     def _catch_up(self) -> Future[int]:
         """Start a read barrier, so that this node knows every token created so far.
@@ -176,14 +186,17 @@ class Acl(Service):
                 `catch_up`. The message never says which part of the text was wrong.
             NoLeader: This node has yet to receive or load the cluster's state.
         """
-        if not isinstance(text, str):  # Keep the value out of the message.
-            raise UsageError(f"the token is of type {type(text).__name__}, not str")
-        match = TOKEN_PATTERN.fullmatch(text)
-        fields = None if match is None else self._find_acl_row(TOKEN_PREFIX + match[1])
-        if match is None or fields is None:
-            raise _build_invalid_token_error()
-        secret = base64.urlsafe_b64decode(match[2] + "=")
-        if not hmac.compare_digest(sha256(secret).digest(), fields["secret_hash"]):
+        return self._look_up_actor(_parse_token(text, source))
+
+    def _look_up_actor(self, credential: Credential) -> Actor:
+        """Return the actor of a credential from the local state, or raise Denied or NoLeader."""
+        source = credential.source
+        if credential.accessor is None:
+            if (anonymous := self._find_anonymous(source)) is None:
+                raise CommandRejected("denied", "no token was given")
+            return anonymous
+        fields = self._require_acl_row(TOKEN_PREFIX + credential.accessor)
+        if not hmac.compare_digest(credential.secret_hash, fields["secret_hash"].hex()):
             raise _build_invalid_token_error()
         expires_ms = fields["expires_ms"]
         if expires_ms is not None and self._time_ms() >= expires_ms:
@@ -204,6 +217,10 @@ class Acl(Service):
         Raises:
             NoLeader: This node has yet to receive or load the cluster's state.
         """
+        actor = self._find_anonymous(source)
+        return None if actor is None else attach_credential(actor, Credential(source))
+
+    def _find_anonymous(self, source: str) -> Actor | None:
         if self._find_acl_row(POLICY_PREFIX + ANONYMOUS) is None:
             return None
         return Actor(ANONYMOUS, (self._read_policy(ANONYMOUS),), source=source, roles=())
@@ -360,12 +377,23 @@ class Acl(Service):
 
     def _require_acl_row(self, key: str) -> Fields:
         fields = self._find_acl_row(key)
-        if fields is None:  # It was deleted just now, together with the token that used it.
+        if fields is None:  # A policy or role may have just been deleted along with its token.
             raise _build_invalid_token_error()
         return fields
 
     def _find_acl_row(self, key: str) -> Fields | None:
         return self._reader.find("acl", key, "stale")
+
+
+def _parse_token(text: str, source: str) -> Credential:
+    """Return the credential in a token's text, or raise Denied if the text is malformed."""
+    if not isinstance(text, str):  # Keep the value out of the message.
+        raise UsageError(f"the token is of type {type(text).__name__}, not str")
+    match = TOKEN_PATTERN.fullmatch(text)
+    if match is None:
+        raise _build_invalid_token_error()
+    secret_hash = sha256(base64.urlsafe_b64decode(match[2] + "=")).hexdigest()
+    return Credential(source, match[1], secret_hash)
 
 
 def _redact_decision(decision: Decision, actor: Actor) -> Decision:

@@ -37,6 +37,14 @@ def list_anonymous_risks(policy: Policy) -> Iterator[str]:
             yield f"callers without a token may {permission}: rule {number} of policy {policy.name}"
 
 
+class Credential(NamedTuple):
+    """What a caller has presented, without the token's secret. An anonymous one has no accessor."""
+
+    source: str
+    accessor: str | None = None
+    secret_hash: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class Actor:
     """An authenticated caller, with the policies that it had when it was authenticated.
@@ -60,6 +68,8 @@ class Actor:
     _name_patterns: dict[tuple[str, str], tuple[GlobSet, GlobSet]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
+    # Set if a program has authenticated the caller, so that a write can check the token again.
+    _credential: Credential | None = field(default=None, init=False, repr=False, compare=False)
 
     def may(self, action: str, resource: str, name: str) -> bool:
         """Return whether a rule allows the action and no rule denies it.
@@ -217,6 +227,12 @@ class Actor:
 
 OPERATOR: Final = Actor("operator", operator=True, source="local")
 LEADER: Final = Actor("leader", operator=True, source="local")  # The leader's background work.
+
+
+def attach_credential(actor: Actor, credential: Credential) -> Actor:
+    """Record how a newly built actor was authenticated, and return it."""
+    object.__setattr__(actor, "_credential", credential)
+    return actor
 
 
 def _find_copied_job(setting: str) -> str | None:

@@ -134,6 +134,10 @@ class Backups(BackupActions):
                 return parse_run(unpack(fields["record"]))
         return None
 
+    def _confirm_actor(self, actor: Actor) -> Actor:
+        """Check the token again, before a change that is not written with its permissions."""
+        return self._writer.confirm_actor(actor)
+
     def _put_run(
         self,
         run: Run,

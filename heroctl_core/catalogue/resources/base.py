@@ -160,6 +160,8 @@ class ReadOnlyResource(Service, Generic[V]):
             actor: The caller whose permissions are checked.
         """
         validate_page_arguments(prefix, after, limit)
+        if actor is not OPERATOR and consistency == "linearizable":
+            actor = self._writer.confirm_actor(actor, is_read=True)
         check_list_permission(actor, self._right, prefix)
         check_type("before", before, str | None)
         terms = self._parse_selector(labels)
@@ -240,6 +242,8 @@ class ReadOnlyResource(Service, Generic[V]):
         return Expectation(self._table, self._prefix + self._to_row_id(name), revision)
 
     def _read_row(self, name: str, consistency: Consistency, actor: Actor) -> Fields:
+        if actor is not OPERATOR and consistency == "linearizable":
+            actor = self._writer.confirm_actor(actor, is_read=True)
         try:
             actor.check("read", self._right, name)
             fields = self._reader.find(

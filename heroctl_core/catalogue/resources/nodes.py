@@ -183,6 +183,7 @@ class Nodes(Resource[Node], kind="node"):
             NotFound: The machine has not been registered with `put`.
             NotApplied: No leader received the heartbeat. The next one makes up for it.
         """
+        actor = self._writer.confirm_actor(actor)
         self._authorize_and_validate_write("status", name, None, actor)
         if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
             raise invalid_input(f"ttl_s is {quote(ttl_s)}, not a positive integer")

@@ -15,6 +15,7 @@ from ... import limits
 from ...base.cancellation import cancellation_scope
 from ...catalogue.access_control.authorization import Actor
 from ...catalogue.access_control.conflict_redaction import redact_outcome
+from ...catalogue.access_control.revocation import convert_to_write_error
 from ...catalogue.writes import unwrap_outcome
 from ...config.model import Limits
 from ...errors import HeroctlError, Interrupted, NoLeader, NotApplied, Overloaded, UsageError
@@ -25,7 +26,6 @@ from ..batches import write_batch
 from ..locks import is_waiter_report
 from ..monitoring import require_token_for_metrics
 from ..node_interface import ApiNode
-from ..operations import read_documents
 from ..resource_routes import must_search_allocations
 from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
@@ -110,6 +110,7 @@ class RequestDispatcher:
         self._unauthenticated = unauthenticated
         self._node_headers = NodeStateHeaders(node)
         self._barriers = SharedReadBarriers(node.acl._catch_up, loop, self._inbox)
+        self._revocations = node.acl._revocations
         self._is_closing = False
         self._pool = BoundedThreadPool("api", limit.api_threads)
         self._loop_queue = FairQueue(WRITES_IN_FLIGHT, 2 * _CLIENT_BURST)
@@ -293,33 +294,55 @@ class RequestDispatcher:
                 exchange, stream_handler(exchange, exchange.build_call(names))
             )
             return None
-        if route.method == "GET" or route is read_documents:
+        if route.is_read:
             exchange.is_remote_read = not (route.is_public or request.connection.is_local)
         if route.is_streamable and request.method == "GET" and "x-heroctl-rows" in request.headers:
             rows = wire.parse_row_count(request.headers["x-heroctl-rows"])
             call = exchange.build_call(names)._replace(rows=rows)
             self._continue_request_in_task(exchange, self._lists.send(exchange, route, call))
             return None
-        if not route.takes_body:
+        if route.method == "GET":
             return self._call_route_handler(exchange, route, names, None)
+        if not route.takes_body:
+            return self._handle_complete_request(exchange, route, names)
         max_body_bytes = limits.BATCH_BYTES if route is write_batch else self._max_body_bytes
         exchange.check_body_type_and_size(max_body_bytes)
         request.send_100_continue()
         request.call_when_complete(
             max_body_bytes,
             lambda: self._run_request_step(
-                exchange, partial(self._handle_complete_body, exchange, route, names)
+                exchange, partial(self._handle_complete_request, exchange, route, names)
             ),
         )
         return None
 
-    def _handle_complete_body(
+    def _handle_complete_request(
         self, exchange: HttpExchange, route: Route, names: dict[str, str]
     ) -> StepResult:
-        data = exchange.read_body()
-        # The token may have been revoked while the body was arriving.
+        """Authenticate again, because the token may have been revoked while the body arrived."""
+        data = exchange.read_body() if route.takes_body else None
+        is_guarded = route.needs_recent_permissions and not exchange.actor.operator
+        if is_guarded and not self._revocations.is_state_recent():
+            self._write_after_catch_up(exchange, route, names, data)
+            return None
         exchange.actor = self._authenticator.authenticate(exchange.request)
         return self._call_route_handler(exchange, route, names, data)
+
+    def _write_after_catch_up(
+        self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
+    ) -> None:
+        """Run a write once this node knows whether its token has been revoked."""
+
+        def write(barrier_error: BaseException | None) -> StepResult:
+            if barrier_error is not None:
+                raise convert_to_write_error(barrier_error)
+            exchange.may_be_behind = False
+            exchange.actor = self._authenticator.authenticate(exchange.request)
+            return self._call_route_handler(exchange, route, names, data)
+
+        self._barriers.call_after_barrier(
+            lambda error: self._run_request_step(exchange, partial(write, error))
+        )
 
     def _call_route_handler(
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None

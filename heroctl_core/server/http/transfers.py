@@ -167,6 +167,9 @@ class ArchiveTransfers:
                     await self._pool.run_without_limit(partial(_write_chunk, file, chunk))
             # An upload can take hours, so the token may have been revoked.
             if exchange.actor is not NO_ACTOR:
+                if not exchange.actor.operator:
+                    catch_up = self._node.acl._revocations.catch_up_if_behind
+                    await self._pool.run_without_limit(catch_up)
                 exchange.actor = self._authenticator.authenticate(exchange.request)
 
             def run_restore() -> wire.ApiReply:

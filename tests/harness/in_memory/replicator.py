@@ -70,6 +70,7 @@ class InMemoryReplicator:
         self._quorum_until_s = self._clock.monotonic_s()
         self._loses_outcomes = False
         self._term = 1
+        self._lag_s = 0.0
         self._stalled: list[Future[Outcome]] | None = None
         self._current_machine: StateMachine | None = (
             None  # The cluster's state, while this node is behind.
@@ -146,6 +147,8 @@ class InMemoryReplicator:
         with self._lock:
             leads = self._mode is Mode.NORMAL
             age_s = 0.0 if leads else self._clock.monotonic_s() - self._quorum_until_s
+            if self._current_machine is not None:
+                age_s += self._lag_s
             return RaftStatus(
                 member_id=MEMBER_ID,
                 role="leader" if leads else "follower",
@@ -291,9 +294,10 @@ class InMemoryReplicator:
         with self._lock:
             self._loses_outcomes = losing
 
-    def fall_behind(self, stale_state: StateMachine | None = None) -> None:
+    def fall_behind(self, stale_state: StateMachine | None = None, *, lag_s: float = 0.0) -> None:
         """Serve `stale_state`, or an empty state, until the next write or read barrier."""
         with self._lock:
+            self._lag_s = lag_s
             self._current_machine, self.machine = self.machine, stale_state or StateMachine()
 
     def stall(self) -> None:

@@ -1,0 +1,88 @@
+"""Limit how long a node that is behind accepts the writes of a revoked token.
+
+The node that receives a write checks its permissions, and the leader does not check them again. A
+node whose state may be more than a second old must therefore catch up first.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from typing import Final
+
+from ...errors import NotApplied, UsageError
+from ..reads import StateReader
+from .authorization import Actor, Credential, build_token_expired_error
+
+_AGE_MAX_S: Final = 1.0  # The manual promises two seconds, which leaves one for errors of the age.
+# How the message of a failed read barrier begins, and that of a write in the same situation.
+_WRITE_WORDING: Final = {
+    "cannot serve a linearizable read": "the cluster is read-only",
+    "no leader confirmed the read": "no leader",
+}
+
+
+class RevocationGuard:
+    """Decides whether this node's tokens and policies are recent enough for a write. Thread-safe.
+
+    `look_up_actor` returns the actor of a credential from the local state, or raises Denied.
+    `time_ms` returns the time against which tokens expire.
+    """
+
+    def __init__(
+        self,
+        reader: StateReader,
+        look_up_actor: Callable[[Credential], Actor],
+        time_ms: Callable[[], int],
+    ) -> None:
+        self._reader = reader
+        self._look_up_actor = look_up_actor
+        self._time_ms = time_ms
+        self._recent_until_s = -math.inf
+        # By credential and version of the ACL table. Each reading of the age empties it.
+        self._actors: dict[tuple[Credential, int], Actor] = {}
+
+    def is_state_recent(self) -> bool:
+        """Return whether this node has applied every revocation that is more than a second old.
+
+        Authenticate after this call, because the node may have caught up just before it.
+        """
+        now_s = time.monotonic()
+        if now_s >= self._recent_until_s:  # Reading the age for each write would slow it down.
+            self._recent_until_s = now_s + _AGE_MAX_S - self._reader.get_age_s()
+            self._actors = {}
+        return now_s < self._recent_until_s
+
+    def catch_up_if_behind(self, *, is_read: bool = False) -> None:
+        """Block until the state is recent, or raise NotApplied."""
+        if self.is_state_recent():
+            return
+        try:
+            self._reader.wait_for_barrier("linearizable")
+        except NotApplied as error:
+            if is_read:
+                raise
+            raise convert_to_write_error(error) from None
+        except UsageError as error:  # The callback of a future may submit, but cannot wait.
+            raise NotApplied(f"this node must catch up first: {error.message}") from error
+
+    def confirm(self, credential: Credential, *, is_read: bool) -> Actor:
+        """Return the actor that a credential identifies now, or raise Denied or NotApplied."""
+        self.catch_up_if_behind(is_read=is_read)
+        actors = self._actors
+        key = credential, self._reader.fingerprint("acl")
+        if (actor := actors.get(key)) is None:
+            actor = actors[key] = self._look_up_actor(credential)
+        if actor.expires_ms is not None and self._time_ms() >= actor.expires_ms:
+            raise build_token_expired_error(actor.name, actor.expires_ms)
+        return actor
+
+
+def convert_to_write_error(error: BaseException) -> BaseException:
+    """Return the error of a write that was not proposed, because its read barrier failed."""
+    if isinstance(error, NotApplied):
+        for of_read, of_write in _WRITE_WORDING.items():
+            if error.message.startswith(of_read):
+                return type(error)(of_write + error.message.removeprefix(of_read), hint=error.hint)
+    return error.with_traceback(None)  # Several requests may share this error.
