@@ -136,6 +136,8 @@ class Secrets(Versioned[Secret], kind="secret"):
         try:
             return super()._read_version(name, version, consistency, actor)
         except Denied as denial:
+            if consistency == "linearizable":  # The token may have been revoked.
+                actor = self._writer.confirm_actor(actor, is_read=True)
             if not actor.may_some("run", "node"):
                 raise
             if actor.decide("read", "secret", check_name("secret", name)).policy is not None:

@@ -241,6 +241,7 @@ class Lifecycle(Service):
         from ...recovery.applying.restore import make_archive_source, prepare_restore
         from ...recovery.planning.initial_records import build_missed_writes_record
 
+        actor = self._catalogue.writer.confirm_actor(actor)
         check_permission(actor, "restore", "snapshot", "*")
         reports = None if keys else self._data_dir.reports
         keys = [*keys, *self._keys.all_keys]
@@ -330,6 +331,7 @@ class Lifecycle(Service):
         Raises:
             Denied: The caller does not have permission.
         """
+        actor = self._catalogue.writer.confirm_actor(actor)
         check_permission(actor, "restore", "snapshot", "*")
         target = self._create_online_target(actor)
         try:

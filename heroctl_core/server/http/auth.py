@@ -60,7 +60,7 @@ def authenticate_bearer_token(acl: Acl, header: str | None, *, source: str) -> A
         NoLeader: This node is missing its state, so it cannot decide.
     """
     scheme, _, token = (header or "").partition(" ")
-    if header is None and (anonymous := acl.anonymous(source=source)) is not None:
+    if header is None and (anonymous := acl._find_anonymous(source)) is not None:
         return anonymous
     if scheme.lower() != "bearer":
         raise make_unauthenticated_error("no token was given")
