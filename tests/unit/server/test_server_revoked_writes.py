@@ -14,6 +14,8 @@ from test_server_api import raw
 from test_server_lagging_node import READ, WEB, copy_state, write
 
 from heroctl_core import Actor, Denied
+from heroctl_core.catalogue.access_control import revocation
+from heroctl_core.raft.health.freshness import AGE_TOLERANCE_S
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
 from tests.harness.in_memory.memory_node import MemoryNode, ServedNode
@@ -65,6 +67,10 @@ def revoke_behind_the_node(served: ServedNode, how: str = "deleted") -> str:
 
 def send(served: ServedNode, route: Route, body: object, token: str) -> int:
     return write(served, route.method, re.sub("{.*}", "web", route.path), body, token)
+
+
+def test_accepted_age_and_its_tolerance_add_up_to_the_promised_limit() -> None:
+    assert revocation._AGE_MAX_S + AGE_TOLERANCE_S <= 2
 
 
 def test_only_the_listed_routes_skip_catching_up() -> None:
