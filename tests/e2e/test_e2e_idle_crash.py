@@ -20,7 +20,7 @@ def test_node_that_returns_alone_has_the_last_write(tmp_path: Path) -> None:
     try:
         cluster.start()
         cluster.wait_ready()
-        name = cluster.followers()[0]
+        name = cluster.leader()  # A slow follower may receive an entry together with its commit.
         put(cluster.nodes[name], "web", image="old")
         put(cluster.nodes[name], "web", image="new")
         runtime = cluster.nodes[name]._runtime
