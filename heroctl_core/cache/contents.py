@@ -94,13 +94,12 @@ class CacheContents(Generic[T]):
         self._pending_revision = revision
         self._apply_buffered_changes(cursor)
 
-    def advance_to(self, cursor: str, age_s: float) -> None:
+    def advance_to(self, cursor: str, as_of_s: float) -> None:
         """Record that every change up to `cursor` has been received.
 
-        `age_s` is the most by which the rows now trail the cluster. Pass infinity if the lag is
-        unknown, for example while more changes are on their way.
+        Those changes include every write up to the time since boot `as_of_s`. Pass minus infinity
+        if that is unknown, for example while more changes are on their way.
         """
-        as_of_s = seconds_since_boot() - age_s  # The callbacks below may be slow.
         if self._reloading is not None:
             old = self.rows
             new = self._reloading
@@ -112,7 +111,7 @@ class CacheContents(Generic[T]):
                 self._call_on_change_callback((name, new.get(name)) for name in names)
             self._is_loaded = True
         self._apply_buffered_changes(cursor)
-        self.is_current |= age_s < math.inf
+        self.is_current |= as_of_s > -math.inf
         self._as_of_s = max(self._as_of_s, as_of_s)
 
     def _apply_buffered_changes(self, cursor: str) -> None:

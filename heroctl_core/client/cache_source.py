@@ -120,8 +120,9 @@ class HttpCacheSource(Generic[T]):
             contents.begin_reload()
         elif event.name == "bookmark":
             age_s = math.inf if body["age_s"] is None else body["age_s"]
-            delay_s = delay.measure_s(body.get("elapsed_s"), seconds_since_boot())
-            contents.advance_to(event.cursor, age_s + delay_s)
+            now_s = seconds_since_boot()
+            sent_s = now_s - delay.measure_s(body.get("elapsed_s"), now_s)
+            contents.advance_to(event.cursor, sent_s - age_s)
             if age_s > MAX_LAG_S and not self._has_new_changes:
                 raise ResponseLost("the node is behind the cluster")
             self._has_new_changes = False

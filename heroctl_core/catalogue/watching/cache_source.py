@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ...base.deadlines import limit_wait
+from ...base.portable import seconds_since_boot
 from ...cache.blocking_cache import LocalCopy, open_cache
 from ...cache.contents import CacheContents, OnChange
 from ...cache.mapping import check_follow_arguments
@@ -90,7 +91,7 @@ class _LocalSource(Generic[T]):
         # Open the watch only now, because the node's history holds more changes than a watch's
         # queue.
         with self._node.watches.open(prefix, since=since, notify=self._wakeup.set) as watch:
-            contents.advance_to(since, age.measure_s(since))
+            contents.advance_to(since, age.measure_as_of_s(since, seconds_since_boot()))
             while not self._is_closed:
                 updated.set()
                 self._wakeup.wait(_REFRESH_INTERVAL_S)
@@ -99,7 +100,7 @@ class _LocalSource(Generic[T]):
                     value = None if change.action == "delete" else self._convert(change.value)
                     contents.apply_change(change.cursor, change.revision, change.name, value)
                 cursor = watch.cursor
-                contents.advance_to(cursor, age.measure_s(cursor))
+                contents.advance_to(cursor, age.measure_as_of_s(cursor, seconds_since_boot()))
 
     def wake(self) -> None:
         """Make the streaming thread report its position now."""

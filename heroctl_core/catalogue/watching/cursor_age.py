@@ -27,20 +27,19 @@ class CursorAge:
     def __init__(self, get_status: Callable[[], RaftStatus]) -> None:
         self._get_status = get_status
         self._as_of_s = -math.inf
-        self._awaited = self._read_milestone()
+        self._awaited = self._read_milestone(seconds_since_boot())
 
-    def measure_s(self, cursor: str) -> float:
-        """Return the seconds by which `cursor` may be behind, or infinity if that is unknown."""
+    def measure_as_of_s(self, cursor: str, now_s: float) -> float:
+        """Return the time since boot up to which `cursor` covers every write, or minus infinity."""
         position = tuple(map(int, cursor.split(".")))
-        latest = self._read_milestone()
+        latest = self._read_milestone(now_s)
         # Keep an earlier milestone too: under load, the latest one may always be ahead.
         for milestone in (self._awaited, latest):
             if position >= milestone.position:
                 self._as_of_s = milestone.as_of_s
                 self._awaited = latest
-        return seconds_since_boot() - self._as_of_s
+        return self._as_of_s
 
-    def _read_milestone(self) -> _Milestone:
-        now_s = seconds_since_boot()
+    def _read_milestone(self, now_s: float) -> _Milestone:
         status = self._get_status()
         return _Milestone(status._last_event, now_s - status.last_contact_s)

@@ -98,8 +98,8 @@ class BookmarkEncoder:
 
     def encode(self, cursor: str, *, has_backlog: bool) -> bytes:
         """Encode the event that confirms that all changes up to `cursor` were sent."""
-        elapsed_s = seconds_since_boot() - self._started_s
-        age_s = math.inf if has_backlog else self._age.measure_s(cursor)
+        now_s = seconds_since_boot()
+        age_s = math.inf if has_backlog else now_s - self._age.measure_as_of_s(cursor, now_s)
         marked_cursor = append_cursor_mark(cursor, self.mark)
         body: dict[str, object] = {
             "cursor": marked_cursor,
@@ -107,7 +107,7 @@ class BookmarkEncoder:
             "age_s": round(age_s, 3) if age_s < math.inf else None,
         }
         if self.mark:
-            body["elapsed_s"] = round(elapsed_s, 3)
+            body["elapsed_s"] = round(now_s - self._started_s, 3)
         return _encode_event("bookmark", body, marked_cursor)
 
 

@@ -35,13 +35,6 @@ class NodeStateHeaders:
         self._node = node
         self._refresh_at_s = 0.0
         self._headers: dict[str, str] = {}
-        self._as_of_s = -math.inf
-
-    @property
-    def age_s(self) -> float | None:
-        """The number of seconds by which this node may be behind, or None if unknown."""
-        self._refresh_node_status()
-        return time.monotonic() - self._as_of_s if self._as_of_s > -math.inf else None
 
     def measure_as_of_s(self) -> float:
         """Return the monotonic time up to which the node has every write, or minus infinity."""
@@ -55,10 +48,8 @@ class NodeStateHeaders:
     def _refresh_node_status(self) -> None:
         now_s = time.monotonic()
         if now_s >= self._refresh_at_s:
-            status = self._node.status()
-            self._headers = _build_status_headers(status)
+            self._headers = _build_status_headers(self._node.status())
             self._refresh_at_s = now_s + _REFRESH_INTERVAL_S
-            self._as_of_s = now_s - status.raft.last_contact_s
 
 
 def _build_status_headers(status: Status) -> dict[str, str]:
@@ -177,11 +168,6 @@ class HttpExchange:
             else wire.parse_expected_revision(get_header("if-match"), get_header("if-none-match")),
             may_be_behind=self.may_be_behind,
         )
-
-    @property
-    def age_s(self) -> float | None:
-        """The number of seconds by which this node may be behind, or None if unknown."""
-        return self._node_headers.age_s
 
     def send_reply(self, reply: wire.ApiReply, error: HeroctlError | None = None) -> None:
         """Send a handler's reply as the HTTP response and log the request."""

@@ -88,7 +88,7 @@ def test_age_includes_the_callbacks_of_a_reload(monkeypatch):
     for value in (1, 2):
         contents.begin_reload()
         contents.apply_change("", 5, "web", value)
-        contents.advance_to("1.5", 0.0)
+        contents.advance_to("1.5", 100.0)
     assert contents.age_s == 30.0
 
 
@@ -97,7 +97,7 @@ def test_cursor_that_never_catches_up_has_a_bounded_age(monkeypatch):
     monkeypatch.setattr(cursor_age, "seconds_since_boot", lambda: second)
     age = cursor_age.CursorAge(lambda: SimpleNamespace(_last_event=(1, second), last_contact_s=0))
     for second in range(3, 100):  # There is one write per second.
-        assert 3 <= age.measure_s(f"1.{second - 3}") <= 6
+        assert 3 <= second - age.measure_as_of_s(f"1.{second - 3}", second) <= 6
 
 
 @pytest.mark.parametrize("clock_ratio", [0.9995, 1, 1.0005])

@@ -30,11 +30,11 @@ def test_reload_after_a_denial_takes_the_age_of_its_node(
     monkeypatch.setattr(module, "seconds_since_boot", lambda: 100.0)
     contents = CacheContents[int]()
     contents.begin_reload()
-    contents.advance_to("1.5", 0.0)
+    contents.advance_to("1.5", 100.0)
     contents.deny_reads(CommandRejected("denied", "gone"))
     contents.begin_stream()
     contents.begin_reload()
-    contents.advance_to("1.4", 60.0)
+    contents.advance_to("1.4", 40.0)
     assert (contents.revision, contents.age_s) == (4, 60.0)
 
 

@@ -475,7 +475,8 @@ def test_silent_watch_ends_if_no_node_returns(rig: Rig) -> None:
 
 def test_watch_opens_on_a_late_response(rig: Rig) -> None:
     rig.a.response_bytes = rig.b.response_bytes = 0
-    call = rig.start(rig.cp.watch, "jobs/")
+    # With a cursor, the stream is the watch's first request.
+    call = rig.start(lambda: rig.cp.watch("jobs/", since=f"1.{rig.node.revision}"))
     wait_for_bytes(rig.b.requests)
     wait_for_bytes(rig.a.responses).allow()
     call.result(DEADLINE_S).close()

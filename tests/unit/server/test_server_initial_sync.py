@@ -89,6 +89,7 @@ def test_initial_rows_precede_a_bookmark_and_later_changes(served: ServedNode) -
     expected = {"cursor": "", "revision": now, "action": "put", "kind": "job", "name": "web"}
     assert row.body == {**expected, "value": document}
     assert bookmark.name == "bookmark"
+    assert bookmark.body.pop("elapsed_s") >= 0
     assert bookmark.body == {"cursor": bookmark.cursor, "revision": now, "age_s": 0.0}
     served.node.jobs.delete("web")
     gone = next(e for e in stream if e.name != "bookmark")
