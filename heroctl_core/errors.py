@@ -116,7 +116,7 @@ class CommandRejected(HeroctlError):
             message = reason  # A subclass knows its reason, so its only argument is the message.
             reason = self.reason
         # The message often quotes part of the input, which can be of any length.
-        super().__init__(shorten(message, limits.REJECTION_CHARACTERS), hint=hint)
+        super().__init__(shorten(redact(message), limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason
         self.exit_code, self.http_status = REJECT_REASONS[reason]
 

@@ -7,6 +7,8 @@ import threading
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
+from .logged_errors import redact_exception
+
 T = TypeVar("T")
 
 _EXIT_HINT: Final = (
@@ -26,7 +28,7 @@ def log_callback_error(log: logging.Logger, callback: str, error: BaseException)
     if is_process_exit(error):
         raise error
     hint = _EXIT_HINT if isinstance(error, SystemExit) else ""
-    log.error("%s failed%s", callback, hint, exc_info=error)
+    log.error("%s failed%s", callback, hint, exc_info=redact_exception(error))
 
 
 class GuardedFuture(Future[T]):

@@ -26,6 +26,7 @@ from . import portable
 from .access_advice import advise_service_access
 from .forks import detect_fork, register_fork_cleanup
 from .formatting import shell_quote
+from .hidden_values import HiddenBytes
 from .mounts import NETWORK_FILE_SYSTEMS, detect_file_system, is_accessible_to_others
 
 PARTIAL_SUFFIX: Final = ".partial"
@@ -286,6 +287,7 @@ def read_private_file(path: Path | str, *, max_bytes: int, any_mode: bool = Fals
             )
         data = file.read(max_bytes + 1)
     if len(data) > max_bytes:
+        data = HiddenBytes(data)
         raise FileFault(f"{path} has more than {max_bytes} bytes", hint="check the path")
     return data
 

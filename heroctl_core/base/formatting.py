@@ -9,6 +9,8 @@ import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from .hidden_values import get_plain_type
+
 _TYPE_DESCRIPTIONS: Final = {
     dict: "a map",
     list: "a list",
@@ -41,7 +43,8 @@ def format_row_counts(counts: Mapping[str, int]) -> str:
 
 def describe_type(value: object) -> str:
     """Describe the type of a value in JSON or YAML terms, such as "a map" or "text"."""
-    return _TYPE_DESCRIPTIONS.get(type(value)) or f"a {type(value).__name__}"
+    kind = get_plain_type(value)
+    return _TYPE_DESCRIPTIONS.get(kind) or f"a {kind.__name__}"
 
 
 def did_you_mean(word: object, known: Iterable[str]) -> str:

@@ -1,7 +1,7 @@
-"""Keep secrets out of errors and logs when they were typed in the wrong place.
+"""Keep secrets out of errors and logs by recognizing their form.
 
-Code that handles a secret never quotes it. This module covers the remaining case: a token, key or
-password that ends up where a path, an address, a name or a key of a document was expected.
+Code that handles a secret never quotes it. This module covers the remaining cases: a secret that
+a user's exception or command quotes, or that was typed where a path or a name was expected.
 """
 
 from __future__ import annotations
@@ -12,12 +12,75 @@ from typing import Final
 
 HIDDEN: Final = "(hidden)"
 
-_RECOGNIZABLE_SECRET: Final = re.compile(
-    r"heroctl_[0-9a-f]{16}_[\w-]+"  # an access token
-    r"|(?<![A-Za-z0-9+])[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=(?![\w+/=])"  # a backup key
-    r"|-----BEGIN [A-Z ]*PRIVATE KEY-----(?s:.*?)(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)"
+_CREDENTIAL_NAME: Final = (
+    r"(?:pass(?:word|wd|phrase)|_pass|(?-i:pwd|Pwd)|(?<=[_;])pwd|secret|token|_auth"
+    r"|(?:api|access|account|private|secret)[_-]?key)"
+)
+# A value in quotes, which the repr of a command may have escaped.
+_QUOTED: Final = r"""(?:(?<=\\['"])(?:(?!\\['"]).)+|(?<=')(?:\\.|[^'\n])+|(?<=")(?:\\.|[^"\n])+)"""
+# A value without quotes. A quote ends it only if it closes the surrounding string.
+_BARE: Final = r"""(?:[^\s'"]|['"](?![\s,\])}'"]|\Z))+"""
+# The end of a rule's first group, and then a value of either kind.
+_VALUE: Final = (
+    rf"""(?>b?\\?['"](?![,\])])|))(?!\(hidden\))(?:{_QUOTED}|\{{[^{{}}\n]*+\}}(?=;)|{_BARE})"""
+)
+_MAPPING_ENTRY: Final = rf"""(?i)({_CREDENTIAL_NAME}\\?['"]: ?b?\\?['"]){_QUOTED}"""
+_NEXT_ARGUMENT: Final = r"""(?:['"],)? """  # in a command line, or in the repr of a list
+
+# Each rule has text without which it cannot match, and a pattern whose first group is kept. To take
+# linear time, a repetition is bounded, cannot fail, or stops where the next match could start.
+# No group is possessive, because early releases of Python 3.11 match those incorrectly.
+_RULES: Final = (
+    (
+        "-----begin",
+        r"()-----BEGIN [A-Z ]*PRIVATE KEY-----(?s:.*?)(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)",
+    ),
+    ("heroctl_", r"()heroctl_[0-9a-f]{16}_[\w-]+"),  # an access token
+    ("=", r"()(?<![A-Za-z0-9+])[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=(?![\w+/=])"),  # a cluster key
     # The credentials in a URL. A password may contain "/" and "@", but HOST:PORT/a@b is a path.
-    r"|(?<=://)(?:[^\s/@:]*:(?![0-9]+[/,])\S{0,256}|[^\s/@:]{1,256})(?=@)"
+    ("@", r"(://)(?:[^\s/:]*+:(?![0-9]+[/,])(?:(?:(?!://)\S)*|\S{0,256})|[^\s/@:]++)(?=@)"),
+    # A database has no such paths, so its password may also start with digits or contain spaces.
+    (
+        "@",
+        (
+            r"((?:postgres|mysql|mariadb|redis|amqp|mongodb)[\w+]{0,20}://)"
+            r"[^\s/:@]*+:(?:[^\s@]{1,128}|(?![0-9 ])[^\n@]{1,64})(?=@)"
+        ),
+    ),
+    # A query parameter, such as api_key or the signature of a presigned URL.
+    (
+        "=",
+        (
+            rf"(?i)([?&](?:amp;)?(?:[\w.-]*?(?:{_CREDENTIAL_NAME}|signature|credential|[_-]key)"
+            r"""|key|sig|auth|pass|code|jwt)=)[^\s&'"]++"""
+        ),
+    ),
+    # A connection string, a variable or a keyword argument, but no segment of a path.
+    ("=", rf"(?i)((?<![\w./?&-])[\w.-]*?{_CREDENTIAL_NAME}(?:=| = )(?!\.\.\.){_VALUE}"),
+    ('":', _MAPPING_ENTRY),
+    ("':", _MAPPING_ENTRY),
+    # HTTP headers.
+    (
+        "authorization",
+        (
+            r"""(?i)(authorization(?:['"][:,]|[:=]) ?+(?>b?['"]|)(?>(?:basic|bearer|token) |))"""
+            r"""(?!(?-i:TOKEN\b|[a-z]++[ :]))[^\r\n'"]++"""
+        ),
+    ),
+    ("bearer ", r"(Bearer )[\w.~+/=-]{16,}"),
+    ("-key: ", rf"(?i)(\b(?:x-[a-z-]{{1,30}}|api)-key: ){_BARE}"),
+    ("-token: ", rf"(?i)(\b(?:x-[a-z-]{{1,30}}|private)-token: ){_BARE}"),
+    # The options of commands. In a sentence, a word follows the name of an option.
+    ("--", rf"(--[a-z-]{{0,20}}{_CREDENTIAL_NAME}', (?!'-){_VALUE}"),
+    ("--", rf"(--(?:password |(?:token|api-key|secret-key) (?![a-z]+\b|[A-Z]+\b))(?!-){_VALUE}"),
+    ("curl", rf"(\bcurl\b.{{0,200}}?[ '](?:-u|--user){_NEXT_ARGUMENT}{_VALUE}"),
+    ("redis-cli", rf"(\bredis-cli\b.{{0,200}}?[ ']-a{_NEXT_ARGUMENT}{_VALUE}"),
+    ("-p", rf"(\b(?:mysql|mariadb).{{0,200}}?[ ']-p{_VALUE}"),
+    # The webhooks of chat services. Some errors quote only the path.
+    ("hooks.slack", r"(hooks\.slack(?:-gov)?\.com/[a-z]+/)[\w/-]++"),
+    ("/services/t", r"(/services/)T[A-Z0-9]++/B[A-Z0-9]++/[\w-]++"),
+    ("hook", r"(/api/webhooks/|/webhookb2/|/hooks/(?=[A-Za-z0-9]{17}))[\w@/-]{17,}"),
+    ("/bot", r"(/bot)[0-9]++:[\w-]++"),
 )
 _WORD: Final = re.compile(
     r"[a-z][a-z0-9_.-]{0,23}|[a-z_]{1,32}|[A-Z_]{1,32}|[a-z]*(?:[A-Z][a-z]+){1,4}"
@@ -28,8 +91,15 @@ _FILE_EXTENSION: Final = re.compile(r"\.(?:[a-z]{2,5}|token|secret|password)\Z")
 
 
 def redact(text: str) -> str:
-    """Replace tokens, backup keys, private keys and URL credentials in `text` with a marker."""
-    return _RECOGNIZABLE_SECRET.sub(HIDDEN, text)
+    """Replace the recognizable tokens, keys and passwords in `text` with a marker.
+
+    Call it before truncating the text, because a part of a secret may not be recognizable.
+    """
+    lowered = text.lower()
+    for required, pattern in _RULES:
+        if required in lowered:
+            text = re.sub(pattern, rf"\1{HIDDEN}", text)
+    return text
 
 
 def is_plain_word(text: str) -> bool:

@@ -14,6 +14,7 @@ from typing import Final
 from .. import limits
 from ..errors import FileFault
 from .files import read_private_file
+from .hidden_values import HiddenBytes, HiddenText
 from .mounts import is_accessible_to_others
 from .redaction import HIDDEN, looks_like_path
 from .text import TextParseError, decode, find_character_error
@@ -87,8 +88,9 @@ def read_secret(path: Path | str, *, allow_any_text: bool = False) -> str:
 
 def parse_secret(data: bytes, name: str, *, allow_any_text: bool = False) -> str:
     """Extract a secret from file content as `read_secret` does. Errors refer to it as `name`."""
+    data = HiddenBytes(data)
     try:
-        text = decode(data).strip()
+        text = HiddenText(decode(data).strip())
     except TextParseError:
         raise FileFault(f"{name} is not valid text", hint="save it as UTF-8") from None
     if not text:
@@ -96,7 +98,7 @@ def parse_secret(data: bytes, name: str, *, allow_any_text: bool = False) -> str
     problem = None if allow_any_text else find_paste_error(text)
     if problem is not None:
         raise FileFault(f"{name} {problem}")
-    return text
+    return str(text)
 
 
 def find_paste_error(text: str) -> str | None:
