@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ... import limits
+from ...base.redaction import redact
 from ...errors import StateDefect
 
 RECOVERY_HINT: Final = (
@@ -15,7 +16,7 @@ RECOVERY_HINT: Final = (
 
 def describe_error(error: Exception) -> str:
     """Return the type and message of an unexpected exception, short enough for one line."""
-    message = str(error).encode(errors="backslashreplace")[: limits.MESSAGE_BYTES]
+    message = redact(str(error)).encode(errors="backslashreplace")[: limits.MESSAGE_BYTES]
     return f"{type(error).__name__}: {message.decode(errors='ignore')}"
 
 
