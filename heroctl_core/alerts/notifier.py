@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ..base.files import read_private_file, wrap_os_errors, write_atomic
+from ..base.redaction import redact
 from ..errors import FileFault, HeroctlError
 from ..values.alerts import Alert, Severity
 from .batches import Batch, SendResult, allows_other_message, group_by_failures, send_batches
@@ -315,6 +316,7 @@ def _serialize_episode(episode: Episode) -> dict[str, Any]:
 def _parse_episode(value: dict[str, Any]) -> Episode:
     """Parse an episode (one alert occurrence) from the delivery state file."""
     fields = value["alert"]
+    fields["text"] = redact(str(fields["text"]))  # Release 0.9.0 did not redact errors of tasks.
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
     since_ms = int(value["since_ms"])
     notified_ms = int(value["told_ms"])

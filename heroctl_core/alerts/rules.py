@@ -18,6 +18,7 @@ from typing import Final
 
 from ..base.formatting import quote_last_argument
 from ..base.isolation import Isolation
+from ..base.redaction import redact
 from ..catalogue.records.collisions import ACCEPT_COMMAND, RESTORE_COMMAND
 from ..values.alerts import Alert, AlertProblem, ProblemsBySubject, Severity, format_action
 from . import backup_rules as backups
@@ -66,10 +67,10 @@ class AlertRule:
             self.name,
             subject,
             self.severity,
-            problem.text,
+            redact(problem.text),  # An older node or agent may have recorded the cause.
             format_action(problem.advice or self.advice, rendered, is_choice=self.is_choice),
             self.is_local or problem.is_local,
-            problem.cause,
+            redact(problem.cause),
             rendered,
             problem.since_ms,
         )

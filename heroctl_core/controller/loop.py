@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from ..base.logged_errors import redact_exception
 from ..base.quoting import quote
 from ..base.threads import create_library_thread
 from ..errors import HeroctlError, UsageError, WatchEnded
@@ -161,10 +162,13 @@ class ReconcileLoop:
     def _log_failure(self, action: str, error: BaseException, failures: int) -> None:
         """Log the 1st, 2nd, 4th, 8th... consecutive failure, so that an outage floods no log."""
         if not self._stopped.is_set() and failures.bit_count() == 1:
+            logged = redact_exception(error)
+            is_expected = isinstance(error, HeroctlError)  # Its message is already redacted.
+            cause = error if is_expected or logged is error else type(error).__name__
             log.warning(
                 "controller %s could not %s (attempt %d) and will retry: %s",
-                *(self._spec.name, action, failures, error),
-                exc_info=None if isinstance(error, HeroctlError) else error,
+                *(self._spec.name, action, failures, cause),
+                exc_info=None if is_expected else logged,
             )
 
 

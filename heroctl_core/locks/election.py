@@ -12,6 +12,7 @@ from typing import Final, Self
 from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
+from ..base.logged_errors import redact_exception
 from ..base.threads import create_library_thread, join_threads
 from ..errors import HeroctlError, NotFound, UsageError
 from ..values.rows import HeldLock
@@ -132,8 +133,10 @@ class Election(BlockingHandle):
             except HeroctlError as error:
                 if self._is_open():
                     log.warning("the work of election %s ended: %s", self._name, error)
-            except BaseException:  # The work is user code, and may succeed in another process.
-                log.exception("the work of election %s failed", self._name)
+            except BaseException as error:  # It is user code, and may succeed in another process.
+                log.exception(
+                    "the work of election %s failed", self._name, exc_info=redact_exception(error)
+                )
             self._lock = None
             self._closed.wait(_PAUSE_S)
 

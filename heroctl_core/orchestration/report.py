@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from ..base.redaction import redact
 from ..errors import Invalid
 from ..toolkit.jobs import JobVersion
 
@@ -217,9 +218,10 @@ def _is_port_pair(value: object) -> bool:
 
 
 def _sanitize(error: object) -> str | None:
-    """Shorten an error, and remove the characters that could control a terminal."""
+    """Redact and shorten an error, and remove the characters that could control a terminal."""
     if not isinstance(error, str):
         return None
+    error = redact(error)
     if len(error) > _ERROR_CHARACTERS:
         half = _ERROR_CHARACTERS // 2
         error = f"{error[: half - 3]}...{error[-half:]}"

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import operator
+import sys
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from .. import limits
@@ -77,7 +78,7 @@ class CallRun:
     fingerprint: bytes
     has_read_revision: bool
     has_reply: bool
-    failure: BaseException | None
+    failure: BaseException | None = field(repr=False)  # It may quote a secret.
     function: object = None
 
 
@@ -117,7 +118,7 @@ def run_call(
     except RuleViolation as violation:
         refusal = [
             violation.reason,
-            escape_surrogates(violation.message[: 2 * limits.MESSAGE_BYTES]),
+            escape_surrogates(redact(violation.message)[: 2 * limits.MESSAGE_BYTES]),
         ]
     except BaseException as error:  # noqa: BLE001 – user code; the caller receives the error
         failure = error
@@ -182,7 +183,9 @@ def describe_failure(run: CallRun) -> CallFailure | None:
         return None
     message = detail = run.effects.refusal[1]
     with suppress(Exception):  # The exception's `__repr__` is user code too.
-        detail = redact(_format_failure(run.effects.name, quote(run.failure, _FAILURE_CHARACTERS)))
+        cause = redact(quote(run.failure, sys.maxsize))
+        ellipsis = "..." if len(cause) > _FAILURE_CHARACTERS else ""
+        detail = _format_failure(run.effects.name, cause[:_FAILURE_CHARACTERS] + ellipsis)
     location = locate_user_error(run.failure, run.function)
     return CallFailure(message, escape_surrogates(detail), escape_surrogates(location))
 

@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from ..base.codec import pack_canonical, unpack
+from ..base.redaction import redact
 from ..values.tasks import TaskRun as TaskRun
 from ..values.tasks import TaskRunState as TaskRunState
 from ..values.value import build_dataclass
@@ -104,4 +105,7 @@ def serialize_run(run: TaskRun) -> dict[str, Any]:
 
 def parse_task_run(fields: Mapping[str, Any]) -> TaskRun:
     """Parse a serialized task run. Raise KeyError, TypeError or ValueError if it is malformed."""
-    return build_dataclass(TaskRun, {**fields, "state": TaskRunState(fields["state"])})
+    parsed = {**fields, "state": TaskRunState(fields["state"])}
+    if isinstance(error := fields.get("error"), str):
+        parsed["error"] = redact(error)  # Release 0.9.0 stores errors as they were raised.
+    return build_dataclass(TaskRun, parsed)

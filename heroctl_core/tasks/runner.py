@@ -15,7 +15,9 @@ from typing import Final, Protocol
 from zoneinfo import ZoneInfo
 
 from ..base.hosts import is_reloader_parent
+from ..base.logged_errors import redact_exception
 from ..base.quoting import escape_surrogates
+from ..base.redaction import redact
 from ..base.threads import create_library_thread
 from ..errors import (
     HeroctlError,
@@ -232,7 +234,10 @@ class TaskRunner:
                 return
             is_heroctl_error = isinstance(error, HeroctlError)
             message = str(error) if is_heroctl_error else f"{type(error).__name__}: {error}"
-            log.exception("task %s failed: %s", self._name, message)
+            message = redact(message)
+            log.exception(
+                "task %s failed: %s", self._name, message, exc_info=redact_exception(error)
+            )
             results.append(escape_surrogates(message))  # It may quote a path that is not UTF-8.
         else:
             results.append(None)

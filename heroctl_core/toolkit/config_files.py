@@ -16,6 +16,7 @@ from typing import Final
 
 from ..base import portable
 from ..base.files import AtomicFile, is_descriptor_link, wrap_os_errors, write_atomic
+from ..base.redaction import redact
 from ..base.user import find_temp_dir
 from ..errors import FileFault, HeroctlError
 
@@ -142,7 +143,8 @@ def _run(
                 process.kill()
                 process.wait()
         if code:
-            output.seek(max(0, output.seek(0, os.SEEK_END) - _OUTPUT_BYTES))
-            text = output.read().decode(errors="replace").strip()
+            # Read more than is shown, to recognize a secret that the limit would cut.
+            output.seek(max(0, output.seek(0, os.SEEK_END) - 2 * _OUTPUT_BYTES))
+            text = redact(output.read().decode(errors="replace"))[-_OUTPUT_BYTES:].strip()
             text = text.split("\nError: ", 1)[-1]  # Caddy prints lines of its JSON log first.
             raise HeroctlError(f"{name} exited with code {code}{text and ': '}{text}")

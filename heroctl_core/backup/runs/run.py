@@ -22,6 +22,8 @@ from typing import Final
 
 from ...base.clock import Clock
 from ...base.files import wrap_os_errors
+from ...base.logged_errors import redact_exception
+from ...base.redaction import redact
 from ...base.user import find_temp_dir
 from ...catalogue.access_control.authorization import LEADER
 from ...catalogue.records.backup_records import (
@@ -154,8 +156,8 @@ class Runner:
             # An extension hook may raise anything, and any error means that there is no backup.
             self._counters.count_failure(self._local.name, error)
             message = format_error_for_record(error)
-            is_unexpected = not isinstance(error, HeroctlError)
-            log.exception("backup failed: %s", message, exc_info=is_unexpected)
+            unexpected = None if isinstance(error, HeroctlError) else redact_exception(error)
+            log.exception("backup failed: %s", message, exc_info=unexpected)
             reason = getattr(error, "reason", HeroctlError.reason)
             return self._record_run_outcome(
                 run, replace(run, state=RunState.FAILED, error=message, reason=reason)
@@ -261,7 +263,7 @@ def format_error_for_record(error: Exception) -> str:
     """Return an error's message and hint, truncated to fit in a record."""
     hint = getattr(error, "hint", None)
     text = str(error) or type(error).__name__
-    return (f"{text}; {hint}" if hint else text)[:ERROR_CHARACTERS]
+    return redact(f"{text}; {hint}" if hint else text)[:ERROR_CHARACTERS]
 
 
 def rewrap_object(

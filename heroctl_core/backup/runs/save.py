@@ -19,6 +19,8 @@ from typing import BinaryIO, Final
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.codec import pack, unpack
 from ...base.coroutines import run_to_completion
+from ...base.logged_errors import redact_exception
+from ...base.redaction import redact
 from ...catalogue.access_control.authorization import (
     OPERATOR,
     Actor,
@@ -138,10 +140,11 @@ class SnapshotSaver:
             except BaseException as error:
                 if isinstance(error, HeroctlError) or is_process_exit(error):
                     raise
-                message = f"the before_save hook of extension {extension.name} failed: {error!r}"
+                cause = redact(repr(error))
+                message = f"the before_save hook of extension {extension.name} failed: {cause}"
                 raise NotApplied(
                     message, hint="nothing was saved: check the service's log for the cause"
-                ) from error
+                ) from redact_exception(error)
         stale = not self._has_applied_all_acknowledged_writes()
         if not stale:
             self._writer.record_in_audit_log(SaveSnapshot(self._node), actor)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
+from ...base.redaction import redact
 from ...config.destinations import format_recover_command
 from ...config.model import Storage
 from ...errors import (
@@ -245,7 +246,7 @@ def _is_storage_full(response: S3ErrorResponse) -> bool:
 def format_s3_error_response(response: S3ErrorResponse) -> str:
     """Format a response's status, code and message as one line of limited length."""
     error_code, message = (
-        " ".join(text.split())[:200] for text in (response.code, response.message)
+        " ".join(redact(text).split())[:200] for text in (response.code, response.message)
     )
     message = message.rstrip(".")
     code = f"{response.status} {error_code}" if not error_code.isdigit() else str(response.status)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ...base.deprecation import DeprecatedAlias
 from ...base.hidden_names import HidesNames
+from ...base.logged_errors import redact_exception
 from ...base.quoting import quote
 from ...cache.blocking_cache import LocalCopy
 from ...cache.contents import OnChange
@@ -78,6 +79,7 @@ class ExtensionTable(HidesNames):
         outcome = self._writer.wait_for_outcome(queued.write, queued.future)
         if isinstance(outcome, Rejected):
             cause = queued.run.failure if queued.run and queued.may_read else None
+            cause = None if cause is None else redact_exception(cause)
             raise CommandRejected(outcome.reason, outcome.message) from cause
         is_evicted = outcome._result is False
         return CallResult(outcome.revision, None if is_evicted else outcome.result, is_evicted)

@@ -31,6 +31,8 @@ from ...backup.storage.base import BackupStorage
 from ...base.clock import DAY_MS, Clock, is_future_dated
 from ...base.files import wrap_os_errors
 from ...base.formatting import format_count
+from ...base.logged_errors import redact_exception
+from ...base.redaction import redact
 from ...base.schedule import Schedule
 from ...catalogue.records.backup_records import Archive, Check, RestoreTest, Run, Verdict
 from ...catalogue.records.backup_store import Backups
@@ -178,8 +180,8 @@ class RestoreTestRunner:
             message = f"{error}; {error.hint}" if error.hint else str(error)
             result = replace(started, verdict=_choose_verdict_for_error(error), error=message)
         except Exception as error:  # A bug in HeroCtl says nothing about the backup.
-            log.exception("the restore test failed unexpectedly")
-            result = replace(started, error=f"{type(error).__name__}: {error}")
+            log.exception("the restore test failed unexpectedly", exc_info=redact_exception(error))
+            result = replace(started, error=redact(f"{type(error).__name__}: {error}"))
         if scheduled_ms and result.verdict is Verdict.ERROR and self._closing.is_set():
             raise NodeFault("this node is stopping")  # The next leader starts the test again.
         result = replace(result, ended_ms=self._replicator.clock_ms())

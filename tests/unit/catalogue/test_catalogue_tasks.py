@@ -67,6 +67,16 @@ def test_claim_and_result_are_recorded_and_not_repeated(
     assert task_json["next_at"] == "2023-11-15T00:00:00Z"
 
 
+def test_error_from_an_older_client_is_redacted_before_it_is_truncated(
+    catalogue: Catalogue, owner: TaskHolder
+) -> None:
+    claimed = catalogue.tasks.claim("invoices", HOURLY, owner)
+    assert claimed is not None
+    error = f"redis://:{'x' * 1000}@cache"
+    catalogue.tasks.record_end("invoices", claimed, TaskRunState.FAILED, error)
+    assert catalogue.tasks.get("invoices").runs[0].error == "redis://(hidden)@cache"
+
+
 def test_claim_based_on_an_outdated_record_gets_no_run(
     catalogue: Catalogue,
     owner: TaskHolder,
