@@ -18,7 +18,6 @@ import smtplib
 import ssl
 import time
 import urllib.parse
-import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -30,8 +29,10 @@ from typing import Any, Final
 
 from ..base.addresses import is_loopback
 from ..base.formatting import describe_error
+from ..base.hidden_values import HiddenText, hide
 from ..config.model import split_address
 from ..errors import ChannelError
+from .hidden_target import post_json
 from .message import CHANNEL_TIMEOUT_S, AlertMessage
 
 RETRY_AFTER_MAX_S: Final = 3_600  # A bad Retry-After must not silence a channel for days.
@@ -73,7 +74,7 @@ class Webhook:
             headers |= build_signature_headers(
                 self.key(), message.message_id, int(time.time()), content
             )
-        url = self.url()
+        url = hide(self.url())
         if not url.startswith(("https://", "http://")):
             raise ChannelError("its url does not begin with https:// or http://")
         url, authorization = _split_credentials(url)
@@ -123,7 +124,8 @@ def _split_credentials(url: str) -> tuple[str, dict[str, str]]:
     scheme, credentials, rest = match.groups()
     user, _, password = credentials.partition(":")
     decoded = urllib.parse.unquote_to_bytes(f"{user}:{password}".encode(errors="surrogateescape"))
-    return scheme + rest, {"Authorization": f"Basic {base64.b64encode(decoded).decode()}"}
+    authorization = HiddenText(f"Basic {base64.b64encode(decoded).decode()}")
+    return HiddenText(scheme + rest), {"Authorization": authorization}
 
 
 def build_signature_headers(
@@ -144,16 +146,8 @@ def _send_http_post(url: str, content: bytes, headers: Mapping[str, str]) -> tup
 
     The URL may be secret, so it appears neither in errors nor in their causes.
     """
-    opener = urllib.request.OpenerDirector()  # This has no file, redirect or auth handlers.
-    for handler in (
-        urllib.request.ProxyHandler(),
-        urllib.request.HTTPHandler(),
-        urllib.request.HTTPSHandler(),
-    ):
-        opener.add_handler(handler)
     try:
-        request = urllib.request.Request(url, content, dict(headers), method="POST")  # noqa: S310
-        with opener.open(request, timeout=CHANNEL_TIMEOUT_S) as response:
+        with post_json(url, content, headers, CHANNEL_TIMEOUT_S) as response:
             retry_after = response.headers.get("Retry-After", "")
             return int(response.status), retry_after if re.fullmatch(
                 "[0-9]{1,9}", retry_after
@@ -284,11 +278,11 @@ class Apprise:
             raise ChannelError(
                 "Apprise is not installed", hint="pip install 'heroctl[alerts]'"
             ) from error
-        url = self.url()
+        url = hide(self.url())
         service = apprise.Apprise()
         with _disable_logger(apprise.LOGGER_NAME):
             try:
-                is_known = service.add(url)
+                is_known = service.add(str(url))
                 for plugin in service:
                     # This is the default.
                     if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:

@@ -13,6 +13,7 @@ from ...alerts.function_channel import AlertFunction, open_function_channels
 from ...alerts.join_receipts import JoinReceipts
 from ...alerts.message import NotificationChannel
 from ...base.formatting import shell_quote
+from ...base.hidden_values import HiddenText
 from ...base.memory_limit import get_memory_limit
 from ...base.secret_files import read_secret
 from ...base.text import from_base64
@@ -151,7 +152,7 @@ def _make_secret_reader(value: Secret | None, path: Path | None) -> Callable[[],
 
 def _read_channel_secret(path: Path, *, allow_any_text: bool = False) -> str:
     try:
-        text = read_secret(path, allow_any_text=allow_any_text)
+        text = HiddenText(read_secret(path, allow_any_text=allow_any_text))
     except FileFault as error:
         raise ChannelError(error.message, hint=error.hint) from error
     if not text.isascii():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -24,6 +25,7 @@ class WebhookReceiver:
     refused: list[bytes] = field(default_factory=list)
     headers: list[dict[str, str]] = field(default_factory=list)
     bodies: list[bytes] = field(default_factory=list)
+    paths: list[str] = field(default_factory=list)
 
     @property
     def payloads(self) -> list[Any]:
@@ -36,6 +38,7 @@ def run_webhook_receiver(
     status: int | None = 200,
     response_headers: dict[str, str] | None = None,
     host: str = "127.0.0.1",
+    tls: ssl.SSLContext | None = None,
 ) -> Iterator[WebhookReceiver]:
     """Run a webhook receiver that adds the given headers to its responses.
 
@@ -52,6 +55,7 @@ def run_webhook_receiver(
                 self.send_error(400)
                 return
             receiver.headers.append({name.lower(): value for name, value in self.headers.items()})
+            receiver.paths.append(self.path)
             receiver.bodies.append(body)
             if receiver.status is None:
                 finished.wait()
@@ -62,11 +66,19 @@ def run_webhook_receiver(
             self.send_header("Content-Length", "0")
             self.end_headers()
 
+        def do_GET(self) -> None:
+            """Refuse the request, as a bucket does with a wrong key."""
+            self.send_error(403)
+
+        do_HEAD = do_PUT = do_GET
+
         def log_message(self, *_: object) -> None:
             pass
 
     server = ThreadingHTTPServer((host, 0), Handler)
-    receiver.url = f"http://{host}:{server.server_port}/T000/s3cret"
+    if tls is not None:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+    receiver.url = f"{'https' if tls else 'http'}://{host}:{server.server_port}/T000/s3cret"
     thread = Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:

@@ -260,6 +260,26 @@ def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     return context
 
 
+@pytest.mark.real_clock
+def test_webhook_verifies_tls_and_sends_its_target(
+    tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with run_webhook_receiver(tls=tls) as receiver:
+        web(f"{receiver.url}?a=%20#fragment").send(MESSAGE)
+        monkeypatch.delenv("SSL_CERT_FILE")
+        with pytest.raises(ChannelError, match="certificate"):
+            web(receiver.url).send(MESSAGE)
+    assert receiver.paths == ["/T000/s3cret?a=%20"]
+
+
+def test_proxy_receives_the_whole_url(monkeypatch: pytest.MonkeyPatch) -> None:
+    with run_webhook_receiver() as proxy, run_webhook_receiver() as receiver:
+        monkeypatch.setenv("http_proxy", proxy.url.removesuffix("/T000/s3cret"))
+        monkeypatch.setenv("no_proxy", "")
+        web(receiver.url).send(MESSAGE)
+    assert proxy.paths == [receiver.url]
+
+
 def test_mail_uses_starttls_and_safe_headers(tls: ssl.SSLContext, tmp_path: Path) -> None:
     password_file = private(tmp_path / "mail.password", "s3cret\n")
     with mailbox(tls) as box:
