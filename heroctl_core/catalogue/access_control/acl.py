@@ -12,6 +12,7 @@ from hashlib import sha256
 from typing import Final
 
 from ... import limits
+from ...base.hidden_values import hide
 from ...base.quoting import as_text
 from ...base.redaction import HIDDEN
 from ...base.service import Service
@@ -154,6 +155,7 @@ class Acl(Service):
             Denied: The token is invalid or has expired.
             NotApplied: The node could not catch up, because there is no leader or no quorum.
         """
+        text = hide(text) if isinstance(text, str) else text
         try:
             credential = _parse_token(text, source)
             actor = self._look_up_actor(credential)

@@ -21,6 +21,7 @@ from ...base.cancellation import iter_cancellable
 from ...base.codec import unpack
 from ...base.coroutines import evaluate_filter_result
 from ...base.formatting import shell_quote
+from ...base.hidden_values import HiddenText
 from ...errors import CommandRejected
 from ...state.acl import BOOTSTRAP
 from ...state.acl_commands import Bootstrap, DeleteToken, PutToken
@@ -100,7 +101,8 @@ class Tokens(AclResource[Token], kind="token"):
         check_name("token", name)
         validate_expected_revision(expect)
         old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), LOCAL)
-        return self._build_put_command(name, policies, roles, expires_ms, expect, old)
+        command, text = self._build_put_command(name, policies, roles, expires_ms, expect, old)
+        return command, text and str(text)
 
     @document_write
     def put(
@@ -196,7 +198,7 @@ class Tokens(AclResource[Token], kind="token"):
                 "and its secret cannot be shown again",
                 hint=f"get a new one: {format_replace_command(name)}",
             )
-        return TokenWritten(result.revision, command.accessor, text)
+        return TokenWritten(result.revision, command.accessor, text and str(text))
 
     def _build_put_command(
         self,
@@ -242,7 +244,7 @@ class Tokens(AclResource[Token], kind="token"):
         accessor = derive_accessor(BOOTSTRAP)
         secret_hash, text = self._generate_secret(accessor)
         result = self._write(Bootstrap(accessor, secret_hash, revoke), actor, None)
-        return TokenWritten(result.revision, accessor, text)
+        return TokenWritten(result.revision, accessor, str(text))
 
     def _expire(self, before_ms: int) -> None:
         """Delete the tokens that expired at or before `before_ms`.
@@ -366,7 +368,7 @@ class Tokens(AclResource[Token], kind="token"):
     def _generate_secret(self, accessor: str) -> tuple[bytes, str]:
         """Generate a secret, and return its hash for storage and the token's text."""
         secret = self._entropy(SECRET_BYTES)
-        return sha256(secret).digest(), format_token(accessor, secret)
+        return sha256(secret).digest(), HiddenText(format_token(accessor, secret))
 
     def _has_secret_hash(self, name: str, secret_hash: bytes) -> bool:
         """Return whether the stored token has this secret hash."""
