@@ -109,8 +109,8 @@ class ControlPlane(NodeCoordination):
             from .node.opening import validate_extensions
             from .node.serving import ApiListeners
 
-        extensions = validate_extensions(extensions)
         self.config = self.local_config = config
+        extensions = validate_extensions(extensions)
         self._alert_functions: Sequence[Callable[[AlertMessage], object]] = ()
         self._reload_lock = threading.Lock()
         self._config_file: Path | None = None  # `heroctl server` reloads it.
@@ -434,8 +434,11 @@ class ControlPlane(NodeCoordination):
             NodeFault: The data directory cannot be used safely.
             Damaged: A file in the data directory is corrupt.
         """
+        from .base.hidden_values import hide_settings
         from .base.portable import require_posix
 
+        backup = hide_settings(backup)
+        alerts = hide_settings(alerts)
         require_posix("running a node")
         alone = config is None and listen is None
         from .config.arguments import parse_alerts

@@ -11,6 +11,7 @@ from typing import Any
 
 from pydantic_settings import BaseSettings, EnvSettingsSource
 
+from .base.hidden_values import HiddenDict
 from .base.variables import check_prefix, derive_variable_name, encode_value
 from .client.blocking.client import Client
 from .client.values import fetch_value_documents
@@ -65,9 +66,9 @@ class HeroctlSettingsSource(EnvSettingsSource):
             NotApplied: The cluster has no leader or no quorum, or the node is too old.
             Unreachable: No node responded.
         """
-        values: dict[str, str] = {}
+        values = HiddenDict()
         origins: dict[str, str] = {}
-        for document in self._fetch_documents():
+        for document in map(HiddenDict, self._fetch_documents()):
             origin = f"{document['kind']} {document['name']}"
             segments = document["name"].removeprefix(self._prefix).split("/")
             key = "/".join(map(derive_variable_name, segments)).lower()

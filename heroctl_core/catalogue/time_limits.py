@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import wraps
 from types import MethodType
 from typing import Any, Final, Self, TypeVar, cast
 
@@ -26,6 +28,18 @@ def limit_calls(target: T, timeout_s: float) -> T:
     return cast("T", _TimeLimitedView(target, timeout_s))
 
 
+def _limit_call(method: MethodType, timeout_s: float) -> Callable[..., object]:
+    @wraps(method)
+    def call(*args: object, **kwargs: object) -> object:
+        try:
+            with deadline_scope(timeout_s):
+                return method(*args, **kwargs)
+        finally:
+            del args, kwargs  # An error reporter would record them, and one may be a secret.
+
+    return call
+
+
 class _TimeLimitedView:
     """A proxy without state of its own, so that it follows a reload or a restore of its node."""
 
@@ -44,7 +58,7 @@ class _TimeLimitedView:
         if isinstance(value, Service):
             return limit_calls(value, self._timeout_s)
         if isinstance(value, MethodType):
-            return deadline_scope(self._timeout_s)(value)
+            return _limit_call(value, self._timeout_s)
         return value
 
     @property  # type: ignore[misc]

@@ -7,6 +7,7 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from ..base.hidden_values import HiddenText, hide
 from ..base.token_text import extract_token, find_tokens
 from ..crypto.pem import TRUSTED_KEYS_HEADER, list_derived_cas
 from ..errors import ConfigError, HeroctlError, UsageError
@@ -103,11 +104,12 @@ def _parse_token(text: str | None) -> str | None:
     """Return the token in `text` in the form for a header, or raise UsageError."""
     if not text:
         return text
+    text = hide(text)
     if (count := len(find_tokens(text))) > 1:
         raise UsageError(
             f"expected one token, but found {count}", hint="save each token in a file of its own"
         )
-    token = extract_token(text)
+    token = HiddenText(extract_token(text))
     if not (token.isascii() and token.isprintable()):
         raise UsageError(
             "cannot send the token because it is not one line of ASCII", hint="copy it again"

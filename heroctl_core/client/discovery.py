@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Final
 
 from ..base.formatting import did_you_mean
+from ..base.hidden_values import hide
 from ..base.token_text import extract_token
 from ..base.user import expand_home
 from ..errors import ConfigError, FileFault, UsageError
@@ -127,7 +128,7 @@ class ConnectionSettings:
 def discover_settings() -> ConnectionSettings:
     """Return the settings for the cluster in the environment, or else for the local node."""
     if addr := os.environ.get("HEROCTL_ADDR"):
-        token_value = os.environ.get("HEROCTL_TOKEN")
+        token_value = hide(os.environ.get("HEROCTL_TOKEN"))
         return ConnectionSettings(
             split_addresses(addr),
             token_value and read_env_token(),
@@ -212,7 +213,7 @@ def read_env_token() -> str | None:
     """Return the token from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, or None."""
     from ..base.secret_files import parse_secret
 
-    value = os.environ.get("HEROCTL_TOKEN")
+    value = hide(os.environ.get("HEROCTL_TOKEN"))
     path = os.environ.get("HEROCTL_TOKEN_FILE")
     if value:
         try:  # Containers may pass it with a newline, or with the quotes of an env file.

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 
 import httptools
 
+from ..base.hidden_values import HiddenBytes
+
 
 @dataclass(slots=True)
 class ResponseHead:
@@ -53,6 +55,7 @@ class ResponseParser:
             # Ctrl-C. The caller would retry after a MalformedResponse and lose the signal.
             raise (error.__context__ or error) from None
         except httptools.HttpParserError as error:
+            data = HiddenBytes(data)
             raise MalformedResponse(f"the response is not valid HTTP: {error}") from error
 
     def take_body(self) -> bytes:

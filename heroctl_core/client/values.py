@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ..base.hidden_values import HiddenDict
 from ..errors import HeroctlError, NotApplied, NotFound
 from .wire import build_call
 
@@ -54,7 +55,7 @@ def _request_values(
     except NotFound as error:
         message = "the node is too old to read values from one revision"
         raise NotApplied(message, hint="upgrade the nodes") from error
-    for document in response.body["items"]:
+    for document in map(HiddenDict, response.body["items"]):
         if problem := document["meta"].get("problem"):
             raise HeroctlError(f"{document['kind']} {document['name']}: {problem}")
     return response.body

@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote, urlencode
 
 from .. import limits
 from ..base import quoting
+from ..base.hidden_values import HiddenBytes
 from ..base.request_ids import normalize_request_id
 from ..errors import (
     REJECT_REASONS,
@@ -295,21 +296,22 @@ def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
         raise parse_error_response(head, body)
     try:
         is_json = "json" in read("content-type", "")
-        text = body.decode()
         answer = Answer(
-            _parse_json(text) if is_json and text else text,
+            _parse_json(body.decode()) if is_json and body else body.decode(),
             _parse_optional_number(read("x-heroctl-revision"), int),
             _parse_optional_number(read("x-heroctl-generation"), int),
             read("x-heroctl-leader") or None,
             _parse_optional_number(read("x-heroctl-age"), float),
         )
-    except (ValueError, RecursionError) as error:
+    except (ValueError, RecursionError):  # The parser's frames hold the body, so it is no cause.
+        body = HiddenBytes(body)
         if read("x-heroctl-revision") and not read("content-length"):
             # A proxy that speaks HTTP/1.0 to the node takes a broken stream for a complete one.
             cause = MalformedResponse("the response is incomplete")
             raise ResponseLost(str(cause), hint=_CHECK_UPSTREAM) from cause
-        raise ForeignResponse(head) from error
+        raise ForeignResponse(head) from None
     if not is_from_node(head, answer.body, target):
+        body = HiddenBytes(body)
         raise ForeignResponse(head)
     return answer
 

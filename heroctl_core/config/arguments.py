@@ -16,6 +16,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from ..base.hidden_values import HiddenDict, get_plain_type
 from ..base.redaction import is_plain_word
 from ..base.signatures import accepts_argument_count
 from ..base.user import expand_own_home
@@ -133,13 +134,18 @@ def load_alert_function(entry: object, key: str) -> Callable[..., object]:
     return function
 
 
+def _is_reference(text: str) -> bool:
+    module, _, attribute = text.partition(":")
+    return all(name.isidentifier() for name in (*module.split("."), attribute))
+
+
 def _import_reference(reference: str, key: str) -> object:
-    module, _, attribute = reference.partition(":")
-    if not all(name.isidentifier() for name in (*module.split("."), attribute)):
+    if not _is_reference(reference):
         raise ConfigError(
             f'{key}: this text is not of the form "module:attribute"',
             hint='for a URL, pass {"type": "webhook", "name": "NAME", "url": URL}',
         )
+    module, _, attribute = reference.partition(":")
     try:
         return getattr(import_module(module), attribute)
     except (ImportError, AttributeError) as error:
@@ -188,7 +194,7 @@ def _to_json(value: object, key: str, depth: int = 0) -> Any:
         return [_to_json(item, f"{key}[{index}]", depth + 1) for index, item in enumerate(value)]
     if not isinstance(value, Mapping):
         raise _build_type_error(key, value, "text, a number, a path, a list or a mapping")
-    tree = {}
+    tree = HiddenDict()
     for name, item in value.items():
         if not isinstance(name, str):
             raise ConfigError(f"{key}: has a key of type {type(name).__name__}; allowed: text")
@@ -198,4 +204,4 @@ def _to_json(value: object, key: str, depth: int = 0) -> Any:
 
 
 def _build_type_error(key: str, value: object, allowed: str) -> ConfigError:
-    return ConfigError(f"{key}: has the type {type(value).__name__}; allowed: {allowed}")
+    return ConfigError(f"{key}: has the type {get_plain_type(value).__name__}; allowed: {allowed}")

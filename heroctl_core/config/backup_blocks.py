@@ -91,6 +91,7 @@ class Storage:
             r"^https?://[^/?#\s]+[^?#\s]*$",
             "https:// or http://, then a host, as in https://minio.example.org:9000",
         ),
+        is_hidden=True,
     )
     ca_file: Path | None = option(
         None,
@@ -118,6 +119,7 @@ class Storage:
             "^https?://[^@/]+$",
             "https:// or http://, a host and a port, without a user and a path",
         ),
+        is_hidden=True,
     )
     timeout_s: int = option(
         120,

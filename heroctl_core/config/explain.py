@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from ..base.formatting import did_you_mean
+from ..base.hidden_values import get_plain_type
 from ..base.json_text import Path
 from ..base.redaction import HIDDEN, looks_like_path
 from .model import Config
@@ -82,7 +83,7 @@ def describe_value(path: Path, value: object) -> str:
     if placeholder := _get_placeholder_if_secret(path, value, is_misplaced=False):
         return placeholder
     if isinstance(value, dict | list):
-        return _TYPE_NAMES[type(value)]
+        return _TYPE_NAMES[get_plain_type(value)]
     text = "empty" if value is None else _USER_AND_PASSWORD.sub("//(hidden)@", repr(value))
     return text if len(text) <= 60 else text[:57] + "..."
 

@@ -15,6 +15,7 @@ from ..base.clock import DAY_MS
 from ..base.files import advise_access, has_systemd_unit
 from ..base.formatting import shell_quote
 from ..base.group_access import reset_data_directory_modes
+from ..base.hidden_values import HiddenDict, HiddenText
 from ..base.json_text import HIDDEN
 from ..base.json_text import Path as KeyPath
 from ..base.secret_files import is_secret_file_exposed
@@ -84,7 +85,7 @@ def load_socket_path(path: str | os.PathLike[str]) -> Path:
     """
     name = os.fspath(path)
     document = _read_document(path)
-    tree = cast("dict[str, Value]", document.value)
+    tree = HiddenDict(cast("dict[str, Value]", document.value))
     selected: dict[str, Value] = {}
     for block, key in _SOCKET_KEYS:
         content = tree.get(block)
@@ -120,6 +121,7 @@ def load_tree(tree: Mapping[str, Any], name: str) -> model.Config:
 
     Environment variables are not substituted, and the files that the blocks name are not examined.
     """
+    tree = HiddenDict(tree)
     document = ParsedDocument(value={k: v for k, v in tree.items() if v is not None})
     _report_unshareable_blocks(document)
     validator = ConfigValidator(document, {})
@@ -181,7 +183,7 @@ def _list_named_keys(tree: Value, prefix: str = "") -> Iterator[str]:
 def _read_document(path: str | os.PathLike[str]) -> ParsedDocument:
     name = os.fspath(path)
     try:
-        text = read_text_file(path)
+        text = HiddenText(read_text_file(path))
     except ConfigError as error:
         if isinstance(error.__cause__, FileNotFoundError):
             error.hint = "set its path with --config FILE or HEROCTL_CONFIG"
@@ -282,7 +284,7 @@ def _validate_document(
 ) -> dict[str, Any]:
     """Return the blocks of a document by name, or raise ConfigError that lists every error."""
     # A key without a value counts as omitted, so a block's contents can be commented out.
-    tree = {k: v for k, v in document.value.items() if v is not None}  # type: ignore[union-attr]
+    tree = HiddenDict({k: v for k, v in document.value.items() if v is not None})  # type: ignore[union-attr]
     validator = ConfigValidator(document, substituted)
     blocks = validator.read_keys(model.Config, tree, ())
     reported_paths = {path for _, path, _ in document.problems}

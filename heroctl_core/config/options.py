@@ -52,18 +52,19 @@ class Option:
         return f"{self.doc} Default: {self.computed}." if self.computed else self.doc
 
 
-def option(default: object, doc: str, **details: Any) -> Any:
+def option(default: object, doc: str, *, is_hidden: bool = False, **details: Any) -> Any:
     """Declare a dataclass field as a key of server.yaml.
 
     Args:
         default: A value, a class to call for each instance, or REQUIRED.
         doc: What the key does.
+        is_hidden: Whether the block's repr omits the value, because it may contain a password.
         **details: The other attributes of `Option`.
     """
     metadata = {"option": Option(doc, **details)}
     if isinstance(default, type):
         return field(default_factory=default, metadata=metadata)
-    return field(default=default, metadata=metadata)
+    return field(default=default, repr=not is_hidden, metadata=metadata)
 
 
 @dataclass(frozen=True, slots=True)

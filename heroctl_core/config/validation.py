@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from ..base.hidden_values import get_plain_type
 from ..base.json_text import Path as KeyPath
 from ..base.json_text import TextPosition
 from ..base.redaction import is_plain_word
@@ -103,14 +104,15 @@ class ConfigValidator:
     def _check_has_expected_type(self, expected: type, value: object, path: KeyPath) -> bool:
         """Return whether `value` has the `expected` type, and record an error if it does not."""
         written_type = str if expected in (Path, Secret) else expected
-        if type(value) is not written_type:
+        is_expected = get_plain_type(value) is written_type
+        if not is_expected:
             spelling = self._document.number_spellings.get(path)
             is_unquoted = expected in (int, bool) and self._discard_advice_to_quote(path)
             message = explain.describe_wrong_type(
                 path, value, expected, spelling, is_quoted=not is_unquoted
             )
             self._record_problem(path, message)
-        return type(value) is written_type
+        return is_expected
 
     def _discard_advice_to_quote(self, path: KeyPath) -> bool:
         """Remove the parser's error for an ambiguous value, and return whether there was one.

@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.keywrap import (
 from ..base import secret_files
 from ..base.files import write_atomic
 from ..base.formatting import shell_quote
+from ..base.hidden_values import HiddenBytes, HiddenText, hide
 from ..base.secret_files import find_paste_error, parse_secret
 from ..base.secret_files import resolve_credential_path as resolve_credential_path
 from ..base.text import from_base64
@@ -95,9 +96,10 @@ class BackupKey:
     algorithm: ClassVar[str] = "AES-256-KW"
 
     def __init__(self, key: bytes, *, source: str = "") -> None:
+        key = hide(key)
         if len(key) != KEY_BYTES:
             raise ValueError(f"a cluster key must have {KEY_BYTES} bytes, not {len(key)}")
-        object.__setattr__(self, "_key", bytes(key))
+        object.__setattr__(self, "_key", HiddenBytes(key))
         object.__setattr__(self, "_earlier", ())
         object.__setattr__(self, "key_id", compute_key_id(key).hex())
         object.__setattr__(self, "source", source)
@@ -134,7 +136,7 @@ class BackupKey:
         """
         try:
             if algorithm == recipients.Recipient.algorithm:
-                return recipients.unwrap(self.derive(_PRIVATE_LABEL), wrapped)
+                return recipients.unwrap(HiddenBytes(self.derive(_PRIVATE_LABEL)), wrapped)
             return aes_key_unwrap(self._key, wrapped)
         except (InvalidUnwrap, ValueError) as error:
             raise KeyUnwrapError(
@@ -207,8 +209,9 @@ def read_key_file(path: Path | str, environ: Mapping[str, str] | None = None) ->
 
 def parse_key(text: bytes, source: str) -> BackupKey:
     """Parse the content of a key file, or raise NoKey with a message that names `source`."""
+    text = HiddenBytes(text)
     try:
-        content = parse_secret(text, source, allow_any_text=True)
+        content = HiddenText(parse_secret(text, source, allow_any_text=True))
     except FileFault as error:
         raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
     key = BackupKey(_decode_key(source, content), source=source)
@@ -217,7 +220,7 @@ def parse_key(text: bytes, source: str) -> BackupKey:
 
 def _unwrap_earlier_key(newest: BackupKey, wrapped: str) -> BackupKey:
     try:
-        key = aes_key_unwrap(newest.derive(_EARLIER_LABEL), from_base64(wrapped))
+        key = aes_key_unwrap(HiddenBytes(newest.derive(_EARLIER_LABEL)), from_base64(wrapped))
         return BackupKey(key, source=newest.source)
     except (InvalidUnwrap, ValueError) as error:
         raise NoKey(
@@ -259,13 +262,13 @@ def format_key_file(key: BackupKey, comment: str = "") -> bytes:
     wrapped = (aes_key_wrap(key.derive(_EARLIER_LABEL), each._key) for each in key._earlier)
     earlier = [_EARLIER_PREFIX + base64.b64encode(each).decode() for each in wrapped]
     head = "".join(f"# {line}".rstrip() + "\n" for line in (*comment.splitlines(), *earlier))
-    return head.encode() + base64.b64encode(key._key) + b"\n"
+    return HiddenBytes(head.encode() + base64.b64encode(key._key) + b"\n")
 
 
 def _strip_comments(path: str, text: str) -> str:
     """Return the line of a recovery kit that holds the key, or raise NoKey if it has other text."""
     lines = {
-        number: line.strip()
+        number: HiddenText(line.strip())
         for number, line in enumerate(text.splitlines(), 1)
         if line.strip() and not _COMMENT_LINE.match(line)
     }
@@ -299,11 +302,11 @@ def _decode_key(path: str, text: str) -> bytes:
     if _HEX.fullmatch(text):  # Decoded as base64, these digits would have the wrong length.
         return bytes.fromhex(text)
     try:
-        key = from_base64(text)
-    except ValueError as error:
+        key = HiddenBytes(from_base64(text))
+    except ValueError:  # The decoder's frames hold the text, so its error is no cause.
         paste_error = find_paste_error(text)
         problem = "is not base64" if paste_error is None else f"is not base64, it {paste_error}"
-        raise NoKey(f"key file {path} {problem}", hint=_FORMAT_HINT) from error
+        raise NoKey(f"key file {path} {problem}", hint=_FORMAT_HINT) from None
     if len(key) != KEY_BYTES:
         raise NoKey(
             f"key file {path} holds {len(key)} bytes, but a cluster key has {KEY_BYTES}",

@@ -92,13 +92,12 @@ class Keyring:
             Damaged: The bytes were modified or belong to another secret.
         """
         key_id, nonce, ciphertext = _split_encrypted_value(sealed, f"secret {name}")
-        key = self._keys.get(key_id)
-        if key is None:
+        if key_id not in self._keys:
             raise WrongKey(
                 f"secret {name} is sealed by data key {key_id.hex()}, which is not in the keyring"
             )
         try:
-            cipher = self._get_cipher(key_id, key)
+            cipher = self._get_cipher(key_id, self._keys[key_id])
             return cipher.decrypt(nonce, ciphertext, _build_associated_data(name, key_id))
         except InvalidTag as error:
             raise Damaged(f"secret {name}: tag mismatch") from error

@@ -7,7 +7,7 @@ import binascii
 import hmac
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 from ..crypto.keys import BackupKey, KeyUnwrapError, derive_subkey, expand_keys
@@ -32,9 +32,9 @@ class FileKeys:
     public value that identifies the file key; the manifest stores it as `key_check`.
     """
 
-    file_key: bytes
-    data: bytes
-    mac: bytes
+    file_key: bytes = field(repr=False)
+    data: bytes = field(repr=False)
+    mac: bytes = field(repr=False)
     commit: bytes
 
     @classmethod

@@ -42,6 +42,7 @@ from botocore.parsers import ResponseParserError
 from botocore.utils import parse_timestamp
 
 from ...base.clock import add_clock_hint, is_certificate_date_error
+from ...base.hidden_values import HiddenText
 from ...base.secret_files import read_secret
 from ...config.model import Storage
 from ...config.s3_providers import get_provider, resolve_endpoint
@@ -463,9 +464,10 @@ def _mark_body_signed(request: Any, **_: object) -> None:
 def _load_credentials(config: Storage) -> tuple[str | None, str | None]:
     """Return the configured access key and secret. Two Nones select the default AWS chain."""
     key_id = config.access_key_id
-    secret = None
+    secret: str | None = None
     if config.secret_access_key is not None:
-        secret = config.secret_access_key.value.strip()  # A YAML block scalar ends with a newline.
+        # A YAML block scalar ends with a newline.
+        secret = HiddenText(config.secret_access_key.value.strip())
     if key_id is not None:
         key_id = key_id.strip()
     if problem := find_unset_variable_error(key_id) or find_unset_variable_error(secret):
@@ -480,7 +482,7 @@ def _load_credentials(config: Storage) -> tuple[str | None, str | None]:
 def _read_credential_file(config: Storage, path: Path) -> str:
     """Read a credential from a one-line file, or raise StorageDenied."""
     try:
-        return read_secret(path)
+        return HiddenText(read_secret(path))
     except FileFault as error:
         raise StorageDenied(f"{config.name}: {error}", hint=error.hint or KEY_HINT) from error
 

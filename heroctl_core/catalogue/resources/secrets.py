@@ -13,6 +13,7 @@ from dataclasses import replace
 from ... import limits
 from ...base.codec import unpack
 from ...base.formatting import describe_type
+from ...base.hidden_values import HiddenBytes, hide
 from ...base.quoting import as_text
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, CommandRejected, Denied
@@ -76,13 +77,14 @@ class Secrets(Versioned[Secret], kind="secret"):
             Invalid: An argument is not valid.
             TooLarge: The value is too large.
         """
+        value = hide(value)
         # Check the permission first, because the first secret creates the keyring.
         check_permission(actor, "write", "secret", as_text(name))
         check_new_name("secret", name)
         validate_expected_revision(expect)
         metadata = validate_text_map(f"metadata of secret {name}", metadata)
         try:
-            plain = value.encode() if isinstance(value, str) else value
+            plain = HiddenBytes(value.encode()) if isinstance(value, str) else value
         except UnicodeEncodeError:
             raise invalid_input(f"value of secret {name} is not UTF-8: pass it as bytes") from None
         if not isinstance(plain, bytes):
@@ -122,6 +124,7 @@ class Secrets(Versioned[Secret], kind="secret"):
         Returns:
             The revision of the write.
         """
+        value = hide(value)
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
         old = None if "jobs" in (metadata or {}) else self._reader.find(self._table, name, LOCAL)
         written = self._write(command, actor, request_id)

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 from ...base.blocks import OpenBlocks
 from ...base.deadlines import check_timeout
 from ...base.hidden_names import UNLISTED, HidesNames
+from ...base.hidden_values import HiddenDict, hide
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
 from ..blocking.calls import ClientTransport as BlockingTransport
@@ -101,6 +102,7 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
     """
 
     _hidden_names = "continuous_backup restore_tests"
+    _addresses = "no node"  # An error reporter calls `repr` if the constructor fails.
 
     jobs: LazyService[Jobs] = LazyService("kinds", "Jobs")
     secrets: LazyService[Secrets] = LazyService("kinds", "Secrets")
@@ -138,6 +140,7 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         fail_fast: bool = False,
         overload_retries: int = 0,
     ) -> None:
+        token = hide(token)
         settings = resolve_settings(addresses, token, token_file, (ca_file, cert_file, key_file))
         if not settings.addresses:
             raise UsageError("no node address was given", hint="pass one such as https://HOST:7100")
@@ -221,7 +224,7 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         if under is not None:
             fence = require_fencing_token(under)
             parts = [*parts, self.locks.expectation(under.name, fence)]
-        body = {"operations": list(map(serialize_part, parts))}
+        body = HiddenDict(operations=list(map(serialize_part, parts)))
         response = await self.request("POST", "/v1/transaction", body=body, request_id=request_id)
         return Written(response.body["revision"])
 

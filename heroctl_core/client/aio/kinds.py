@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from ...base.hidden_values import HiddenBytes, HiddenDict, hide
 from ...base.quoting import as_text
 from ...catalogue.values import check_name, invalid_input, validate_labels, validate_text_map
 from ...errors import Denied
@@ -152,6 +153,7 @@ class Secrets(RemoteVersionedResource[Secret]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
+        value = hide(value)
         part = self.put_command(name, value, metadata=metadata, expect=expect)
         listed = []
         if "jobs" not in (metadata or {}) and expect != 0:
@@ -185,16 +187,17 @@ class Secrets(RemoteVersionedResource[Secret]):
         Raises:
             Invalid: An argument is not valid.
         """
+        value = hide(value)
         try:
-            data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
+            data = HiddenBytes(value.encode() if isinstance(value, str) else memoryview(value))
         except UnicodeEncodeError:
             message = f"value of secret {as_text(name)} is not UTF-8: pass it as bytes"
             raise invalid_input(message) from None
         except TypeError:
             raise invalid_input(f"value of secret {as_text(name)} is not text or bytes") from None
-        encoded = base64.b64encode(data).decode()
         metadata = validate_text_map(f"metadata of secret {as_text(name)}", metadata)
-        return self._build_put(name, {"value_base64": encoded, "metadata": metadata}, expect)
+        document = HiddenDict(value_base64=base64.b64encode(data).decode(), metadata=metadata)
+        return self._build_put(name, document, expect)
 
 
 class Settings(RemoteVersionedResource[Setting]):

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from ...base.blocks import OpenBlocks
 from ...base.deadlines import check_timeout
 from ...base.hidden_names import UNLISTED, HidesNames
+from ...base.hidden_values import HiddenDict, hide
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
 from ..blocking.calls import ClientTransport as BlockingTransport
@@ -102,6 +103,7 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
     """
 
     _hidden_names = "continuous_backup restore_tests"
+    _addresses = "no node"  # An error reporter calls `repr` if the constructor fails.
 
     jobs: LazyService[Jobs] = LazyService("kinds", "Jobs")
     secrets: LazyService[Secrets] = LazyService("kinds", "Secrets")
@@ -139,6 +141,7 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
         fail_fast: bool = False,
         overload_retries: int = 0,
     ) -> None:
+        token = hide(token)
         settings = resolve_settings(addresses, token, token_file, (ca_file, cert_file, key_file))
         if not settings.addresses:
             raise UsageError("no node address was given", hint="pass one such as https://HOST:7100")
@@ -222,7 +225,7 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
         if under is not None:
             fence = require_fencing_token(under)
             parts = [*parts, self.locks.expectation(under.name, fence)]
-        body = {"operations": list(map(serialize_part, parts))}
+        body = HiddenDict(operations=list(map(serialize_part, parts)))
         response = self.request("POST", "/v1/transaction", body=body, request_id=request_id)
         return Written(response.body["revision"])
 

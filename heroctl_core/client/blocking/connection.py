@@ -11,6 +11,7 @@ from typing import Final
 
 from ...base.forks import detect_fork
 from ...base.formatting import describe_error
+from ...base.hidden_values import HiddenBytes
 from ...errors import RightsChanged, Unreachable
 from .. import retry
 from ..credentials import ClientCredentials
@@ -76,17 +77,17 @@ class HttpConnection:
     ) -> None:
         """Queue a request without blocking. It is sent at the latest when its response is read."""
         token = self._credentials.token
-        body = call.body or b""
-        head = self._build_head(call, len(body))
+        body_bytes = len(call.body or b"")
+        head = self._build_head(call, body_bytes)
         while token != self._credentials.token:  # Another thread has just reloaded it.
             token = self._credentials.token
-            head = self._build_head(call, len(body))
+            head = self._build_head(call, body_bytes)
         if call.request_id is not None and not self.node.is_local:
             tries.use_token(token)
-        self._is_large_request = len(body) > _LARGE_BODY_BYTES
+        self._is_large_request = body_bytes > _LARGE_BODY_BYTES
         self._is_list = call.is_list
         self._expects_events = expects_events
-        self._stream.queue(head + body)
+        self._stream.queue(head + (call.body or b""))
 
     def read_response(self, tries: RetryState) -> None:
         """Receive the whole response, or the head of an event stream.
@@ -153,7 +154,10 @@ class HttpConnection:
         assert head is not None
         self.is_new = False
         check_base_path_was_stripped(call, self.node.url.base_path, head, body)
-        return parse_response(head, body, call.target)
+        try:
+            return parse_response(head, body, call.target)
+        finally:
+            del body  # It may contain a secret, and hiding it would copy every response.
 
     def take_event_stream(self, call: ClientRequest) -> EventStream:
         """Return the stream whose head has been read, or close the connection and raise why not."""
@@ -180,7 +184,7 @@ class HttpConnection:
         lines = f"{self._credentials.build_headers(self.node)}X-Request-Id: {self._exchange_id}\r\n"
         lines += f"{call.headers}{length_header}"
         text = f"{call.method} {self.node.url.base_path}{call.target} HTTP/1.1\r\n{lines}\r\n"
-        return text.encode()
+        return HiddenBytes(text.encode())  # It contains the token.
 
     def send_bytes(self, data: bytes, timeout_s: float) -> None:
         """Send raw bytes of the request."""

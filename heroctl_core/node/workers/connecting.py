@@ -16,6 +16,7 @@ from ...base.clock import is_valid_duration_s
 from ...base.files import wrap_os_errors
 from ...base.forks import detect_fork
 from ...base.group_access import RUN_DIRECTORY, reset_data_directory_modes
+from ...base.hidden_values import hide_settings
 from ...base.portable import require_posix
 from ...base.user import expand_own_home
 from ...client import local_socket
@@ -192,6 +193,8 @@ def connect(
         NodeFault: The node's process could not be started.
         Unreachable: The node did not start within two minutes.
     """
+    backup = hide_settings(backup)
+    alerts = hide_settings(alerts)
     require_posix("running a node")
     _check_call(config, wait_s)
     member = MemberArguments(listen, peers, name, advertise)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from ...base.hidden_values import HiddenBytes, hide_settings
 from ...config.arguments import load_alert_function, normalize_alerts, normalize_backup
 from ...crypto.keys import BackupKey, generate_key_file, load_key_file
 from ...crypto.sealed import decrypt_with_key, encrypt_with_key
@@ -55,7 +56,7 @@ class SealedArguments:
         sealed = {digest: text for digest, text in stored.items() if digest in needed}
         for digest, value in self._values.items():
             key = _load_sealing_key(directory, key_file)
-            plaintext = json.dumps(value).encode()
+            plaintext = HiddenBytes(json.dumps(value).encode())
             sealed[digest] = encrypt_with_key(plaintext, key, _LABEL, digest.encode()).hex()
         if sealed != stored:
             directory.write_sealed(sealed)
@@ -131,4 +132,4 @@ def _open_value(directory: RunDirectory, digest: str, key_file: str | None) -> o
         keys.append(load_key_file(directory.key_file))
     description = "an argument of connect()"
     plaintext = decrypt_with_key(bytes.fromhex(sealed), keys, _LABEL, digest.encode(), description)
-    return json.loads(plaintext)
+    return hide_settings(json.loads(plaintext))
