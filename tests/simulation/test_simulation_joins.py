@@ -20,14 +20,14 @@ pytestmark = pytest.mark.slow
 # A seed always gives the same run, so the tests of this module share their runs.
 run_once = cache(run_joins)
 
-SEEDS = (2, 5, 6, 7, 10, 18)
+SEEDS = (2, 5, 6, 10, 18, 19)
 # For each rule, the seed at which the search for a failure starts, and the expected violation.
 FAILURES = {
     "join-rules": (0, "still joining a cluster that has no quorum"),
     "join-quorum": (0, "still joining a cluster that has no quorum"),
     "join-abandon": (0, "still joining a cluster that has no quorum"),
     "join-founders": (2, "the cluster did not form"),
-    "join-entries": (18, "although it has acknowledged an entry"),
+    "join-entries": (22, "although it has acknowledged an entry"),
     "join-votes": (10, "although it has voted"),
     "join-requery": (6, "abandoned its join of a healthy cluster"),
     "join-hello-age": (19, "still joining a cluster that has no quorum"),
