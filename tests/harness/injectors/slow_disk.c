@@ -1,5 +1,6 @@
 /* Replace fsync and fdatasync with a delay. See slow_disk.py. */
 #include <stdlib.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -16,11 +17,13 @@ static double read_delay_s(void) {
     return link && readlink(link, text, sizeof text - 1) > 0 ? atof(text) : 0;
 }
 
-int fsync(int fd) {
+static int delay_sync(long call, int fd) {
     double started_s = read_clock_s();
     while (read_clock_s() < started_s + read_delay_s())
         usleep(5000);
-    return 0;
+    return getenv("SLOW_DISK_SYNCS") ? syscall(call, fd) : 0;
 }
 
-int fdatasync(int fd) { return fsync(fd); }
+int fsync(int fd) { return delay_sync(SYS_fsync, fd); }
+
+int fdatasync(int fd) { return delay_sync(SYS_fdatasync, fd); }

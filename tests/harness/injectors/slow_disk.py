@@ -1,6 +1,7 @@
 """Set how long the disk syncs of running processes take, using a preloaded library built with gcc.
 
-The delay replaces the real sync, so other tests that use the same disk cannot add to it.
+By default the delay replaces the real sync, so other tests that use the same disk cannot add to it.
+A delay of `math.inf` makes the disk hang until the next `set`.
 """
 
 from __future__ import annotations
@@ -22,9 +23,13 @@ class SlowDisks:
         command = ["gcc", "-Wall", "-Werror", "-shared", "-fPIC", "-o"]
         subprocess.run([*command, self._library, _SOURCE], check=True)
 
-    def env(self, name: str) -> dict[str, str]:
-        """Return the environment variables that make a process use the named disk."""
-        return {"LD_PRELOAD": str(self._library), "SLOW_DISK_DELAY": str(self._directory / name)}
+    def env(self, name: str, *, keeps_syncs: bool = False) -> dict[str, str]:
+        """Return the environment variables that make a process use the named disk.
+
+        With `keeps_syncs`, the real sync follows the delay.
+        """
+        env = {"LD_PRELOAD": str(self._library), "SLOW_DISK_DELAY": str(self._directory / name)}
+        return env | {"SLOW_DISK_SYNCS": "1"} if keeps_syncs else env
 
     def set(self, name: str, sync_s: float) -> None:
         """Make each sync on the named disk take `sync_s`, including those in progress."""
