@@ -1,10 +1,10 @@
-"""Transactions on five nodes, through every membership change and fault of the clients' links."""
+"""Fault runs with membership changes, cut client links, hanging disks and Raft snapshots."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from tests.harness.stress.fault_kinds import MEMBER_KINDS
+from tests.harness.stress.fault_kinds import ABSENCE_KINDS, MEMBER_KINDS
 from tests.harness.stress.faults import LIGHT_PACE_S, FaultRun
 from tests.harness.stress.faulty_cluster import FaultyCluster
 
@@ -23,3 +23,15 @@ def test_transactions_stay_strictly_serializable(tmp_path: Path) -> None:
     assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults.total() == sum(map(len, FAULTS))
     assert report.transactions is not None
+
+
+def test_ages_watches_and_revocations_hold(tmp_path: Path) -> None:
+    shown: list[str] = []
+    kinds = ("slow callbacks", *ABSENCE_KINDS, "long hang of leader", "hang of follower")
+    directory = tmp_path / "cluster"
+    with FaultyCluster(directory, size=3, tls=True, embedded=True, slow_disks=True) as cluster:
+        run = FaultRun(cluster, seed=1, log=shown.append, pace_s=LIGHT_PACE_S, checks_trust=True)
+        report = run.run((kind,) for kind in kinds)
+    assert not report.violations, "\n".join([*shown, *report.format_lines()])
+    assert [verdict.invariant for verdict in report.verdicts] == ["ages", "watches", "tokens"]
+    assert report.installed_snapshots

@@ -1,6 +1,6 @@
 """A service that embeds a node, and makes transactions and reads through it until SIGTERM.
 
-Usage: python -m tests.harness.stress.embedded_node CONFIG_FILE JOURNAL_DIRECTORY
+Usage: python -m tests.harness.stress.embedded_node CONFIG_FILE JOURNAL_DIRECTORY AGES_DIRECTORY
 """
 
 from __future__ import annotations
@@ -22,6 +22,9 @@ from heroctl_core import ControlPlane
 from .serializability import Read, RowVersion
 from .transaction_caller import ROWS, UNAVAILABLE_ERRORS, TransactionCaller, to_row_version
 from .transaction_journal import JournalWriter
+from .trust.age_check import ReadKind
+from .trust.cache_reader import SAMPLE_PAUSE_S, CacheReader
+from .trust.workers import Workers
 
 EMBEDDED: Final = "embedded"
 _POLL_S: Final = 0.1
@@ -75,7 +78,7 @@ class IsolationProbe:
         rejection.result()
 
 
-def main(config_file: str, journal_directory: str) -> None:
+def main(config_file: str, journal_directory: str, ages_directory: str) -> None:
     """Run the node and its callers. Raise the node's error if it stops itself."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     signals: list[int] = []
@@ -85,9 +88,15 @@ def main(config_file: str, journal_directory: str) -> None:
     with ControlPlane.open(config_file, wait_s=0) as node, ThreadPoolExecutor() as pool:
         pool.submit(TransactionCaller(node, journal, random.Random()).run, stopped)
         pool.submit(IsolationProbe(node, journal).run, stopped)
+        workers = Workers(journal.record_failure)
+        if Path(ages_directory).exists():
+            name = node.config.node.name
+            reader = CacheReader(node, ReadKind.EMBEDDED, name, Path(ages_directory))
+            workers.repeat(reader.sample, SAMPLE_PAUSE_S)
         while not stopped.wait(_POLL_S):
             if signals or node.fault is not None:
                 stopped.set()
+        workers.stop()
         if node.fault is not None:
             raise node.fault
 

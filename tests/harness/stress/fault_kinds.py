@@ -15,8 +15,16 @@ from heroctl_core.errors import NotApplied, OutcomeUnknown, RecoveryError, Unrea
 
 from . import member_changes
 from .faulty_cluster import CLIENTS, FaultyCluster
+from .snapshot_absence import SnapshotAbsence
+from .trust.cache_reader import SLOW_CALLBACKS_FILE
+from .trust.token_check import REVOCATION_LIMIT_S
+from .trust.watch_check import SILENCE_LIMIT_S
 
 PAUSE_S: Final = 5.0
+ABSENCE: Final = "absence"
+_ABSENCE_S: Final = REVOCATION_LIMIT_S + 2.0  # The node misses a revocation by more than the limit.
+_LONG_HANG_S: Final = SILENCE_LIMIT_S + 10.0  # A watch that stays exceeds the limit.
+_SLOW_CALLBACKS_S: Final = 8.0  # Several bookmarks queue up behind the callbacks.
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +32,7 @@ class Fault:
     """A fault that lasts `hold_s` seconds. `begin` injects it and `end` undoes it.
 
     With `keeps_serving`, it also lasts until every running node and every kind of caller is served.
+    `has_installed_snapshot` is set if the fault should end with a Raft snapshot.
     """
 
     kind: str
@@ -32,6 +41,7 @@ class Fault:
     begin: Callable[[], None]
     end: Callable[[], None]
     keeps_serving: bool = False
+    has_installed_snapshot: Callable[[], bool] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,6 +197,56 @@ def _build_full_disk(choice: _FaultContext) -> Fault:
     )
 
 
+def _build_disk_hang(choice: _FaultContext, victim: str, *, is_long: bool = False) -> Fault:
+    cluster = choice.cluster
+    hold_s = _LONG_HANG_S if is_long else choice.choose_duration_s(2.0, 8.0)
+    role = "leader" if victim == choice.leader else "follower"
+    return Fault(
+        "hanging disk",
+        f"the disk of {role} {victim} hangs for {hold_s:.0f} s",
+        hold_s,
+        lambda: cluster.hang_disk(victim),
+        lambda: cluster.release_disk(victim),
+    )
+
+
+def _build_slow_callbacks(choice: _FaultContext) -> Fault:
+    marker = choice.cluster.ages_directory / SLOW_CALLBACKS_FILE
+    description = "on_change callbacks are slow"
+    return Fault("slow callbacks", description, _SLOW_CALLBACKS_S, marker.touch, marker.unlink)
+
+
+def _build_snapshot_absence(choice: _FaultContext, *, is_killed: bool) -> Fault:
+    """Build a fault in which a follower misses so much that it returns through a Raft snapshot."""
+    cluster = choice.cluster
+    absent = choice.rng.choice(choice.others)
+    absence = SnapshotAbsence(cluster, absent, choice.leader)
+
+    def begin() -> None:
+        if is_killed:
+            cluster.kill(absent)
+        else:
+            cluster.network.cut([absent], cluster.nodes)
+            cluster.network.cut(cluster.nodes, [absent])
+            cluster.network.reset()  # Entries that are in flight would not count as missed.
+        absence.write_backlog()
+
+    def end() -> None:
+        if is_killed:
+            cluster.start(absent)
+        else:
+            cluster.network.heal()
+
+    return Fault(
+        ABSENCE,
+        f"{absent} is {'down' if is_killed else 'cut off'} during large writes",
+        _ABSENCE_S,
+        begin,
+        end,
+        has_installed_snapshot=absence.has_installed_snapshot,
+    )
+
+
 def _build_client_cut(choice: _FaultContext, *, cuts_responses: bool) -> Fault:
     """Build a fault that holds back the requests or responses of most or all nodes."""
     network = choice.cluster.api_network
@@ -312,6 +372,7 @@ KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "requests cut": lambda c: _build_client_cut(c, cuts_responses=False),
     "responses cut": lambda c: _build_client_cut(c, cuts_responses=True),
     "transfer": _build_leader_transfer,
+    "slow callbacks": _build_slow_callbacks,
 }
 # These faults need a spare machine. Each ends with as many members as it began with.
 MEMBER_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
@@ -325,12 +386,31 @@ CLOCK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "clock of leader": lambda c: _build_clock_jump(c, c.leader),
     "clock of one": lambda c: _build_clock_jump(c, c.sample_nodes(1)[0]),
 }
-
-
+_LONG_HANG_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
+    "long hang of leader": lambda c: _build_disk_hang(c, c.leader, is_long=True),
+    "long hang of follower": lambda c: _build_disk_hang(c, c.rng.choice(c.others), is_long=True),
+}
+HANG_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
+    "hang of leader": lambda c: _build_disk_hang(c, c.leader),
+    "hang of follower": lambda c: _build_disk_hang(c, c.rng.choice(c.others)),
+    **_LONG_HANG_KINDS,
+}
+ABSENCE_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
+    "snapshot after kill": lambda c: _build_snapshot_absence(c, is_killed=True),
+    "snapshot after partition": lambda c: _build_snapshot_absence(c, is_killed=False),
+}
 DISK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {"full disk": _build_full_disk}
 # These faults need all other nodes to be healthy: a disk fills with what its node receives, a lost
-# disk is rebuilt from the other nodes, and a membership change needs a majority.
-EXCLUSIVE_KINDS: Final = {"full disk", "lost disk", *MEMBER_KINDS}
+# disk is rebuilt from the other nodes, and a membership change or a backlog needs a majority.
+# A long hang would prolong the other fault, and might leave the watches no node to move to.
+EXCLUSIVE_KINDS: Final = {
+    "full disk",
+    "lost disk",
+    *MEMBER_KINDS,
+    *ABSENCE_KINDS,
+    *_LONG_HANG_KINDS,
+}
+ALL_KINDS: Final = KINDS | MEMBER_KINDS | CLOCK_KINDS | DISK_KINDS | HANG_KINDS | ABSENCE_KINDS
 
 
 def build_fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
@@ -338,4 +418,4 @@ def build_fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
     names = list(cluster.nodes)
     leader = cluster.leader() or rng.choice(names)
     choice = _FaultContext(cluster, rng, leader, [name for name in names if name != leader])
-    return (KINDS | MEMBER_KINDS | CLOCK_KINDS | DISK_KINDS)[kind](choice)
+    return ALL_KINDS[kind](choice)

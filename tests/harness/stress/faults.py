@@ -6,8 +6,9 @@ Every few seconds a fault is injected and then undone, or the members change, wh
 write continuously. A run passes if no acknowledged write is lost, the history of each job is
 linearizable, the history of all transactions is strictly serializable, revisions never decrease,
 every list shows one revision, every call finishes by its deadline, no node exits on its own, and
-every node and kind of caller is served again after each fault. The seed determines the order of the
-faults, but not the timing.
+every node and kind of caller is served again after each fault. The checks in trust/ add that
+reported ages are true, watches continue, and revoked tokens cannot write. The seed determines the
+order of the faults, but not the timing.
 """
 
 from __future__ import annotations
@@ -30,11 +31,23 @@ from heroctl_core.errors import HeroctlError, NodeFault
 
 from .call_history import CallHistory
 from .call_load import PACE_S, CallLoad, LoadTargets
-from .fault_kinds import CLOCK_KINDS, DISK_KINDS, EXCLUSIVE_KINDS, KINDS, MEMBER_KINDS, build_fault
+from .fault_kinds import (
+    ABSENCE,
+    ALL_KINDS,
+    CLOCK_KINDS,
+    DISK_KINDS,
+    EXCLUSIVE_KINDS,
+    HANG_KINDS,
+    MEMBER_KINDS,
+    Fault,
+    build_fault,
+)
 from .faulty_cluster import FaultyCluster
 from .linearizability import State
 from .list_load import ListLoad
 from .transaction_load import TransactionLoad, TransactionReport
+from .trust.load import TrustLoad
+from .trust.verdict import Verdict
 
 # A healed cluster must serve again within this time. A node that has lost its disk needs 20 s of it
 # to replace its former self, and each new leader starts that wait again.
@@ -60,6 +73,8 @@ class FaultReport:
     keys: int = 0
     non_linearizable: int = 0
     transactions: TransactionReport | None = None
+    installed_snapshots: int = 0
+    verdicts: list[Verdict] = field(default_factory=list)
     violations: list[str] = field(default_factory=list)
 
     def format_lines(self) -> list[str]:
@@ -74,6 +89,8 @@ class FaultReport:
             f"acknowledged writes lost: {self.lost}",
             f"linearizable: {self.keys - self.non_linearizable} of {self.keys} histories",
             *(self.transactions.format_lines() if self.transactions else ()),
+            f"Raft snapshots: {self.installed_snapshots} in {self.faults[ABSENCE]} absences",
+            *(verdict.format_line() for verdict in self.verdicts),
             *(f"VIOLATION: {violation}" for violation in self.violations),
         ]
 
@@ -81,7 +98,8 @@ class FaultReport:
 class FaultRun:
     """A fault-injection run on one cluster under load. `log` gets a line per fault.
 
-    If the cluster has embedded nodes, the load includes transactions.
+    If the cluster has embedded nodes, the load includes transactions. `checks_trust` needs such a
+    cluster, and adds caches, stale reads, watches and revoked tokens.
     """
 
     def __init__(
@@ -91,6 +109,7 @@ class FaultRun:
         seed: int,
         log: Callable[[str], None],
         pace_s: float = PACE_S,
+        checks_trust: bool = False,
     ) -> None:
         self.history = CallHistory()
         self._cluster = cluster
@@ -105,14 +124,22 @@ class FaultRun:
         self._load = CallLoad(nodes, self.history, seed=seed, pace_s=pace_s)
         self._lists = ListLoad(cluster.connect(), self.history)
         self._transactions = TransactionLoad(cluster, seed=seed) if cluster.embedded_names else None
+        self._trust: TrustLoad | None = None
+        if checks_trust:
+            self._trust = TrustLoad(cluster, self.history.record_violation, seed=seed)
 
     def run(self, kinds: Iterable[tuple[str, ...]]) -> FaultReport:
-        """Inject the faults, those of each tuple together, and stop at the first violation."""
+        """Inject the faults, those of each tuple together, and then check all records.
+
+        A violation that is noticed during the run ends the faults early.
+        """
         self._cluster.start()
         self._cluster.wait_ready()
         self._lists.start()
         if self._transactions is not None:
             self._transactions.start()
+        if self._trust is not None:
+            self._trust.start()
         began_s = time.monotonic()
         self._load.start()
         try:
@@ -127,12 +154,14 @@ class FaultRun:
             self._lists.stop()
             if self._transactions is not None:
                 self._transactions.stop()
+            if self._trust is not None:
+                self._trust.stop()
         report = self._report
         report.seconds = time.monotonic() - began_s
         report.longest_write_gap_s = self.history.longest_write_gap_s(began_s)
-        if not self.history.violations:
-            self._check_final_state()
+        self._check_final_state()
         self._check_transactions()
+        self._check_trust(began_s)
         report.counts = self.history.counts
         report.violations = self.history.violations
         return report
@@ -162,6 +191,7 @@ class FaultRun:
         recovery_note = ""
         if self._rng.random() > _NO_RECOVERY_SHARE:
             recovery_note = f", all back after {self._wait_until_all_serve(healed_s):.1f} s"
+        recovery_note += "".join(self._check_snapshot(injected, healed_s) for injected in faults)
         description = "; ".join(injected.description for injected in faults)
         written = self.history.counts["writes acknowledged"]
         silence_s = self.history.longest_write_gap_s(began_s + at_s)
@@ -169,6 +199,29 @@ class FaultRun:
             f"[{at_s:6.1f} s] {description}: {written} writes, "
             f"none for {silence_s:.1f} s{recovery_note}"
         )
+
+    def _check_snapshot(self, fault: Fault, healed_s: float) -> str:
+        """Count the Raft snapshot with which a fault should end, and return a note for the log."""
+        if fault.has_installed_snapshot is None:
+            return ""
+        self._wait_until_all_serve(healed_s)
+        try:
+            is_installed = fault.has_installed_snapshot()
+        except HeroctlError as error:
+            return f", Raft snapshot unknown: {error.message}"
+        self._report.installed_snapshots += is_installed
+        return ", Raft snapshot installed" if is_installed else ", no Raft snapshot"
+
+    def _check_trust(self, began_s: float) -> None:
+        report = self._report
+        # A single absence may end without one, because a new leader sends its log instead.
+        if report.faults[ABSENCE] > 1 and not report.installed_snapshots:
+            self.history.record_violation("no absence ended with a Raft snapshot")
+        if self._trust is not None:
+            report.verdicts = self._trust.check(began_s)
+        for verdict in report.verdicts:
+            for violation in verdict.list_violations():
+                self.history.record_violation(violation)
 
     def _run_step(self, description: str, step: Callable[[], None]) -> None:
         try:
@@ -248,6 +301,7 @@ class FaultRun:
             cluster.resume(name)
             if cluster.clocks is not None:
                 cluster.clocks.set(name, 0.0)
+            cluster.release_disk(name)
         cluster.start()
 
     def _check_final_state(self) -> None:
@@ -297,37 +351,55 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--minutes", type=float, default=30.0, metavar="M", help="duration (30)")
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=5, help="node count (5)")
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="order of the faults")
+    parser.add_argument(
+        "--fault",
+        action="append",
+        default=[],
+        choices=ALL_KINDS,
+        metavar="KIND",
+        help="inject this fault once instead of random ones; can be repeated",
+    )
     options = parser.parse_args(arguments)
     seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
-    clocks = shutil.which("gcc") is not None
+    has_gcc = shutil.which("gcc") is not None
     disk = os.geteuid() == 0
-    kinds = [*KINDS, *MEMBER_KINDS, *(CLOCK_KINDS if clocks else ()), *(DISK_KINDS if disk else ())]
+    unavailable = {*(() if has_gcc else CLOCK_KINDS | HANG_KINDS), *(() if disk else DISK_KINDS)}
+    if refused := unavailable.intersection(options.fault):
+        parser.error(f"these faults need gcc or root: {', '.join(sorted(refused))}")
+    kinds = [kind for kind in ALL_KINDS if kind not in unavailable]
     directory = Path(tempfile.mkdtemp(prefix="heroctl-faults-"))
     command = f"scripts/faults --minutes {options.minutes:g} --nodes {options.nodes} --seed {seed}"
+    command += "".join(f" --fault '{kind}'" for kind in options.fault)
     print(f"{command}; the nodes are in {directory}", flush=True)
-    if not clocks:
-        print("gcc is missing: no clock jumps", flush=True)
+    if not has_gcc:
+        print("gcc is missing: no clock jumps or hanging disks", flush=True)
     if not disk:
         print("not root: no full disk", flush=True)
     with FaultyCluster(
         directory,
         size=options.nodes,
         election_timeout_ms=1000,
-        clocks=clocks,
+        clocks=has_gcc,
+        slow_disks=has_gcc,
         small_disk=disk,
         tls=True,
         spares=_SPARES,
         embedded=True,
     ) as cluster:
         run = FaultRun(
-            cluster, seed=seed, log=lambda line: print(line, flush=True), pace_s=LIGHT_PACE_S
+            cluster,
+            seed=seed,
+            log=lambda line: print(line, flush=True),
+            pace_s=LIGHT_PACE_S,
+            checks_trust=True,
         )
-        report = run.run(generate_fault_kinds(random.Random(seed), options.minutes * 60, kinds))
+        random_kinds = generate_fault_kinds(random.Random(seed), options.minutes * 60, kinds)
+        report = run.run([(kind,) for kind in options.fault] or random_kinds)
     print("\n".join(report.format_lines()), flush=True)
     if report.violations:
         (directory / "history.txt").write_text(run.history.format_failed_histories())
         print(f"to repeat the faults: {command}", file=sys.stderr)
-        print(f"nodes, their logs, history.txt and transactions/: {directory}", file=sys.stderr)
+        print(f"nodes, logs, history.txt, ages/ and transactions/: {directory}", file=sys.stderr)
         return 1
     shutil.rmtree(directory)
     return 0

@@ -1,7 +1,8 @@
 """A cluster of real node processes that supports fault injection.
 
-By default, the nodes are connected through tests/harness/injectors/link_proxy.py. Clock jumps need
-gcc, and a full disk needs root. The faults are defined in tests/harness/stress/fault_kinds.py.
+By default, the nodes are connected through tests/harness/injectors/link_proxy.py. Clock jumps and
+hanging disks need gcc, and a full disk needs root. The faults are defined in
+tests/harness/stress/fault_kinds.py.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from tests.harness.forked import ForkedCluster
 from ..checkouts import ROOT
 from ..injectors.link_proxy import LinkProxy, Pids
 from ..injectors.skewed_clock import SkewedClocks
+from ..injectors.slow_disk import SlowDisks
 from ..injectors.small_disk import SmallDisk
 
 CLIENTS: Final = "clients"  # The name of this process in `api_network`.
@@ -72,6 +74,7 @@ class FaultyCluster(ForkedCluster):
         election_timeout_ms: int = 1000,
         clocks: bool = False,
         small_disk: bool = False,
+        slow_disks: bool = False,
         tls: bool = False,
         spares: int = 0,
         embedded: bool = False,
@@ -84,6 +87,7 @@ class FaultyCluster(ForkedCluster):
         """
         self._make_network = network
         self._paused: dict[str, list[tuple[float, float]]] = {}
+        self._hangs: dict[str, list[tuple[float, float]]] = {}
         if tls:
             _issue_certificates(
                 directory / "tls", [f"node-{number}" for number in range(1, size + spares + 1)]
@@ -104,9 +108,12 @@ class FaultyCluster(ForkedCluster):
             [CLIENTS],
         )
         self.clocks = SkewedClocks(self.directory / "clocks", list(self.nodes)) if clocks else None
+        self.slow_disks = SlowDisks(self.directory / "disks") if slow_disks else None
         for name, node in self.nodes.items():
             if self.clocks is not None:
-                node.env |= self.clocks.env(name)
+                _add_injector(node, self.clocks.env(name))
+            if self.slow_disks is not None:
+                _add_injector(node, self.slow_disks.env(name, keeps_syncs=True))
         self.small_disk_node = next(iter(self.nodes.values()))
         self.disk = SmallDisk(self.small_disk_node.data_dir, _DISK_MB) if small_disk else None
         if self.disk is not None:
@@ -120,6 +127,11 @@ class FaultyCluster(ForkedCluster):
         return self.directory / "transactions"
 
     @property
+    def ages_directory(self) -> Path:
+        """The directory in which readers record the ages that they see, if it exists."""
+        return self.directory / "ages"
+
+    @property
     def ca_file(self) -> Path:
         """The certificate that clients must trust."""
         return self.tls_dir / CA_CERTIFICATE
@@ -131,6 +143,16 @@ class FaultyCluster(ForkedCluster):
     def connect(self) -> Client:
         """Return an operator's client of the Unix sockets of all machines."""
         return Client([f"unix:{node.socket}" for node in self.machines.values()])
+
+    def connect_through_proxies(self, *names: str, fail_fast: bool = False) -> Client:
+        """Return a client of the named machines (default: all) in `api_network`. This needs TLS."""
+        addresses = [f"https://{self.api_network.addresses[name]}" for name in names]
+        return Client(
+            addresses or self.list_proxied_api_addresses(),
+            token_file=self.token_file,
+            ca_file=self.ca_file,
+            fail_fast=fail_fast,
+        )
 
     def set_nodes(self, names: Sequence[str]) -> None:
         """Make these machines the nodes, and list them in each other's `raft.peers`.
@@ -176,6 +198,7 @@ class FaultyCluster(ForkedCluster):
                     *command,
                     node.config_file,
                     self.journal_directory,
+                    self.ages_directory,
                 ],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -209,9 +232,26 @@ class FaultyCluster(ForkedCluster):
             if node.process is not None and node.is_running:
                 node.process.send_signal(signal.SIGCONT)
 
+    def hang_disk(self, name: str) -> None:
+        """Make the disk syncs of a node hang until `release_disk`."""
+        assert self.slow_disks is not None
+        self._hangs.setdefault(name, []).append((time.monotonic(), float("inf")))
+        self.slow_disks.set(name, float("inf"))
+
+    def release_disk(self, name: str) -> None:
+        """Let the disk syncs of a node finish if they hang."""
+        if self.slow_disks is not None:
+            self.slow_disks.set(name, 0.0)
+        now_s = time.monotonic()
+        hangs = self._hangs.get(name, [])
+        self._hangs[name] = [(began_s, min(ended_s, now_s)) for began_s, ended_s in hangs]
+
     def paused_s(self, name: str, began_s: float, ended_s: float) -> float:
-        """Return how many seconds between `began_s` and `ended_s` the node was paused."""
-        spans = list(self._paused.get(name, ()))
+        """Return how many seconds between `began_s` and `ended_s` the node was paused.
+
+        A hanging disk counts, because it stops the Raft thread, which ends overdue writes.
+        """
+        spans = self._paused.get(name, []) + self._hangs.get(name, [])
         return sum(max(0.0, min(ended_s, e) - max(began_s, b)) for b, e in spans)
 
     def leader(self) -> str | None:
@@ -237,6 +277,7 @@ class FaultyCluster(ForkedCluster):
         self.nodes = self.machines  # A failed membership change may have left a spare running.
         for name in self.nodes:
             self.resume(name)
+            self.release_disk(name)
         try:
             super().close()
         finally:
@@ -299,6 +340,12 @@ class FaultyCluster(ForkedCluster):
     def _reports_full_disk(self) -> bool:
         with self.small_disk_node.client(timeout_s=2.0) as client:
             return "no space" in str(client.get("/v1/status").body["warnings"])
+
+
+def _add_injector(node: LocalNode, env: Mapping[str, str]) -> None:
+    """Add an injector's variables to a node, keeping the libraries that it already preloads."""
+    libraries = [*node.env.get("LD_PRELOAD", "").split(), env["LD_PRELOAD"]]
+    node.env |= {**env, "LD_PRELOAD": " ".join(libraries)}
 
 
 def _issue_certificates(directory: Path, names: Sequence[str]) -> None:

@@ -134,9 +134,7 @@ class TransactionLoad:
             self._cluster.wait(lambda: call(caller), f"{description} through {name}")
 
     def _run_client(self) -> None:
-        cluster = self._cluster
-        addresses = cluster.list_proxied_api_addresses()
-        with Client(addresses, token_file=cluster.token_file, ca_file=cluster.ca_file) as client:
+        with self._cluster.connect_through_proxies() as client:
             self._run_caller(client, "Client")
 
     def _run_async_client(self) -> None:
