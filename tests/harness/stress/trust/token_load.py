@@ -15,14 +15,15 @@ from heroctl_core import Client
 from heroctl_core.errors import Denied, NodeFault, NotApplied, NotFound, OutcomeUnknown, Unreachable
 
 from ..faulty_cluster import FaultyCluster
-from .token_check import REVOCATION_LIMIT_S, TokenWrite, WriteOutcome
+from .token_check import TokenWrite, WriteOutcome
 from .workers import Workers
 
 _PREFIX: Final = "token-writes/"
 _POLICY: Final = "token-writes"
 _VALID_TOKENS: Final = 3  # A node that leaves knows these, and then misses their revocation.
 _ROTATE_PAUSE_S: Final = 1.5
-_VALID_PAUSE_S: Final = 4.0
+_DENIED_DISTANCE: Final = 3  # This many revocations ago is beyond the limit.
+_SPOT_PAUSE_S: Final = 4.0
 _REVOKED_PAUSE_S: Final = 0.1
 _REPEAT_PAUSE_S: Final = 0.01  # A node catches up within a fraction of a second.
 _WRITE_TIMEOUT_S: Final = 2.0
@@ -54,7 +55,8 @@ class TokenLoad:
         self._operator.acl.policies.put(_POLICY, [rule])
         self._workers.repeat(self._rotate, _ROTATE_PAUSE_S)
         for name in self._cluster.machines:
-            self._workers.repeat(partial(self._write_with_valid_token, name), _VALID_PAUSE_S)
+            self._workers.repeat(partial(self._write_with_valid_token, name), _SPOT_PAUSE_S)
+            self._workers.repeat(partial(self._write_with_denied_token, name), _SPOT_PAUSE_S)
             self._workers.repeat(partial(self._write_with_revoked_token, name), _REVOKED_PAUSE_S)
 
     def fetch_stored_keys(self) -> set[str]:
@@ -79,8 +81,19 @@ class TokenLoad:
             with self._connect(node, token) as client:
                 self._write(client, node, token, f"{_PREFIX}valid")
 
+    def _write_with_denied_token(self, node: str) -> None:
+        """Try an older token again, because a restart must not make it valid."""
+        if len(self._revoked) >= _DENIED_DISTANCE and node in self._cluster.nodes:
+            token = self._revoked[-_DENIED_DISTANCE]
+            with self._connect(node, token) as client:
+                self._write(client, node, token, f"{_PREFIX}{next(self._numbers)}")
+
     def _write_with_revoked_token(self, node: str) -> None:
-        """Use the oldest token that the node has not denied yet, which it may still trust."""
+        """Use the oldest token that the node has not denied yet, which it may still trust.
+
+        This starts right after the revocation. A node that is cut off denies nothing, so after a
+        wait the sender would be stuck with a token whose revocation the node already has.
+        """
         if node not in self._cluster.nodes:
             self._next_revoked[node] = len(self._revoked)
             return
@@ -88,8 +101,6 @@ class TokenLoad:
         if index == len(self._revoked) or self._cluster.machines[node].process is None:
             return
         token = self._revoked[index]
-        if time.monotonic() - token.revoked_s <= REVOCATION_LIMIT_S:
-            return
         with self._connect(node, token) as client:
             while not self._workers.stopped.wait(_REPEAT_PAUSE_S):
                 outcome = self._write(client, node, token, f"{_PREFIX}{next(self._numbers)}")
