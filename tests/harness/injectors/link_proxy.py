@@ -46,16 +46,18 @@ class LinkProxy:
 
     can_reset = True
 
-    def __init__(self, targets: Mapping[str, str], pids: Pids, clients: Iterable[str] = ()) -> None:
+    def __init__(self, targets: Mapping[str, str], pids: Pids, client: str | None = None) -> None:
         """Start the proxies. Afterwards `addresses` holds the address to dial for each node.
 
         `targets` maps node names to Raft addresses. `pids` returns the current node names by
-        process id. It may also return the names in `clients`, which dial but are never dialed.
+        process id. With `client`, every connection is attributed to that name instead, because
+        searching the descriptors of a busy process would hold up all links.
         """
         self.addresses: dict[str, str] = {}
         self._targets = dict(targets)
         self._pids = pids
-        ends = [*targets, *clients]
+        self._client = client
+        ends = [*targets, client] if client else [*targets]
         self._links = {(a, b): _Link() for a in ends for b in ends if a != b}
         self._writers: set[asyncio.StreamWriter] = set()
         self._servers: list[asyncio.Server] = []
@@ -129,7 +131,7 @@ class LinkProxy:
         try:
             dialer = writer.get_extra_info("peername")
             proxy = writer.get_extra_info("sockname")
-            source = find_dialing_node(dialer[1], proxy[1], self._pids())
+            source = self._client or find_dialing_node(dialer[1], proxy[1], self._pids())
             if source is None or source == target:
                 return  # The dialer has exited, or a node dialed its own address.
             outbound = self._links[source, target]

@@ -104,8 +104,8 @@ class FaultyCluster(ForkedCluster):
         self.embedded_names = list(self.machines)[1::2] if embedded else []
         self.api_network = LinkProxy(
             {name: node.api for name, node in self.machines.items()},
-            lambda: {os.getpid(): CLIENTS},
-            [CLIENTS],
+            self._get_names_by_pid,
+            client=CLIENTS,
         )
         self.clocks = SkewedClocks(self.directory / "clocks", list(self.nodes)) if clocks else None
         self.slow_disks = SlowDisks(self.directory / "disks") if slow_disks else None
