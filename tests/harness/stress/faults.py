@@ -14,6 +14,7 @@ order of the faults, but not the timing.
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import random
 import shutil
@@ -29,6 +30,7 @@ from typing import Final
 
 from heroctl_core.errors import HeroctlError, NodeFault
 
+from ..injectors.link_proxy_process import LinkProxyProcess
 from .call_history import CallHistory
 from .call_load import PACE_S, CallLoad, LoadTargets
 from .fault_kinds import (
@@ -360,6 +362,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="inject this fault once instead of random ones; can be repeated",
     )
     options = parser.parse_args(arguments)
+    logging.getLogger("heroctl.copies").setLevel(logging.ERROR)  # Caches warn of every outage.
     seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
     has_gcc = shutil.which("gcc") is not None
     disk = os.geteuid() == 0
@@ -385,6 +388,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         tls=True,
         spares=_SPARES,
         embedded=True,
+        network=LinkProxyProcess,
     ) as cluster:
         run = FaultRun(
             cluster,

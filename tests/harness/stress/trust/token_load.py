@@ -25,7 +25,7 @@ _ROTATE_PAUSE_S: Final = 1.5
 _DENIED_DISTANCE: Final = 3  # This many revocations ago is beyond the limit.
 _SPOT_PAUSE_S: Final = 4.0
 _REVOKED_PAUSE_S: Final = 0.1
-_REPEAT_PAUSE_S: Final = 0.01  # A node catches up within a fraction of a second.
+_REPEAT_PAUSE_S: Final = 0.03  # A node catches up within a fraction of a second.
 _WRITE_TIMEOUT_S: Final = 2.0
 
 
