@@ -30,8 +30,8 @@ FAILURES = {
     "join-entries": (22, "although it has acknowledged an entry"),
     "join-votes": (10, "although it has voted"),
     "join-requery": (6, "abandoned its join of a healthy cluster"),
-    "join-hello-age": (19, "still joining a cluster that has no quorum"),
-    "join-disk-order": (0, "cannot start again"),
+    "join-hello-age": (23, "still joining a cluster that has no quorum"),
+    "join-disk-order": (1, "cannot start again"),
 }
 
 
