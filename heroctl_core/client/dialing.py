@@ -201,7 +201,8 @@ def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -
             if error.reason in _PLAINTEXT_REASONS
             else None
         )
-        return Unreachable(f"{target.text} failed the TLS handshake: {error.reason}", hint=hint)
+        reason = error.reason or "the connection was closed"
+        return Unreachable(f"{target.text} failed the TLS handshake: {reason}", hint=hint)
     hint = _build_missing_socket_hint(Path(target.socket_path)) if target.is_local else None
     if not target.is_local and target.address != target.url.authority:
         hint = f"without a port this is {target.address}; a node itself listens on {API_PORT}"
