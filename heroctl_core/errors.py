@@ -29,7 +29,7 @@ from typing import Any, ClassVar, Final, Self
 
 from . import limits
 from .base.quoting import shorten
-from .base.redaction import redact
+from .base.redaction import redact, redact_excerpt
 
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)
@@ -116,7 +116,7 @@ class CommandRejected(HeroctlError):
             message = reason  # A subclass knows its reason, so its only argument is the message.
             reason = self.reason
         # The message often quotes part of the input, which can be of any length.
-        super().__init__(shorten(redact(message), limits.REJECTION_CHARACTERS), hint=hint)
+        super().__init__(shorten(redact_excerpt(message), limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason
         self.exit_code, self.http_status = REJECT_REASONS[reason]
 

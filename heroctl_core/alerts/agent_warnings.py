@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ..base.redaction import redact
+from ..base.redaction import redact_excerpt
 from ..values.alerts import AlertProblem, ProblemsBySubject
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ def read_agent_warnings(catalogue: Catalogue, now_ms: int) -> dict[str, list[str
     for node in catalogue.nodes._list_local_rows() if catalogue.jobs._list_managed() else ():
         match node.state, node.status:
             case "ready", {"drivers": list(), "warnings": [_, *_] as texts}:
-                warnings[node.name] = [redact(str(text)) for text in texts]
+                warnings[node.name] = [redact_excerpt(str(text)) for text in texts]
     for row in catalogue.settings._list_local_rows(RUNNING_PREFIX):
         machine, _, name = row.name.removeprefix(RUNNING_PREFIX).rpartition("/")
         is_recent = now_ms - row.modified_ms < _RIVAL_REFRESHES * RIVAL_REFRESH_S * 1000

@@ -10,11 +10,14 @@ import os
 import re
 from typing import Final
 
+from .quoting import shorten
+
 HIDDEN: Final = "(hidden)"
+_EXCERPT_CHARACTERS: Final = 8000  # Redacting this many takes at most about 20 ms.
 
 _CREDENTIAL_NAME: Final = (
     r"(?:pass(?:word|wd|phrase)|_pass|(?-i:pwd|Pwd)|(?<=[_;])pwd|secret|token|_auth"
-    r"|(?:api|access|account|private|secret)[_-]?key)"
+    r"|(?:api|access|account|private|secret)[_-]?key(?:_base)?)"
 )
 # A value in quotes, which the repr of a command may have escaped.
 _QUOTED: Final = r"""(?:(?<=\\['"])(?:(?!\\['"]).)+|(?<=')(?:\\.|[^'\n])+|(?<=")(?:\\.|[^"\n])+)"""
@@ -57,13 +60,15 @@ _RULES: Final = (
     ),
     # A connection string, a variable or a keyword argument, but no segment of a path.
     ("=", rf"(?i)((?<![\w./?&-])[\w.-]*?{_CREDENTIAL_NAME}(?:=| = )(?!\.\.\.){_VALUE}"),
+    ("password ", rf"(\bPASSWORD \\?'){_QUOTED}"),  # an SQL statement
     ('":', _MAPPING_ENTRY),
     ("':", _MAPPING_ENTRY),
     # HTTP headers.
     (
         "authorization",
         (
-            r"""(?i)(authorization(?:['"][:,]|[:=]) ?+(?>b?['"]|)(?>(?:basic|bearer|token) |))"""
+            r"""(?i)(authorization(?:['"][:,]|[:=]) ?+(?>b?['"]|)"""
+            r"(?:(?:basic|bearer|token|apikey|bot|digest|oauth) |(?=[\w.+/=-]{16}(?!\w*: ))))"
             r"""(?!(?-i:TOKEN\b|[a-z]++[ :]))[^\r\n'"]++"""
         ),
     ),
@@ -79,7 +84,8 @@ _RULES: Final = (
     # The webhooks of chat services. Some errors quote only the path.
     ("hooks.slack", r"(hooks\.slack(?:-gov)?\.com/[a-z]+/)[\w/-]++"),
     ("/services/t", r"(/services/)T[A-Z0-9]++/B[A-Z0-9]++/[\w-]++"),
-    ("hook", r"(/api/webhooks/|/webhookb2/|/hooks/(?=[A-Za-z0-9]{17}))[\w@/-]{17,}"),
+    ("/webhook", r"(/api/webhooks/(?=[0-9]{17})|/webhookb2/)[\w@/-]{17,}"),
+    ("/hooks/", r"(/hooks/)(?:[A-Za-z0-9]{17,24}/)?(?=[A-Za-z]*+[0-9])[A-Za-z0-9]{26,}"),
     ("/bot", r"(/bot)[0-9]++:[\w-]++"),
 )
 _WORD: Final = re.compile(
@@ -100,6 +106,14 @@ def redact(text: str) -> str:
         if required in lowered:
             text = re.sub(pattern, rf"\1{HIDDEN}", text)
     return text
+
+
+def redact_excerpt(text: str) -> str:
+    """Redact text of any length quickly, for a caller that keeps only its start or end.
+
+    The middle of a long text is left out, because a search holds the GIL and would stall Raft.
+    """
+    return redact(shorten(text, _EXCERPT_CHARACTERS))
 
 
 def is_plain_word(text: str) -> bool:

@@ -303,7 +303,7 @@ def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
             read("x-heroctl-leader") or None,
             _parse_optional_number(read("x-heroctl-age"), float),
         )
-    except (ValueError, RecursionError):  # The parser's frames hold the body, so it is no cause.
+    except (ValueError, RecursionError):  # Do not chain it: the parser's frames hold the body.
         body = HiddenBytes(body)
         if read("x-heroctl-revision") and not read("content-length"):
             # A proxy that speaks HTTP/1.0 to the node takes a broken stream for a complete one.

@@ -303,7 +303,7 @@ def _decode_key(path: str, text: str) -> bytes:
         return bytes.fromhex(text)
     try:
         key = HiddenBytes(from_base64(text))
-    except ValueError:  # The decoder's frames hold the text, so its error is no cause.
+    except ValueError:  # Do not chain it: the decoder's frames hold the text.
         paste_error = find_paste_error(text)
         problem = "is not base64" if paste_error is None else f"is not base64, it {paste_error}"
         raise NoKey(f"key file {path} {problem}", hint=_FORMAT_HINT) from None

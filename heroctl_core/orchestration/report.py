@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from ..errors import Invalid
 from ..toolkit.jobs import JobVersion
-from ..toolkit.text import redact
+from ..toolkit.text import redact_excerpt
 
 MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
 CRASH_LOOP_RESTARTS: Final = 3  # within CRASH_LOOP_S
@@ -221,7 +221,7 @@ def _sanitize(error: object) -> str | None:
     """Redact and shorten an error, and remove the characters that could control a terminal."""
     if not isinstance(error, str):
         return None
-    error = redact(error)
+    error = redact_excerpt(error)
     if len(error) > _ERROR_CHARACTERS:
         half = _ERROR_CHARACTERS // 2
         error = f"{error[: half - 3]}...{error[-half:]}"

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 from .. import limits
 from ..base.quoting import escape_surrogates, quote
-from ..base.redaction import redact
+from ..base.redaction import redact_excerpt
 from ..base.tracebacks import locate_user_error
 from .commands import CallExtension, CommitEffects
 from .effects import digest_row
@@ -118,7 +118,7 @@ def run_call(
     except RuleViolation as violation:
         refusal = [
             violation.reason,
-            escape_surrogates(redact(violation.message)[: 2 * limits.MESSAGE_BYTES]),
+            escape_surrogates(redact_excerpt(violation.message)[: 2 * limits.MESSAGE_BYTES]),
         ]
     except BaseException as error:  # noqa: BLE001 – user code; the caller receives the error
         failure = error
@@ -183,7 +183,7 @@ def describe_failure(run: CallRun) -> CallFailure | None:
         return None
     message = detail = run.effects.refusal[1]
     with suppress(Exception):  # The exception's `__repr__` is user code too.
-        cause = redact(quote(run.failure, sys.maxsize))
+        cause = redact_excerpt(quote(run.failure, sys.maxsize))
         ellipsis = "..." if len(cause) > _FAILURE_CHARACTERS else ""
         detail = _format_failure(run.effects.name, cause[:_FAILURE_CHARACTERS] + ellipsis)
     location = locate_user_error(run.failure, run.function)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from ..base.redaction import redact
+from ..base.redaction import redact_excerpt
 from .setting_prefixes import PROXIES_PREFIX as PROXIES_PREFIX
 
 _ERROR_CHARACTERS: Final = 400
@@ -93,5 +93,5 @@ def _parse_names(document: object, key: str) -> tuple[str, ...]:
 
 def _sanitize(text: str) -> str:
     """Shorten a message, and remove the characters that could control a terminal."""
-    shortened = redact(text)[:_ERROR_CHARACTERS]
+    shortened = redact_excerpt(text)[:_ERROR_CHARACTERS]
     return "".join(char if char.isprintable() else " " for char in shortened)

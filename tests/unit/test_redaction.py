@@ -53,6 +53,10 @@ QUOTED_SECRETS = [
     "404 for url: https://hooks.slack.com/services/«T01/B02/Xq7»",
     "with url: /services/«T01/B02/Xq7» (Caused by a timeout)",
     "https://discord.com/api/webhooks/«123456789012345678/Xq7»",
+    "https://chat.example.com/hooks/«xq7abcdefghijklmnopqrstuvw»",
+    "ALTER ROLE shop PASSWORD '«Xq7»' VALID",
+    "SECRET_KEY_BASE=«Xq7» rails",
+    "Authorization: «Xq7Xq7Xq7Xq7Xq7Xq7»",
     "https://api.telegram.org/bot«123:Xq7»/sendMessage",
 ]
 
@@ -74,6 +78,10 @@ def test_only_the_secret_is_hidden(marked: str) -> None:
         "the image may require authorization: server message",
         "write AWS_SECRET_ACCESS_KEY=...",
         "s3://bucket/token=1/",
+        "s3://bucket/api/webhooks/production-backups/",
+        "/srv/hooks/productionbackups1/state",
+        "job authorization: 2 of 3 replicas are down",
+        "task refresh-authorization: ConnectionRefusedError: no route",
         "GET /v1/secrets?prefix=db&limit=1",
         "PWD=/srv/shop max_tokens=5",
         'password authentication failed for user "shop"',
@@ -102,6 +110,20 @@ def test_errors_are_redacted_before_they_are_truncated() -> None:
     assert "Xq7" not in format_error_for_record(OSError(cut_password_at(ERROR_CHARACTERS)))
     assert "Xq7" not in str(_sanitize(f"redis://:{'Xq7' * 1000}@cache"))
     assert "Xq7" not in describe_error(OSError(cut_password_at(limits.MESSAGE_BYTES)))
+
+
+def test_only_the_ends_of_a_large_rejection_are_searched(monkeypatch) -> None:
+    """A search of the whole input held the GIL for seconds, and caused an election."""
+    lengths = []
+
+    def record_length(text: str) -> str:
+        lengths.append(len(text))
+        return redact(text)
+
+    for module in ("base.redaction", "errors"):
+        monkeypatch.setattr(f"heroctl_core.{module}.redact", record_length)
+    assert "Xq7" not in Invalid(f"{URL} {'a=' * 500_000} {URL}").message
+    assert max(lengths) <= 8000
 
 
 def test_error_that_an_older_release_stored_is_redacted() -> None:

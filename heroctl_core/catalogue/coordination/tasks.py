@@ -17,7 +17,7 @@ from ... import limits
 from ...base.codec import NotCanonical, unpack
 from ...base.deprecation import DeprecatedAlias
 from ...base.formatting import quote_last_argument
-from ...base.redaction import HIDDEN, redact
+from ...base.redaction import HIDDEN, redact_excerpt
 from ...errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ...raft.interface import Replicator
 from ...state.commands import DeleteTask, NoteTask, PutTask
@@ -341,7 +341,7 @@ class Tasks(Resource[Task], kind="task"):
         from ...tasks.scheduling import record_run_result  # Loads croniter.
 
         now_ms = self._reader.clock_ms()
-        short_error = error and redact(error)[:ERROR_CHARACTERS]
+        short_error = error and redact_excerpt(error)[:ERROR_CHARACTERS]
         finished = replace(run, state=state, ended_ms=now_ms, error=short_error)
         self._update_task_record(
             name, lambda record: record_run_result(record, finished), actor, NoteTask
