@@ -40,7 +40,7 @@ def test_stalled_follower_refuses_a_revoked_token(cluster: ThreeNodes) -> None:
             leader.acl.reset()
             wait(lambda: follower._state_reader.get_age_s() > 2)
             write = pool.submit(follower.jobs.put, "web", {"image": "revoked"}, actor=actor)
-            wait(lambda: engine.reads.has_pending or engine.proposals.has_pending)
+            wait(lambda: engine.reads._inbox or engine.proposals.has_pending)
         finally:
             may_continue.set()
         assert isinstance(write.exception(DEADLINE_S), Denied | NotApplied)
