@@ -149,6 +149,10 @@ class RetryState:
         tries._excluded = tries._excluded.copy()
         return tries
 
+    def limit_first_attempt(self, timeout_s: float) -> None:
+        """Shorten the first attempt, so that a request with little time can try several nodes."""
+        self._attempt_timeout_s = min(self._attempt_timeout_s, timeout_s)
+
     def use_token(self, token: str | None) -> None:
         """Record the token with which a write is about to be sent.
 

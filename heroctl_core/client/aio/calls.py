@@ -103,8 +103,9 @@ class ClientTransport:
         if len(self.nodes.order) == 1:
             return
         call = build_call("POST", "/v1/values", body={})
-        until_s = monotonic() + min(_NODE_SEARCH_S, timeout_s / 4)
-        tries = RetryState(call, self.nodes, until_s, is_patient=False)
+        search_s = min(_NODE_SEARCH_S, timeout_s / 4)
+        tries = RetryState(call, self.nodes, monotonic() + search_s, is_patient=False)
+        tries.limit_first_attempt(search_s / 4)
         with suppress(HeroctlError):  # A stream needs no quorum, and reports other errors itself.
             await self.resume_request(call, tries, lambda: None)
 

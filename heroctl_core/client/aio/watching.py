@@ -124,11 +124,13 @@ class Watch:
                 await sleep(random.uniform(0, _RECONNECT_JITTER_S))
 
     async def _read_events(self, stream: EventStream) -> list[ServerSentEvent]:
-        """Return the next events, or none if the stream was silent and may have been replaced."""
+        """Return the next events, or none if the stream has ended or may have been replaced."""
         try:
             return await stream.read_events()
-        except (Compacted, SlowConsumer) as error:  # A node's history may still have the changes.
-            raise ResponseLost(error.message) from error
+        except (Compacted, SlowConsumer):  # A node's history may still have the changes.
+            self._stream = None
+            stream.close()
+            return []
         except ResponseOverdue as silence:
             self._stream = await self._calls.replace_silent_stream(
                 self._build_call(), stream, silence

@@ -125,11 +125,13 @@ class Watch:
                 sleep(random.uniform(0, _RECONNECT_JITTER_S))
 
     def _read_events(self, stream: EventStream) -> list[ServerSentEvent]:
-        """Return the next events, or none if the stream was silent and may have been replaced."""
+        """Return the next events, or none if the stream has ended or may have been replaced."""
         try:
             return stream.read_events()
-        except (Compacted, SlowConsumer) as error:  # A node's history may still have the changes.
-            raise ResponseLost(error.message) from error
+        except (Compacted, SlowConsumer):  # A node's history may still have the changes.
+            self._stream = None
+            stream.close()
+            return []
         except ResponseOverdue as silence:
             self._stream = self._calls.replace_silent_stream(self._build_call(), stream, silence)
         if self.is_closed:

@@ -108,3 +108,17 @@ def test_group_watch_reads_the_members_again_if_changes_are_lost(nodes, is_async
             return len(before), len(after)
 
     assert asyncio.run(count_members()) == (0, 1)
+
+
+def test_short_search_for_a_current_node_leaves_time_for_a_second_node(nodes, monkeypatch):
+    monkeypatch.setattr(retry, "FIRST_BYTE_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("heroctl_core.client.blocking.calls.monotonic", lambda: 0.0)
+    timeouts_s = []
+
+    def record_timeouts(call, tries, check):
+        timeouts_s.extend([tries.first_byte_timeout_s(0.0), tries.remaining_s(0.0)])
+
+    with Client(list_addresses(nodes)) as cp:
+        monkeypatch.setattr(cp._calls, "resume_request", record_timeouts)
+        cp._calls.prefer_current_node(2.0)
+    assert timeouts_s == [0.125, 0.5]
