@@ -13,7 +13,7 @@ from typing import Final
 from .quoting import shorten
 
 HIDDEN: Final = "(hidden)"
-_EXCERPT_CHARACTERS: Final = 8000  # Redacting this many takes at most about 20 ms.
+_EXCERPT_CHARACTERS: Final = 8000  # Redacting this many takes at most about 30 ms.
 
 _CREDENTIAL_NAME: Final = (
     r"(?:pass(?:word|wd|phrase)|_pass|(?-i:pwd|Pwd)|(?<=[_;])pwd|secret|token|_auth"
@@ -28,6 +28,7 @@ _VALUE: Final = (
     rf"""(?>b?\\?['"](?![,\])])|))(?!\(hidden\))(?:{_QUOTED}|\{{[^{{}}\n]*+\}}(?=;)|{_BARE})"""
 )
 _MAPPING_ENTRY: Final = rf"""(?i)({_CREDENTIAL_NAME}\\?['"]: ?b?\\?['"]){_QUOTED}"""
+_TOOL_WITH_P_OPTION: Final = r"(?:mongo(?:dump|restore|sh)|sshpass|docker\W{1,4}login)\b"
 _NEXT_ARGUMENT: Final = r"""(?:['"],)? """  # in a command line, or in the repr of a list
 
 # Each rule has text without which it cannot match, and a pattern whose first group is kept. To take
@@ -55,11 +56,13 @@ _RULES: Final = (
         "=",
         (
             rf"(?i)([?&](?:amp;)?(?:[\w.-]*?(?:{_CREDENTIAL_NAME}|signature|credential|[_-]key)"
-            r"""|key|sig|auth|pass|code|jwt)=)[^\s&'"]++"""
+            r"""|key|sig|auth|pass|code|jwt)=)(?:b\\?'[^\s&']*+'|[^\s&'"]++)"""
         ),
     ),
     # A connection string, a variable or a keyword argument, but no segment of a path.
     ("=", rf"(?i)((?<![\w./?&-])[\w.-]*?{_CREDENTIAL_NAME}(?:=| = )(?!\.\.\.){_VALUE}"),
+    ("_key=", rf"((?<![\w./?&-])[A-Z][A-Z0-9_]*_KEY=(?!\.\.\.){_VALUE}"),
+    ("@tcp(", r"((?<![^\s'=])\w++:)\S{1,128}(?=@tcp\()"),  # the form of Go's MySQL driver
     ("password ", rf"(\bPASSWORD \\?'){_QUOTED}"),  # an SQL statement
     ('":', _MAPPING_ENTRY),
     ("':", _MAPPING_ENTRY),
@@ -77,10 +80,22 @@ _RULES: Final = (
     ("-token: ", rf"(?i)(\b(?:x-[a-z-]{{1,30}}|private)-token: ){_BARE}"),
     # The options of commands. In a sentence, a word follows the name of an option.
     ("--", rf"(--[a-z-]{{0,20}}{_CREDENTIAL_NAME}', (?!'-){_VALUE}"),
-    ("--", rf"(--(?:password |(?:token|api-key|secret-key) (?![a-z]+\b|[A-Z]+\b))(?!-){_VALUE}"),
+    ("--", rf"(--[a-z-]{{0,20}}pass(?:word|phrase) (?!-){_VALUE}"),
+    # HeroCtl's own --secret takes a name.
+    (
+        "--",
+        rf"(--(?!secret )[a-z-]{{0,20}}{_CREDENTIAL_NAME} (?!(?:[a-z]+|[A-Z]+)\b|[-/]){_VALUE}",
+    ),
+    ("-p", rf"(\b{_TOOL_WITH_P_OPTION}.{{0,200}}?[ ']-p{_NEXT_ARGUMENT}{_VALUE}"),
+    ("pass:", rf"(-pass(?:in|out)?{_NEXT_ARGUMENT}'?pass:){_BARE}"),  # openssl
     ("curl", rf"(\bcurl\b.{{0,200}}?[ '](?:-u|--user){_NEXT_ARGUMENT}{_VALUE}"),
     ("redis-cli", rf"(\bredis-cli\b.{{0,200}}?[ ']-a{_NEXT_ARGUMENT}{_VALUE}"),
     ("-p", rf"(\b(?:mysql|mariadb).{{0,200}}?[ ']-p{_VALUE}"),
+    # HTTP clients, URL parsers and libpq quote a credential that has a newline or is not escaped.
+    ("header value", r"(header value:? b?'(?:Bearer |(?!Bearer )))[^'\n]+?(?=(?:\\[rn]){0,2}')"),
+    ("nonnumeric port", r"(nonnumeric port: ')[^'\n]+(?=@)"),
+    ("port could not", rf"(Port could not be cast to integer value as '){_QUOTED}"),
+    ("percent-encoded", rf'(invalid percent-encoded token: "){_QUOTED}'),
     # The webhooks of chat services. Some errors quote only the path.
     ("hooks.slack", r"(hooks\.slack(?:-gov)?\.com/[a-z]+/)[\w/-]++"),
     ("/services/t", r"(/services/)T[A-Z0-9]++/B[A-Z0-9]++/[\w-]++"),

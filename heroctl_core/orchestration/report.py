@@ -13,12 +13,13 @@ from typing import Any, Final, NamedTuple
 
 from ..errors import Invalid
 from ..toolkit.jobs import JobVersion
-from ..toolkit.text import redact_excerpt
+from ..toolkit.text import redact
 
 MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
 CRASH_LOOP_RESTARTS: Final = 3  # within CRASH_LOOP_S
 CRASH_LOOP_S: Final = 600.0
 TRIAL_PASSED: Final = "passed"
+_SEARCHED_CHARACTERS: Final = 8000  # Redacting more would hold the GIL for too long.
 _ERROR_CHARACTERS: Final = 600  # Docker's errors are long, and end with the reason.
 _DIGEST: Final = re.compile(r"[0-9a-f]{12}")
 _JOB_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -217,12 +218,14 @@ def _is_port_pair(value: object) -> bool:
     )
 
 
+def _shorten(text: str, max_characters: int) -> str:
+    half = max_characters // 2
+    return f"{text[: half - 3]}...{text[-half:]}" if len(text) > max_characters else text
+
+
 def _sanitize(error: object) -> str | None:
     """Redact and shorten an error, and remove the characters that could control a terminal."""
     if not isinstance(error, str):
         return None
-    error = redact_excerpt(error)
-    if len(error) > _ERROR_CHARACTERS:
-        half = _ERROR_CHARACTERS // 2
-        error = f"{error[: half - 3]}...{error[-half:]}"
+    error = _shorten(redact(_shorten(error, _SEARCHED_CHARACTERS)), _ERROR_CHARACTERS)
     return "".join(char if char.isprintable() else " " for char in error)

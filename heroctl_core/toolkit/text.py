@@ -10,7 +10,7 @@ from ..base.formatting import (
     quote_last_argument,
     shell_quote,
 )
-from ..base.redaction import HIDDEN, is_plain_word, redact, redact_excerpt
+from ..base.redaction import HIDDEN, is_plain_word, redact
 
 __all__ = [
     "HIDDEN",
@@ -23,6 +23,5 @@ __all__ = [
     "is_plain_word",
     "quote_last_argument",
     "redact",
-    "redact_excerpt",
     "shell_quote",
 ]
