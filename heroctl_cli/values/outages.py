@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from heroctl_core import Client
-from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.client.typed_api import fetch_cluster_id
 from heroctl_core.errors import HeroctlError, NoLeader, NotApplied, ReadOnly, Unreachable
 from heroctl_core.toolkit.text import format_age
 
@@ -49,7 +49,7 @@ class FirstReader:
         """Return the id of the cluster, or None if it cannot be read."""
         try:
             with self.open_client() as client:
-                return _read_cluster_id(client)
+                return fetch_cluster_id(client)
         except HeroctlError:
             return None
 
@@ -106,16 +106,16 @@ class LaterReader:
     def __init__(self, open_client: Callable[[], Client], values: list[StoredValue]) -> None:
         self._open_client = open_client
         with open_client() as client:
-            self.cluster_id = _read_cluster_id(client)
+            self.cluster_id = fetch_cluster_id(client)
         self._seen_in = {(value.kind, value.name): self.cluster_id for value in values}
 
     def read(self, selectors: Collection[Selector]) -> list[StoredValue]:
         """Return the selected values from one revision, or raise NotApplied if some were lost."""
         with self._open_client() as client:
-            cluster_id = _read_cluster_id(client)
+            cluster_id = fetch_cluster_id(client)
             is_restored = client.restored_revision() > 0
             values = read_values(client, selectors)
-            if _read_cluster_id(client) != cluster_id:
+            if fetch_cluster_id(client) != cluster_id:
                 raise NotApplied("the node became a new cluster while the values were being read")
         present = {(value.kind, value.name): cluster_id for value in values}
         absent = self._seen_in.keys() - present.keys()
@@ -130,10 +130,6 @@ class LaterReader:
         self._seen_in |= present
         self.cluster_id = cluster_id
         return values
-
-
-def _read_cluster_id(client: Client) -> str:
-    return TypedApi(client).get_status()["cluster_id"]
 
 
 def add_outage_options(function: F) -> F:

@@ -10,12 +10,12 @@ from __future__ import annotations
 import builtins
 import operator
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..kinds import KINDS
-from .wire import Answer, build_path
+from .wire import Answer, build_call, build_path
 
 if TYPE_CHECKING:
     from ..responses.backups import (
@@ -326,3 +326,10 @@ class TypedApi:
     ) -> KeyIdJson:
         earlier = {} if earlier_key_ids is None else {"earlier_key_ids": earlier_key_ids}
         return self._send("POST", "/v1/backup/key-copies", {"key_id": key_id, **earlier})
+
+
+def fetch_cluster_id(client: Client) -> str:
+    """Return the cluster's id from any node. Unlike `get_status`, this leaves a silent one."""
+    call = replace(build_call("GET", "/v1/status"), is_bound=False)
+    status: StatusJson = client._calls.request(call, client._timeout_s).body
+    return status["cluster_id"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import queue
+import socket
 import threading
 from contextlib import closing, suppress
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from heroctl_cli.values import outages
 from heroctl_cli.values.selection import Selector, StoredValue
 from heroctl_cli.values.templates import ValueTemplate
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, Denied, HeroctlError
 from heroctl_core.toolkit.variables import fetch_value_documents, watch_changed_names
 from tests.harness.clock import patch_time
@@ -181,3 +183,12 @@ def test_forbidden_name_fails_only_if_the_template_needs_it() -> None:
     assert render(text, {"flag": True, "a": 1})[0] == "1"
     with pytest.raises(Denied, match="may not read forbidden"):
         render(text, {"flag": False, "a": 1})
+
+
+def test_updates_arrive_while_the_first_node_is_frozen(served: ServedNode, monkeypatch) -> None:
+    monkeypatch.setattr("heroctl_core.client.retry.FIRST_BYTE_TIMEOUT_S", 0.05)
+    served.node.settings.put("db", "new")
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        addresses = [f"127.0.0.1:{frozen.getsockname()[1]}", f"unix:{served.socket}"]
+        reader = outages.LaterReader(lambda: Client(addresses, fail_fast=True), [])
+        assert [value.value for value in reader.read([Selector("setting", "db")])] == ["new"]
