@@ -93,7 +93,7 @@ _RULES: Final = (
     ("-p", rf"(\b(?:mysql|mariadb).{{0,200}}?[ ']-p{_VALUE}"),
     # HTTP clients, URL parsers and libpq quote a credential that has a newline or is not escaped.
     ("header value", r"(header value:? b?'(?:Bearer |(?!Bearer )))[^'\n]+?(?=(?:\\[rn]){0,2}')"),
-    ("nonnumeric port", r"(nonnumeric port: ')[^'\n]+(?=@)"),
+    ("nonnumeric port", r"((?:nonnumeric port|with base 10): ')[^'\n]+(?=@)"),
     ("port could not", rf"(Port could not be cast to integer value as '){_QUOTED}"),
     ("percent-encoded", rf'(invalid percent-encoded token: "){_QUOTED}'),
     # The webhooks of chat services. Some errors quote only the path.

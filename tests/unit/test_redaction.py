@@ -65,7 +65,7 @@ QUOTED_SECRETS = [
     "openssl enc -pass pass:«Xq7» -in dump",
     "migrate shop:«Xq7»@tcp(db:3306)/shop",
     "return character(s) in header value: '«Xq7»\\n'",
-    "nonnumeric port: '«Xq7»@host'",
+    "int() with base 10: '«Xq7»@host'\nnonnumeric port: '«Xq7»@host'",
     'invalid percent-encoded token: "«Xq7%zz»"',
     "Port could not be cast to integer value as '«Xq7»'",
     "https://api.telegram.org/bot«123:Xq7»/sendMessage",
