@@ -7,6 +7,7 @@ import os
 import resource
 import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -28,6 +29,16 @@ def preserve_process_state() -> Iterator[None]:
         for read, write in _list_settings():
             stack.callback(_restore_if_changed, (read, write), read())
         yield
+
+
+def are_other_threads_asleep() -> bool:
+    """Return whether no other thread of this process can run now. Without /proc, return True."""
+    own_id = str(threading.get_native_id())
+    try:
+        others = [task for task in Path("/proc/self/task").glob("*") if task.name != own_id]
+        return all(") S " in (task / "stat").read_text() for task in others)
+    except OSError:  # A thread has just ended.
+        return False
 
 
 def _list_settings() -> Iterator[Setting]:

@@ -24,14 +24,17 @@ pytestmark = pytest.mark.process
 IS_FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 C_FORK = "os.fork" if IS_FREE_THREADED else "ctypes.PyDLL(None).fork"
 # A child of libc's fork() hangs if another thread had asked for the GIL. The programs therefore
-# run in a process of their own, with a switch interval that never elapses.
+# run in a process of their own, with a switch interval that never elapses. It also hangs if another
+# thread was just releasing the GIL, so they fork only while the others sleep.
 PROGRAM = """
 import ctypes, os, signal, sys
 from heroctl_core import Client
 from tests.harness.polling import wait
+from tests.harness.process_state import are_other_threads_asleep
 sys.setswitchinterval(1000)
 cp = Client(sys.argv[1])
 {before}
+wait(are_other_threads_asleep)
 if (pid := {fork}()) == 0:
     signal.alarm(60)
     {child}
