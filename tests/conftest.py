@@ -18,6 +18,7 @@ from hypothesis.internal.conjecture import providers
 
 from heroctl_core.base.clock import SystemClock
 from tests.harness import default_tier
+from tests.harness.default_ports import claim_default_ports, forbid_default_ports
 from tests.harness.default_schedules import wait_out_default_schedules
 from tests.harness.injectors.late_threads import delay_background_threads
 from tests.harness.node_kinds import NODE_KINDS
@@ -60,6 +61,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
+    claim_default_ports()
     if settings().derandomize:
         # Hypothesis also draws constants from all imported modules, so the examples of a fixed seed
         # would depend on which tests ran before.
@@ -109,6 +111,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
                 default_tier.pin_wall_clock(patch, _get_module_start_ns(item.path))
         else:
             wait_out_default_schedules(SystemClock())
+        forbid_default_ports(patch, item.stash.setdefault(_VIOLATIONS, []))
         if item.config.getoption("late_threads"):
             delay_background_threads(patch)
         return (yield)
@@ -116,7 +119,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Fail a test that passed although it tried to start a process or a real node."""
+    """Fail a test that passed although it tried to use a forbidden process, node or port."""
     result = yield
     if violations := item.stash.get(_VIOLATIONS, None):
         pytest.fail(violations[0], pytrace=False)

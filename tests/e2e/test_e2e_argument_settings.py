@@ -24,7 +24,7 @@ from heroctl_core import (
 )
 from heroctl_core.alerts.message import AlertMessage
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.config.model import Backup, Cluster, Config, Node
+from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from tests.harness.polling import wait
 from tests.harness.worker_nodes import list_started_nodes, stop_node
 
@@ -107,6 +107,7 @@ def test_sharing_is_refused_unless_the_cluster_has_a_shared_configuration(
     config = Config(
         Cluster(shared=True),
         Node(data_dir=Path("state")),
+        raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
         backup=Backup(encryption_key_file=(Path("key"),)),
     )
     with ControlPlane.open(config) as node:

@@ -15,6 +15,7 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
+from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.backup_records import Archive, CopyState, Verdict
 from heroctl_core.catalogue.records.declarations import STARTED_TEST
 from heroctl_core.config import model
@@ -66,7 +67,11 @@ def open_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], C
         storage=(model.Storage("local", "disk", path=tmp_path / "store"),),
         test_restore=model.RestoreTest(enabled=True),
     )
-    config = model.Config(node=model.Node(data_dir=tmp_path / "data"), backup=backup)
+    config = model.Config(
+        node=model.Node(data_dir=tmp_path / "data"),
+        raft=model.Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
+        backup=backup,
+    )
     return lambda: ControlPlane.open(config, bootstrap=not config.node.data_dir.exists())
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane
+from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config import model
 from heroctl_core.errors import FileFault
 from heroctl_core.recovery.applying.online_target import StagingCluster
@@ -23,6 +24,7 @@ def test_staging_cluster_names_itself(tmp_path: Path) -> None:
     config = model.Config(
         model.Cluster("stage"),
         model.Node(data_dir=tmp_path / "data"),
+        raft=model.Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
         drill=model.Drill(may_be_wiped=True, token_file=tmp_path / "token"),
     )
     with (
