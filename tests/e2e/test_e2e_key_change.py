@@ -17,7 +17,7 @@ from heroctl_core import Client
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import list_key_ids, load_key_file
-from heroctl_core.errors import Busy, Unreachable, WrongKey
+from heroctl_core.errors import Busy, NotApplied, Unreachable, WrongKey
 from heroctl_core.node.restores.probing import identify_member
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.site import Site, find_loopback_addresses
@@ -234,11 +234,15 @@ def test_machines_that_missed_a_stage_catch_up(change: Change) -> None:
     change.restart("a")
     for name, kit in (("b", change.kit), ("c", change.old_kit), ("d", change.kit)):
         change.join(name, kit)
-    change.start("b", "c")
+    site.start("c")
+    change.start("b")
+    site.wait(lambda: site.status("c")["mode"] == "NORMAL", "c has caught up")
     change.wait_for_voters(2)
     refusal = change.run("a", "key", "finish", change.kit, code=Busy.exit_code)
     assert "unfinished: the old key is still in use" in refusal and "new key: c" in refusal
     change.wait_for_voters(2)  # Without the new key, c is not promoted.
+    with site.nodes["c"].client() as client, pytest.raises(NotApplied, match="not a voter"):
+        client.get("/readyz")
 
     change.run("c", "key", "install", change.kit)
     change.restart("c")
