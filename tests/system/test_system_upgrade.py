@@ -14,6 +14,7 @@ from upgrade_programs import LEDGER, STAMPED, TOTAL, CountBookings, Tally
 from upgrade_site import Acknowledgment, UpgradeSite
 
 from heroctl_core import Cluster, ControlPlane, __version__
+from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.checkouts import ROOT as NEW
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
@@ -144,6 +145,7 @@ def restore(site: UpgradeSite, name: str, *target: str) -> set[str]:
     config = {
         "cluster": {"name": site.cluster.name},
         "node": {"name": name, "data_dir": str(site.directory / name)},
+        "raft": {"listen": f"127.0.0.1:{find_free_ports(1)[0]}"},
         "backup": backup | {"continuous": {}},
     }
     (config_file := site.directory / f"{name}.yaml").write_text(json.dumps(config))
