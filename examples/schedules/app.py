@@ -2,6 +2,7 @@
 
 import signal
 import sys
+import time
 from contextlib import ExitStack
 
 from schedules import serve_schedules, set_schedule
@@ -20,4 +21,5 @@ with ExitStack() as caches, Client() as cp:  # The last run ends before its cach
         set_schedule(cp, *sys.argv[1:])
     else:
         caches.enter_context(serve_schedules(cp, send_report))
-        signal.pause()  # Your service's main loop goes here.
+        while True:  # Your service's main loop goes here.
+            time.sleep(1)

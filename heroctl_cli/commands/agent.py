@@ -94,7 +94,7 @@ def command(
     ):
         log = logging.getLogger("heroctl.agent")
         log.info("running jobs on %s with %s", machine, " and ".join(drivers))
-        signal_queue.get()
+        signals.block_until_signal(signal_queue)
         log.info("stopping; the jobs keep running")
         client.close()  # This ends the requests that wait for an unreachable cluster.
 

@@ -94,7 +94,7 @@ def write_ingress(
             with suppress(NotApplied, OutcomeUnknown, Unreachable):
                 writer.update()
             with writer.start():
-                signal_queue.get()
+                signals.block_until_signal(signal_queue)
 
 
 @click.command(

@@ -23,7 +23,6 @@ from heroctl_core.toolkit.schedules import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S, f
 from ..cluster import connection
 from ..terminal import output, signals, under_lock
 
-_SIGNAL_WAIT_S: Final = 3600.0
 _NO_FENCE: Final = 2**62
 _NO_LEASE: Final = bytes(16).hex()
 
@@ -137,14 +136,13 @@ def serve_task(
     signal_queue = signals.create_signal_queue(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     register(execute_task_run)
     output.print_notice(f"serving task {name}; press Ctrl-C to stop")
-    while signals.wait_for_signal(signal_queue, _SIGNAL_WAIT_S) is None:
-        pass
+    signals.block_until_signal(signal_queue)
     with ThreadPoolExecutor(1) as pool:
         closing = pool.submit(client.close)  # This gives the current run its grace period.
         closing.add_done_callback(lambda _: signal_queue.put(0))
         if signals.wait_for_signal(signal_queue, 1.0) is None:
             output.print_notice(f"task {name}: the run may finish; press Ctrl-C again to stop it")
-            signal_queue.get()
+            signals.block_until_signal(signal_queue)
         for lock in active_locks.copy():
             lock.lose("a second signal stopped the run")
         closing.result()

@@ -8,6 +8,11 @@ import sys
 from collections.abc import Collection
 from contextlib import suppress
 from queue import Empty, SimpleQueue
+from typing import Final
+
+# The kernel may deliver a signal to any thread, but Python runs the handler only when the main
+# thread wakes up. A main thread that waited without a timeout would therefore miss SIGTERM.
+POLL_INTERVAL_S: Final = 1.0
 
 
 def create_signal_queue(*signals: signal.Signals) -> SimpleQueue[int]:
@@ -28,6 +33,12 @@ def wait_for_signal(signal_queue: SimpleQueue[int], timeout_s: float) -> int | N
         return signal_queue.get(timeout=timeout_s)
     except Empty:
         return None
+
+
+def block_until_signal(signal_queue: SimpleQueue[int]) -> None:
+    """Wait for the next signal, however long that takes."""
+    while wait_for_signal(signal_queue, POLL_INTERVAL_S) is None:
+        pass
 
 
 def reap_orphans(own_children: Collection[int]) -> None:

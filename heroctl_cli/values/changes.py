@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -13,7 +14,7 @@ from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
 from heroctl_core.toolkit.variables import watch_changed_names
 
-from ..terminal import output
+from ..terminal import output, signals
 from .selection import Selector
 
 _RETRY_DELAY_S: Final = 1.0
@@ -53,7 +54,7 @@ class ChangeMonitor:
         reported = None
         retry_s = None
         while True:
-            self._changed.wait(retry_s)
+            self._wait_for_change(retry_s or math.inf)
             time.sleep(_SETTLE_S)
             self._changed.clear()
             try:
@@ -66,6 +67,13 @@ class ChangeMonitor:
                         output.warn(f"{fallback}: {error.message}")
                 reported = error.message
                 retry_s = min(2 * retry_s, _MAX_RETRY_DELAY_S) if retry_s else _RETRY_DELAY_S
+
+    def _wait_for_change(self, timeout_s: float) -> None:
+        """Wait in short steps, so that signal handlers can run."""
+        deadline_s = time.monotonic() + timeout_s
+        while (remaining_s := deadline_s - time.monotonic()) > 0:
+            if self._changed.wait(min(remaining_s, signals.POLL_INTERVAL_S)):
+                return
 
     def _watch_kind(self, kind: str) -> None:
         def note_change(name: str | None) -> None:

@@ -15,7 +15,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import enroll_machine, read_job_status
 from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from tests.harness.polling import wait
-from tests.harness.releases import RELEASES, install_release
+from tests.harness.releases import RELEASES, install_release, terminate_main_thread
 from tests.harness.workloads import Journal
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -77,7 +77,7 @@ def test_upgrade_restarts_no_job(tmp_path: Path, release: str, order: tuple[str,
         deploy("web", "1")
         deploy("other", "1")
         for version, part in enumerate(order, 2):
-            processes[part].terminate()
+            terminate_main_thread(processes[part].pid)
             assert processes[part].wait(TIMEOUT_S) == 0
             start(stack, ROOT, part, *commands[part], **(env if part == "agent" else {}))
             wait(lambda: is_ready(client), TIMEOUT_S)

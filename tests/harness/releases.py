@@ -6,7 +6,10 @@ They are archives, because a checkout may lack the history; see CONTRIBUTING.md.
 from __future__ import annotations
 
 import ast
+import ctypes
+import os
 import re
+import signal
 import sys
 import tarfile
 from pathlib import Path
@@ -49,3 +52,14 @@ def install_release(archive: Path, folder: Path) -> Path:
     found = run("env", f"PYTHONPATH={installed}", sys.executable, "-P", "-c", where, cwd=folder)
     assert found.startswith(str(installed))
     return installed
+
+
+def terminate_main_thread(pid: int) -> None:
+    """Send SIGTERM to the main thread of a process.
+
+    The agents and ingress writers of releases up to 0.9.0 miss a signal that another thread takes.
+    """
+    if sys.platform == "linux":
+        assert ctypes.CDLL(None).tgkill(pid, pid, signal.SIGTERM) == 0
+    else:
+        os.kill(pid, signal.SIGTERM)

@@ -14,7 +14,7 @@ from contextlib import nullcontext
 from typing import Any, Final
 
 from heroctl_core import Client, ControlPlane, __version__
-from tests.harness.polling import DEADLINE_S
+from tests.harness.polling import DEADLINE_S, wait
 from tests.system.upgrade_programs import LEDGER, STAMPED, Book, write_until_signal
 
 # The names of the client's writers, which are also the prefixes of their keys.
@@ -27,7 +27,8 @@ def run_member(options_json: str) -> None:
     """Embed a member that has the extension, with these arguments of `open`."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     with ControlPlane.open(**json.loads(options_json), extensions=[LEDGER]):
-        signal.pause()
+        # signal.pause() would miss a signal that another thread takes.
+        wait(lambda: False, timeout_s=3600, every_s=0.5)
 
 
 def run_client(records: str, *names: str) -> None:

@@ -19,7 +19,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import read_job_status
 from heroctl_core.state.compatibility import SCHEMA
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.releases import LATEST, install_release, read_schema
+from tests.harness.releases import LATEST, install_release, read_schema, terminate_main_thread
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server
 from tests.harness.workloads import Journal
@@ -233,6 +233,9 @@ def enroll_agent(site: ServerSite) -> LocalAgent:
 
 
 def restart_agent(site: ServerSite, agent: LocalAgent, release: Path) -> None:
+    if agent.process is not None:
+        terminate_main_thread(agent.process.pid)
+        agent.process.wait(DEADLINE_S)
     agent.stop()
     agent.env = select_release(release) | {"HEROCTL_ADDR": site.client_env["HEROCTL_ADDR"]}
     agent.start()

@@ -1,0 +1,61 @@
+"""Long-running commands stop on SIGTERM, whichever of their threads the kernel delivers it to."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import Client, ControlPlane
+from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.orchestration import enroll_machine
+from tests.harness.checkouts import ROOT
+from tests.harness.polling import DEADLINE_S
+
+# A second thread takes the signal once the main thread has stayed at one instruction for a while.
+PROGRAM = """
+import collections, signal, sys, threading
+from heroctl_cli.main import main
+from tests.harness.polling import wait
+
+positions = collections.deque(maxlen=20)
+
+def is_main_thread_waiting():
+    frame = sys._current_frames()[threading.main_thread().ident]
+    positions.append((frame.f_code, frame.f_lasti))
+    return positions.count(positions[0]) == positions.maxlen
+
+def take_signal():
+    wait(lambda: callable(signal.getsignal(signal.SIGTERM)))
+    wait(is_main_thread_waiting, every_s=0.02)
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+threading.Thread(target=take_signal, daemon=True).start()
+main()
+"""
+COMMANDS = {
+    "agent": "--machine m1 --driver process --data-dir m1 --job-user {uid} --ports {port}-{port}",
+    "ingress write": "nginx routes.conf --reload true",
+    "task serve": "report --every 24h -- true",
+    "template": "source --to target --watch",
+}
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_command_stops_when_another_thread_takes_the_signal(command: str, tmp_path: Path) -> None:
+    arguments = COMMANDS[command].format(uid=os.geteuid(), port=find_free_ports(1)[0])
+    (tmp_path / "source").write_text("text")
+    with ControlPlane.open(data_dir=tmp_path / "state") as node, Client(node.address) as client:
+        enroll_machine(client, "m1", address="127.0.0.1")
+        result = subprocess.run(
+            [sys.executable, "-c", PROGRAM, *command.split(), *arguments.split()],
+            cwd=tmp_path,
+            env=os.environ | {"HEROCTL_ADDR": node.address, "PYTHONPATH": str(ROOT)},
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+        )
+    assert result.returncode == 0, result.stderr
