@@ -26,6 +26,8 @@ from ..values import invalid_input
 from .subjects import WatchableCollections
 
 EMPTY_RANGE: Final = ("-", "")  # A key range that contains no rows.
+# If another thread takes a signal, its handler runs only when the main thread wakes up.
+_SIGNAL_POLL_S: Final = 1.0
 
 
 class WatchRegistry(Protocol):
@@ -133,6 +135,10 @@ class Watch:
         Returns:
             False if the timeout passed first.
         """
+        if timeout_s is None:
+            while not self.wait(_SIGNAL_POLL_S):
+                pass
+            return True
         if self._is_ready or timeout_s == 0:
             return self._is_ready
         ready = self._ready = self._ready or threading.Event()

@@ -1,4 +1,4 @@
-"""Long-running commands stop on SIGTERM, whichever of their threads the kernel delivers it to."""
+"""Commands and watches stop on SIGTERM, whichever thread the kernel delivers it to."""
 
 from __future__ import annotations
 
@@ -16,9 +16,8 @@ from tests.harness.checkouts import ROOT
 from tests.harness.polling import DEADLINE_S
 
 # A second thread takes the signal once the main thread has stayed at one instruction for a while.
-PROGRAM = """
+SIGNAL_TAKER = """
 import collections, signal, sys, threading
-from heroctl_cli.main import main
 from tests.harness.polling import wait
 
 positions = collections.deque(maxlen=20)
@@ -34,7 +33,14 @@ def take_signal():
     signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
 threading.Thread(target=take_signal, daemon=True).start()
-main()
+"""
+CLI = f"{SIGNAL_TAKER}from heroctl_cli.main import main; main()"
+WATCHER = f"""{SIGNAL_TAKER}
+from heroctl_core import ControlPlane
+
+with ControlPlane.open(data_dir=sys.argv[1]) as cp, cp.watch("jobs/") as watch:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+    list(watch)
 """
 COMMANDS = {
     "agent": "--machine m1 --driver process --data-dir m1 --job-user {uid} --ports {port}-{port}",
@@ -51,7 +57,7 @@ def test_command_stops_when_another_thread_takes_the_signal(command: str, tmp_pa
     with ControlPlane.open(data_dir=tmp_path / "state") as node, Client(node.address) as client:
         enroll_machine(client, "m1", address="127.0.0.1")
         result = subprocess.run(
-            [sys.executable, "-c", PROGRAM, *command.split(), *arguments.split()],
+            [sys.executable, "-c", CLI, *command.split(), *arguments.split()],
             cwd=tmp_path,
             env=os.environ | {"HEROCTL_ADDR": node.address, "PYTHONPATH": str(ROOT)},
             capture_output=True,
@@ -59,3 +65,9 @@ def test_command_stops_when_another_thread_takes_the_signal(command: str, tmp_pa
             timeout=DEADLINE_S,
         )
     assert result.returncode == 0, result.stderr
+
+
+def test_embedded_watch_lets_the_signal_handler_run(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", WATCHER, tmp_path / "state"]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=DEADLINE_S)
+    assert result.returncode == 7, result.stderr
