@@ -1,13 +1,21 @@
 """The interface for writing, inspecting and opening snapshot archives.
 
 The format is specified in docs/reference/archive-format.md. The implementation is in `writer`,
-`reader`, `container`, `sections` and `file_keys`.
+`reader`, `envelope`, `container`, `sections` and `file_keys`.
 """
 
 from __future__ import annotations
 
+from .envelope import Outline
 from .file_keys import FileKeys, KeyWrapper
-from .reader import ArchiveReader, Outline, RecordCheck, open_archive, outline, report_errors_as
+from .reader import (
+    ArchiveReader,
+    RecordCheck,
+    hash_archive_file,
+    open_archive,
+    outline,
+    report_errors_as,
+)
 from .sections import Pause, Record, no_pause
 from .writer import SavedArchive, Section, rewrap, write_archive
 
@@ -21,6 +29,7 @@ __all__ = [
     "RecordCheck",
     "SavedArchive",
     "Section",
+    "hash_archive_file",
     "no_pause",
     "open_archive",
     "outline",

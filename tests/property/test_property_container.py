@@ -30,10 +30,14 @@ SIZES = [1, 2, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 2 * BLOCK_BYTES, 2
 
 @contextmanager
 def open_reader(data: bytes) -> Iterator[GzipReader]:
-    """Yield a gzip reader for a file with these bytes."""
+    """Yield a verified gzip reader for a file with these bytes."""
     with TemporaryFile(buffering=0) as file:
         file.write(data)
-        yield GzipReader(file.fileno(), "here")
+        reader = GzipReader(file.fileno(), "here")
+        observed = bytearray()
+        assert reader.verify(observed.extend) == (sha256(data).hexdigest(), len(data))
+        assert observed == data
+        yield reader
 
 
 def pack_gzip(content: bytes, cuts: list[int] | None = None) -> bytes:
@@ -69,7 +73,6 @@ def test_gzip_round_trips_for_any_size_split_and_range(
     first, last = sorted((int(size * start), int(size * end)))
     with open_reader(data) as file:
         assert (file.size, file.file_size) == (size, len(data))
-        assert file.sha256 == sha256(data).hexdigest()
         assert file.read(0, size) == content
         assert file.read(first, last - first) == content[first:last]
         with pytest.raises(Damaged, match="content ends"):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from hashlib import file_digest
 from pathlib import Path
 from shutil import disk_usage
 from tempfile import TemporaryDirectory
@@ -23,7 +22,7 @@ from ...errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ...snapshot.archive import open_archive, report_errors_as
+from ...snapshot.archive import hash_archive_file, open_archive, report_errors_as
 from ...values.timeline_ids import shorten_id
 from ..inventory.segments import decode_named_segment
 from ..naming.names import (
@@ -128,8 +127,7 @@ class ObjectReader:
             yield path
 
     def _authenticate(self, name: str, path: Path) -> Download:
-        with wrap_os_errors(path), path.open("rb") as file:
-            digest = file_digest(file, "sha256").hexdigest()
+        digest = hash_archive_file(path)
         parsed = parse_segment_name(name) or parse_archive_name(name)
         if parsed is None or not digest.startswith(parsed.sha256):
             raise Damaged(f"{name} differs from what was stored")
