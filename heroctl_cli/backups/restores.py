@@ -150,6 +150,16 @@ def review_restore_plan(
 
     Raise an error if the restore is refused or is not confirmed.
     """
+    print_plan_warnings(plan)
+    if plan["refusals"] and dry_run:
+        print_plan(plan, err=True)
+    raise_if_restore_refused(plan)
+    if not dry_run:
+        confirm_restore(plan, yes=yes, confirm_cluster=options.confirm_cluster)
+
+
+def print_plan_warnings(plan: PlanJson) -> None:
+    """Print the warnings of a plan or report that apply to the current command."""
     # With --at or --before, the operator has deliberately asked for an earlier state.
     parameters = click.get_current_context().params
     is_rollback = any(parameters.get(name) is not None for name in ("at", "revision"))
@@ -157,11 +167,6 @@ def review_restore_plan(
     for warning in plan["warnings"]:
         if not (is_rollback and warning == latest):
             output.warn(warning)
-    if plan["refusals"] and dry_run:
-        print_plan(plan, err=True)
-    raise_if_restore_refused(plan)
-    if not dry_run:
-        confirm_restore(plan, yes=yes, confirm_cluster=options.confirm_cluster)
 
 
 def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
