@@ -149,7 +149,7 @@ def restore_snapshot(
         requested = states.build_recovery_request(
             selection, machine, confirm_cluster, pinned=expect_sha256 is not None
         )
-        requested = replace(requested, prefer_running=not selection.latest)
+        requested = replace(requested, prefer_running=not selection.latest, _is_loaded_next=True)
     else:
         requested = file
     options = RestoreOptions(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import NoneType
 from typing import Final
 
@@ -40,6 +40,8 @@ class RecoveryRequest:
     snapshot_only: bool = False
     prefer_running: bool = True
     allow_older: bool = False
+    # Whether the archive is only for a restore, whose load verifies every row.
+    _is_loaded_next: bool = field(default=False, compare=False, repr=False, kw_only=True)
 
     def __post_init__(self) -> None:
         for names, types, expected in _REQUEST_TYPES:
