@@ -67,8 +67,9 @@ def stage_empty_rows(rows: StateRows, body: list[Any]) -> None:
 
 
 def _record_restore_activity_time(rows: StateRows, restore: str) -> None:
-    table = rows.tables.setdefault(STAGED + RESTORE, Table(STAGED + RESTORE))
+    table = rows.tables.get(STAGED + RESTORE) or Table(STAGED + RESTORE)
     table.put(RESTORE, pack([restore, rows.time_ms]))
+    rows.tables[STAGED + RESTORE] = table
 
 
 def commit_restore(rows: StateRows, body: list[Any]) -> None:

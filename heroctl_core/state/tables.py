@@ -149,17 +149,15 @@ class Table:
         source = iter(rows)
         crc32 = zlib.crc32
         digest_total = 0
-        self._orders = build_sorted_key_caches()
+        changed_parts: dict[int, Part] = {}
         while batch := list(islice(source, _FILL_ROWS)):
             for key, row in batch:
-                part_index = (
-                    crc32(key.encode()) % PART_COUNT
-                )  # `part_index_for_key` is inlined for speed.
-                part = (
-                    self._get_writable_part(part_index)
-                    if self._shared[part_index]
-                    else self.parts[part_index]
-                )
+                # `part_index_for_key` is inlined for speed.
+                part_index = crc32(key.encode()) % PART_COUNT
+                part = changed_parts.get(part_index)
+                if part is None:
+                    part = changed_parts[part_index] = self._get_writable_part(part_index)
+                    self._orders[part_index] = SortedKeys()
                 if key in part:
                     raise ValueError(f"{self.kind} {key} appears twice")
                 part[key] = row

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import zip_longest
 from typing import Final
 
 from ...base.codec import pack, unpack
@@ -30,6 +31,7 @@ from ...state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
 from ...state.secrets import KEYRING_KEY, list_ciphertexts
 from ...state.shared_config import SHARED_CONFIG_KEY
 from ...state.sharing import share_rows
+from ...state.table_view import Part, TableView
 from ...state.tables import FINGERPRINT_MASK, STAGED, row_digest, sum_row_digests
 from ...state.versions import HISTORY
 from ..facts import METRICS, ROW_OUTCOMES, Loss
@@ -322,19 +324,30 @@ def _find_differing_rows(
     """
     before = current_state.view.tables.get(kind)
     after = restored_state.view.tables.get(kind)
+    for old_rows, new_rows in _pair_differing_parts(before, after):
+        for key, row in old_rows.items():
+            other = new_rows.get(key)
+            if other is None:
+                yield "dropped", key, row
+            elif row != other and _has_row_content_changed(
+                kind, key, (current_state, row), (restored_state, other)
+            ):
+                yield "changed", key, row
+        for key in new_rows.keys() - old_rows.keys():
+            yield "returned", key, new_rows[key]
+
+
+def _pair_differing_parts(
+    before: TableView | None, after: TableView | None
+) -> Iterator[tuple[Part, Part]]:
+    """Yield the dicts in which two tables differ. A key is in the same dict of every table."""
     if before is not None and after is not None and before.fingerprint == after.fingerprint:
         return
-    for key, row in before.items() if before is not None else ():
-        other = None if after is None else after.get(key)
-        if other is None:
-            yield "dropped", key, row
-        elif row != other and _has_row_content_changed(
-            kind, key, (current_state, row), (restored_state, other)
-        ):
-            yield "changed", key, row
-    for key, row in after.items() if after is not None else ():
-        if before is None or before.get(key) is None:
-            yield "returned", key, row
+    old_parts = [] if before is None else before.parts
+    new_parts = [] if after is None else after.parts
+    for old_rows, new_rows in zip_longest(old_parts, new_parts, fillvalue=Part()):
+        if old_rows != new_rows:
+            yield old_rows, new_rows
 
 
 def _has_row_content_changed(
