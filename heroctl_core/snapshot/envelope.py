@@ -13,8 +13,8 @@ from typing import Final
 
 from .. import limits
 from ..base import portable
-from ..base.background_hash import INLINE_BYTES
 from ..base.files import wrap_os_errors
+from ..base.second_core import INLINE_BYTES
 from ..base.thread_pool import DaemonThreadPool
 from ..crypto.content_tag import ContentTag
 from ..errors import Damaged

@@ -13,8 +13,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ...base.background_hash import BackgroundSha256
 from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
+from ...base.second_core import BackgroundSha256, write_in_background
 from ...errors import Damaged, StateDefect
 from ...interpreter import yield_gil
 from ...state.machine import DumpState, StateMachine, View
@@ -82,10 +82,11 @@ def write_dump(
     )
     path = directory / make_dump_name(lineage, index, term)
     with closing(BackgroundSha256()) as digest, AtomicFile(path) as file:
-        for chunk in encode_dump(header, state, pause):
-            digest.update(chunk)
-            file.write(chunk)
-            pause()
+        with write_in_background(file) as write:
+            for chunk in encode_dump(header, state, pause):
+                digest.update(chunk)
+                write(chunk)
+                pause()
         view.release(pause)
         file.sync()
         ref = DumpRef(index, term, digest.hexdigest(), file.path.name)

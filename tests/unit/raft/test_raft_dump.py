@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.base import background_hash
+from heroctl_core.base import second_core
 from heroctl_core.errors import Damaged, FileFault, UnsupportedVersion
 from heroctl_core.raft.dumps import format as dump_format
 from heroctl_core.raft.dumps.writer import (
@@ -130,24 +130,24 @@ def test_request_table_is_written_and_verified_without_a_copy_in_memory(tmp_path
 
 
 def test_hash_that_falls_behind_holds_only_a_few_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(background_hash, "INLINE_BYTES", 0)
+    monkeypatch.setattr(second_core, "INLINE_BYTES", 0)
     tracemalloc.start()
     try:
-        with closing(background_hash.BackgroundSha256()) as digest:
+        with closing(second_core.BackgroundSha256()) as digest:
             for _ in range(100):
                 digest.update(bytes(dump_format.FRAME_BYTES))
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 4 * background_hash.BLOCK_BYTES
+    assert peak_bytes < 4 * second_core.BLOCK_BYTES
 
 
 def test_hash_keeps_no_chunk_that_could_fragment_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller can reuse its buffer, because the thread reads only copies."""
-    monkeypatch.setattr(background_hash, "INLINE_BYTES", 0)
+    monkeypatch.setattr(second_core, "INLINE_BYTES", 0)
     expected = hashlib.sha256()
     chunk = bytearray()
-    with closing(background_hash.BackgroundSha256()) as digest:
+    with closing(second_core.BackgroundSha256()) as digest:
         for number in range(40):
             chunk[:] = bytes([number]) * (300_000 - 7_000 * number)
             expected.update(chunk)
@@ -184,8 +184,8 @@ def test_hash_on_a_second_thread_covers_the_whole_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damaged: str
 ) -> None:
     """A wrong hash is reported instead of the decoding error, and the thread always ends."""
-    monkeypatch.setattr(background_hash, "INLINE_BYTES", 100)
-    monkeypatch.setattr(background_hash, "BLOCK_BYTES", 200)
+    monkeypatch.setattr(second_core, "INLINE_BYTES", 100)
+    monkeypatch.setattr(second_core, "BLOCK_BYTES", 200)
     monkeypatch.setattr(dump_format, "FRAME_BYTES", 100)
     ref = write_test_dump(tmp_path, machine_with(40))
     path = tmp_path / ref.name
