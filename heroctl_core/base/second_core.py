@@ -1,15 +1,17 @@
 """Process a large stream on a second core, while the caller encodes or decodes it.
 
-This helps only with work that releases the GIL, such as hashing and writing large blocks.
+This helps only with work that releases the GIL, such as hashing, decompressing and writing.
 """
 
 from __future__ import annotations
 
 import hashlib
 import io
+from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import closing, contextmanager
+from itertools import islice
 from typing import Final
 
 from .. import limits
@@ -18,6 +20,7 @@ from .thread_pool import DaemonThreadPool
 
 INLINE_BYTES: Final = 4 * limits.MIB  # For a shorter stream, a thread would save too little.
 BLOCK_BYTES: Final = 512 * limits.KIB
+_BLOCKS_AHEAD: Final = 2  # The thread finds its next block waiting whenever it gets the GIL.
 
 
 class _BackgroundConsumer:
@@ -96,3 +99,24 @@ def write_in_background(file: AtomicFile) -> Iterator[Callable[[bytes], None]]:
     with closing(_BackgroundConsumer(file.write, UNSYNCED_BYTES_MAX, "heroctl-write")) as writer:
         yield writer.update
         writer.flush()
+
+
+def map_ahead(
+    convert: Callable[[bytes], bytes], blocks: Iterator[bytes], *, inline_count: int
+) -> Iterator[bytes]:
+    """Yield `convert` of each block in order, converting the next ones on another thread.
+
+    The first `inline_count` blocks start no thread. Only the caller's thread advances `blocks`.
+    """
+    yield from map(convert, islice(blocks, inline_count))
+    pool = DaemonThreadPool(1, "heroctl-decode")
+    pending: deque[Future[bytes]] = deque()
+    try:
+        for block in blocks:
+            pending.append(pool.submit(convert, block))
+            if len(pending) > _BLOCKS_AHEAD:
+                yield pending.popleft().result()
+        while pending:
+            yield pending.popleft().result()
+    finally:
+        pool.shutdown(wait=False)  # The garbage collector may run this, on any thread.

@@ -1,7 +1,7 @@
 """Encode and decode a section: msgpack records compressed into one zstd frame.
 
 This is the only module that imports zstandard. It parses the frame's blocks itself and decompresses
-them one at a time. Each yields at most 128 KiB, so a small file cannot demand much memory, and the
+a few at a time. Each yields at most 128 KiB, so a small file cannot demand much memory, and the
 exact end of the frame is known.
 """
 
@@ -15,6 +15,7 @@ import zstandard
 
 from .. import limits
 from ..base.codec import RecordPacker, RecordUnpacker, shard_for_key
+from ..base.second_core import INLINE_BYTES, map_ahead
 from ..errors import Damaged
 
 Record = tuple[str, bytes]
@@ -26,6 +27,8 @@ _FEED_BYTES: Final = limits.MIB
 _FRAME_HEAD_MAX: Final = 18
 _BLOCK_HEAD_BYTES: Final = 3
 _BLOCK_BYTES: Final = 128 * limits.KIB
+_STEP_BLOCKS: Final = 4  # With fewer, the second thread would mostly wait for the GIL.
+_STEP_BYTES: Final = _STEP_BLOCKS * _BLOCK_BYTES
 _RAW, _RLE, _COMPRESSED = range(3)
 
 
@@ -121,20 +124,22 @@ def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterat
 
 
 def inflate(chunks: Iterable[bytes], location: str) -> Iterator[bytes]:
-    """Decompress one zstd frame block by block.
+    """Decompress one zstd frame, yielding chunks of at most 128 KiB.
 
     The frame must have no dictionary and a window of at most 8 MiB.
     """
     source = _ChunkStream(chunks)
     head = source.peek(_FRAME_HEAD_MAX)
-    frame = zstandard.ZstdDecompressor(max_window_size=limits.ARCHIVE_WINDOW_BYTES).decompressobj()
+    decompressor = zstandard.ZstdDecompressor(max_window_size=limits.ARCHIVE_WINDOW_BYTES)
+    frame = decompressor.decompressobj(write_size=_STEP_BYTES + 1)  # A full buffer is copied again.
     try:
         _check_zstd_parameters_supported(head)
         frame.decompress(source.take(zstandard.frame_header_size(head)))
-        is_last = False
-        while not is_last:
-            block, is_last = _read_next_zstd_block(source)
-            yield frame.decompress(block)
+        steps = _join_zstd_blocks(source)
+        for plain in map_ahead(frame.decompress, steps, inline_count=INLINE_BYTES // _STEP_BYTES):
+            # The caller holds the GIL while it decodes a chunk, so chunks must be short.
+            for start in range(0, len(plain), _BLOCK_BYTES):
+                yield plain[start : start + _BLOCK_BYTES]
     except (zstandard.ZstdError, ValueError) as error:
         raise _make_damaged_error(location, f"zstd: {error}") from error
     if not frame.eof or source.peek(1):
@@ -146,6 +151,18 @@ def _check_zstd_parameters_supported(head: bytes) -> None:
     if head[4:5] != b"\x00" or parameters.window_size > limits.ARCHIVE_WINDOW_BYTES:
         # A zero descriptor byte means no content size, single-segment flag, checksum or dictionary.
         raise ValueError("unsupported frame parameters")
+
+
+def _join_zstd_blocks(source: _ChunkStream) -> Iterator[bytes]:
+    """Yield the remaining blocks of a frame, with their headers, in steps of a few blocks."""
+    blocks: list[bytes] = []
+    is_last = False
+    while not is_last:
+        block, is_last = _read_next_zstd_block(source)
+        blocks.append(block)
+        if is_last or len(blocks) == _STEP_BLOCKS:
+            yield b"".join(blocks)
+            blocks = []
 
 
 def _read_next_zstd_block(source: _ChunkStream) -> tuple[bytes, bool]:
