@@ -122,10 +122,14 @@ class ExpectedState:
     acl: View
 
 
-def examine_archive(path: Path, keys: Sequence[BackupKey]) -> ExpectedState | Check:
+def examine_archive(
+    path: Path, keys: Sequence[BackupKey], *, is_loaded_next: bool = False
+) -> ExpectedState | Check:
     """Verify an archive and return its expected values, or a failed check.
 
-    The check fails if the archive is damaged or one of its secrets cannot be decrypted.
+    The check fails if the archive is damaged or one of its secrets cannot be decrypted. With
+    `is_loaded_next`, the sections that are not needed here are left to the restore, which hashes
+    every row too.
 
     Raises:
         WrongKey: None of `keys` decrypts the archive, which is not a fault of the archive.
@@ -138,7 +142,11 @@ def examine_archive(path: Path, keys: Sequence[BackupKey]) -> ExpectedState | Ch
         return Check("archive", False, str(error))
     with archive:
         try:
-            archive.verify()
+            if is_loaded_next:
+                for section in (DIGESTS, "keyring", "secrets", "acl"):
+                    archive.verify_section(section)
+            else:
+                archive.verify()
             errors = find_undecryptable_secrets(
                 archive.records("secrets"), open_diff_side(archive, keys).keyring
             )
