@@ -118,6 +118,21 @@ def is_canonical_json(value: Any, depth: int = 0) -> bool:
     return value is None or kind is bool or kind is str
 
 
+def has_canonical_structure(value: Any) -> bool:
+    """Check whether a decoded value has only JSON values and bytes, and sorted text keys."""
+    kind = type(value)
+    if kind is dict:
+        previous = ""
+        for key, item in value.items():
+            if type(key) is not str or key < previous or not has_canonical_structure(item):
+                return False
+            previous = key
+        return True
+    if kind is list:
+        return all(has_canonical_structure(item) for item in value)
+    return kind is bytes or is_canonical_json(value)
+
+
 def suggest_json_alternative(value: object) -> str:
     """Return a hint on how to replace a value or key that JSON cannot represent."""
     if isinstance(value, Enum):
