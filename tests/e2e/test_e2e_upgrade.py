@@ -176,14 +176,15 @@ def is_backed_up(cluster: LocalCluster, name: str) -> bool:
         return [run["state"] for run in client.get("/v1/backup/runs").body["items"]] == ["done"]
 
 
+@pytest.mark.parametrize("previous", ["0.8.0", "0.9.0"], indirect=True)
 def test_released_node_sends_every_key_that_is_declared_as_required(
-    old: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    previous: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A key that a released node omits must be `NotRequired`, or the CLI would trust it."""
     monkeypatch.setattr(schemas, "ALWAYS_SENT", object())  # Makes the `Newer` keys optional.
     checked = []
     differences = []
-    with run_cluster(tmp_path, old) as cluster, cluster.nodes["node-1"].client() as client:
+    with run_cluster(tmp_path, previous) as cluster, cluster.nodes["node-1"].client() as client:
         cluster.wait(lambda: is_backed_up(cluster, "node-1"), "the first backup is done")
         client.jobs.put("web", {"replicas": 1})
         client.secrets.put("db", "password")

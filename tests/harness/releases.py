@@ -19,10 +19,10 @@ from tests.harness.checkouts import ROOT, install_pure, run
 _ARCHIVES = ROOT / "tests" / "e2e"
 RELEASES = {
     version: _ARCHIVES / f"release-{version}.tar.xz"
-    for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
+    for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
 }
 # The data and clients of every release are tested, but only this one runs in mixed clusters.
-LATEST = RELEASES["0.8.0"]
+LATEST = RELEASES["0.9.0"]
 
 
 def read_schema(archive: Path) -> int:
