@@ -13,13 +13,14 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from tests.harness.checkouts import ROOT, run
 from tests.harness.releases import LATEST, RELEASES, unpack_release
 
 T = TypeVar("T")
 Environment = dict[str, str]
+BASELINE_ROUNDS: Final = 5
 
 
 def add_baseline_argument(parser: argparse.ArgumentParser) -> None:

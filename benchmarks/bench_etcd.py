@@ -5,8 +5,8 @@ plain TCP to one node, and HeroCtl's carry a token. Each round measures HeroCtl 
 APIs, of which the better one counts. Clients and nodes share the cores and the machine's speed can
 change within seconds, so each ratio is the median of the ratios of many short rounds.
 
-With `--baseline`, each round also measures a release. Its nodes and clients are driven by a second
-process, which runs this module.
+With `--baseline`, each row has at least five rounds, which also measure a release. Its nodes and
+clients are driven by a second process, which runs this module.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import Final
 
 from benchmarks import catch_up, client_workloads, etcd, etcd_grpc, watchers
 from benchmarks.baseline import (
+    BASELINE_ROUNDS,
     Environment,
     add_baseline_argument,
     install_baseline,
@@ -90,6 +91,9 @@ ROWS: Final = {
     ),
     "return": Row("a restarted node catches up", "s", catch_up.prepare_catch_up, 3, at_most=2.5),
 }
+# The goals for the time relative to the baseline.
+_BASELINE_GOALS: Final = {"read": 0.92, "write": 0.92, "follower": 0.92}
+_BASELINE_GOAL_DEFAULT: Final = 1.05
 _DETAILS: Final = {
     "client_cpu_us": ("CPU of the client", "µs/op"),
     "leader_cpu_us": ("CPU of the leader", "µs/op"),
@@ -100,9 +104,10 @@ _DETAILS: Final = {
 
 
 def _list_lines(name: str, row: Row) -> list[Line]:
+    baseline_goal = _BASELINE_GOALS.get(name, _BASELINE_GOAL_DEFAULT)
     lines = [
         Line(f"{name}_ratio", f"{row.text} / {row.reference}", "", row.at_most, row.at_least),
-        Line(f"{name}_baseline_ratio", "  HeroCtl / baseline", ""),
+        Line(f"{name}_baseline_ratio", "  time / baseline", "", baseline_goal),
     ]
     sides = {"heroctl": "HeroCtl", "baseline": "baseline", row.reference: row.reference}
     for side, title in sides.items():
@@ -128,7 +133,9 @@ def main(
     notes = [etcd.describe_version()]
     notes += [] if etcd_grpc.is_installed() else [etcd_grpc.MISSING]
     if baseline:
-        notes.append(f"the baseline is release {baseline}; for a rate, a higher ratio is better")
+        notes.append(
+            f"the baseline is release {baseline}; a rate is compared as time per operation"
+        )
     figures: dict[str, float] = {}
     with install_baseline(baseline) as environment:
         for name in rows or ROWS:
@@ -143,6 +150,7 @@ def _measure_row(name: str, rounds: int, baseline: Environment | None) -> dict[s
         versions = [("heroctl", ours)]
         if baseline is not None:
             versions.append(("baseline", stack.enter_context(_prepare_baseline(name, baseline))))
+            rounds = rounds or max(row.rounds, BASELINE_ROUNDS)
         orders = (order_for_round(versions, number) for number in range(rounds or row.rounds))
         return medians([_measure_round(row, order, theirs) for order in orders])
 
@@ -154,7 +162,8 @@ def _measure_round(
     for side, measure in versions:
         figures |= prefixed(side, measure())
     if "baseline_value" in figures:
-        figures["baseline_ratio"] = figures["heroctl_value"] / figures["baseline_value"]
+        ratio = figures["heroctl_value"] / figures["baseline_value"]
+        figures["baseline_ratio"] = ratio if row.at_least is None else 1 / ratio
     if not theirs:
         return figures
     choose_best = min if row.at_least is None else max
