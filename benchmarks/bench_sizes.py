@@ -2,20 +2,27 @@
 
 Each state is filled once and serves all operations, each of which runs once on real server
 processes. A result is printed as soon as it is known. A failed operation is reported, the others
-still run, and the exit code is 1.
+still run, and the exit code is 1. etcd's save and restore of the same rows, and the least work of
+any backup, are shown for comparison.
+
+With `--baseline`, only backups and restores run, in rounds that alternate with that release.
 """
 
 from __future__ import annotations
 
 import argparse
+import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
+from benchmarks import etcd, sized_rounds
 from benchmarks import sized_operations as operations
+from benchmarks.baseline import BASELINE_ROUNDS, add_baseline_argument, install_baseline
 from benchmarks.report import Line, format_line, show
 from benchmarks.sized_cluster import OperationFailed, SizedCluster, create_cluster
 from benchmarks.sized_operations import SETTLE_S, Figures
@@ -26,12 +33,12 @@ from heroctl_core.errors import HeroctlError
 TIMED: Final = {
     "start": "start",
     "follower": "new follower under writes",
-    "snapshot": "snapshot",
+    "snapshot": "backup run",
     "test": "restore test",
     "online": "online restore",
     "offline": "offline restore and start",
 }
-PARTS: Final = (*TIMED, "restart", "disk", "link")
+PARTS: Final = (*TIMED, "writes", "restart", "disk", "link")
 _SIZE_FACTOR: Final = 10
 _RATIO_GOAL: Final = 12
 _LIMITS_FOUNDERS: Final = 2  # The new follower is the third node.
@@ -40,6 +47,7 @@ LINES: Final = (
     *(Line(f"{part}_mb", "  peak memory", "MB") for part in TIMED),
     *(Line(f"{part}_ratio", text, "x", at_most=_RATIO_GOAL) for part, text in TIMED.items()),
     Line("follower_per_s", "  writes meanwhile", "/s"),
+    Line("writes_p99_ms", "p99 of writes during a backup", "ms"),
     Line("restart_extra_mb", "restart, beyond what running needed", "MB", at_most=20),
     Line("settled_extra_mb", f"{SETTLE_S} s after the online restore, beyond before", "MB", 100),
     Line("disk_restart_extra_mb", "restart with a long log, beyond running", "MB", at_most=20),
@@ -49,6 +57,14 @@ LINES: Final = (
     Line("link_s", "a new follower has caught up after", "s"),
 )
 _LINES_BY_KEY: Final = {line.key: line for line in LINES}
+_FAILURES: Final = (
+    OperationFailed,
+    HeroctlError,
+    OSError,
+    LookupError,
+    RuntimeError,
+    subprocess.CalledProcessError,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,18 +88,27 @@ class Results:
 
     def run(self, case: Case, part: str, measure: Callable[[], Figures]) -> None:
         """Record the figures or the failure of one operation."""
-        try:
-            figures = measure()
-        except (OperationFailed, HeroctlError, OSError, LookupError) as error:
-            failure = f"{TIMED.get(part, part)} FAILED: {error}"
-            self.failures.append(f"{case.title}: {failure}")
-            self._print(case.title, f"  {failure}")
-            return
-        for name, value in figures.items():
+        for name, value in self._attempt(case, part, measure).items():
             line = _LINES_BY_KEY[f"{part}_{name}"]
             if name == "mb":
                 line = replace(line, at_most=case.state.allowed_mb)
             self.add(case.key, case.title, line, value)
+
+    def compare(self, case: Case, lines: Iterable[Line], measure: Callable[[], Figures]) -> None:
+        """Record those figures of a comparison that have one of `lines`, or its failure."""
+        figures = self._attempt(case, "comparison", measure)
+        for line in lines:
+            if line.key in figures:
+                self.add(case.key, case.title, line, figures[line.key])
+
+    def _attempt(self, case: Case, part: str, measure: Callable[[], Figures]) -> Figures:
+        try:
+            return measure()
+        except _FAILURES as error:
+            failure = f"{TIMED.get(part, part)} FAILED: {error}"
+            self.failures.append(f"{case.title}: {failure}")
+            self._print(case.title, f"  {failure}")
+            return {}
 
     def add(self, prefix: str, title: str, line: Line, value: float) -> None:
         """Record one figure, and print it under `title`."""
@@ -120,20 +145,31 @@ class CaseRun:
             self._run("removal of the follower", operations.remove_follower)
         if "restart" in self._parts:
             self._run("restart", operations.measure_restart)
-        if {"snapshot", "test", "online", "offline"}.intersection(self._parts):
+        if _has_backups(self._parts):
             self._run("snapshot", operations.measure_snapshot)
         self._run_with_snapshot("test", operations.measure_restore_test)
+        self._run_with_snapshot("writes", operations.measure_writes_during_backup)
         self._run_with_snapshot("online", self._restore_online)
 
     def run_second_half(self) -> None:
-        """Wait for the memory after the online restore, and run the offline restore."""
+        """Wait for the memory after the online restore, and run the remaining operations."""
         if self._settled is not None:
             self._results.run(self._case, "settled", self._settled.result)
         self._run_with_snapshot("offline", operations.measure_offline_restore)
         self._cluster.nodes.stop()
+        if _has_backups(self._parts):
+            self._results.compare(
+                self._case, sized_rounds.REFERENCE_LINES, self._measure_references
+            )
+
+    def _measure_references(self) -> Figures:
+        prefix = f"{self._case.key}_"
+        ours = {key.removeprefix(prefix): value for key, value in self._results.figures.items()}
+        with sized_rounds.prepare_references(self._case.state) as measure:
+            return sized_rounds.add_ratios(ours | measure())
 
     def _restore_online(self, cluster: SizedCluster) -> Figures:
-        figures, self._settled = operations.measure_online_restore(cluster)
+        figures, self._settled = operations.measure_online_restore_and_settling(cluster)
         return figures
 
     def _run_with_snapshot(self, part: str, measure: Callable[[SizedCluster], Figures]) -> None:
@@ -146,6 +182,10 @@ class CaseRun:
             return measure(self._cluster)
 
         self._results.run(self._case, part, repair_and_measure)
+
+
+def _has_backups(parts: Sequence[str]) -> bool:
+    return any(part in sized_rounds.OPERATIONS for part in parts)
 
 
 def _fail_without_snapshot(_: SizedCluster) -> Figures:
@@ -179,6 +219,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         dest="at_limits",
         help="instead, run three nodes just under a million rows and 2 GiB; needs 16 GB of memory",
     )
+    add_baseline_argument(parser)
+    parser.add_argument(
+        "--rounds", type=int, default=BASELINE_ROUNDS, help="the rounds of --baseline (default: 5)"
+    )
 
 
 def _parse_size_mb(text: str) -> int:
@@ -196,6 +240,8 @@ def main(
     disk_mb: int,
     link_mb: int,
     at_limits: bool,
+    baseline: str | None,
+    rounds: int,
 ) -> int:
     """Print the figures of the selected parts, and return 1 if an operation failed."""
     question = (__doc__ or "").partition("\n")[0]
@@ -208,9 +254,40 @@ def main(
     if too_large := [case for case in cases if case.state.rows >= limits.ROWS]:
         print(f"{too_large[0].title}: too many rows; lower --mb", file=sys.stderr)
         return 2
+    if baseline and (at_limits or rounds < 1 or not _has_backups(only)):
+        parts = ", ".join(sized_rounds.OPERATIONS)
+        print(f"--baseline needs a round of one of {parts}, and no --limits", file=sys.stderr)
+        return 2
+    notes = [etcd.describe_version()]
+    if baseline:
+        notes.append(f"the baseline is release {baseline}; figures are medians of {rounds} rounds")
     if not as_json:
-        print(question, flush=True)
+        show(question, (), {}, as_json=False, notes=notes)
     results = Results(as_json)
+    with install_baseline(baseline) as environment:
+        if environment is None:
+            _run_once(results, cases, only, disk_mb=disk_mb, link_mb=link_mb, at_limits=at_limits)
+        else:
+            for case in cases:
+                measure = partial(
+                    sized_rounds.measure_rounds, case.state, only, environment, rounds
+                )
+                results.compare(case, sized_rounds.list_lines(), measure)
+    _add_ratios(results, rows, mb)
+    if as_json:
+        show(question, results.lines, results.figures, as_json=True, notes=notes + results.failures)
+    return 1 if results.failures else 0
+
+
+def _run_once(
+    results: Results,
+    cases: Sequence[Case],
+    only: Sequence[str],
+    *,
+    disk_mb: int,
+    link_mb: int,
+    at_limits: bool,
+) -> None:
     with ExitStack() as stack:
         runs = []
         for case in cases:
@@ -227,10 +304,6 @@ def main(
     if "disk" in only and not at_limits:
         case = _build_case("large", disk_mb, "Rewrites")
         results.run(case, "disk", lambda: operations.measure_rewrites(disk_mb))
-    _add_ratios(results, rows, mb)
-    if as_json:
-        show(question, results.lines, results.figures, as_json=True, notes=results.failures)
-    return 1 if results.failures else 0
 
 
 def _build_case(kind: str, size_mb: int, title: str = "") -> Case:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
-_SAMPLE_EVERY_S: Final = 0.05
+_SAMPLE_EVERY_S: Final = 0.025
 
 
 def resident_mb(pid: int | str = "self") -> float:

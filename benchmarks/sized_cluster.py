@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -10,7 +11,7 @@ import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -18,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Self
 
-from benchmarks.cluster import Serving, run_in_new_process
+from benchmarks.cluster import Serving, read_process_cpu_s, run_in_new_process
 from benchmarks.filled import job_name
 from benchmarks.memory import PeakSampler
 from benchmarks.sized_state import MB, SizedState, build_text
@@ -30,9 +31,11 @@ from heroctl_core.state.outcome import Applied
 
 DESTINATION: Final = "destination"
 _POLL_S: Final = 0.05
+_TIMED_POLL_S: Final = 0.005  # This is for waits that end a short measurement.
 _TIMEOUT_BASE_S: Final = 180.0
 _TIMEOUT_S_PER_MB: Final = 0.2
-_SAMPLED_ROWS: Final = 50
+_QUIET_WINDOW_S: Final = 0.4
+_QUIET_CPU_SHARE: Final = 0.05
 _STEADY_NAMES: Final = 50
 _WRITES_IN_FLIGHT: Final = 32
 
@@ -59,6 +62,24 @@ class SizedCluster:
     def sample_peak(self) -> PeakSampler:
         """Return a sampler of the running nodes."""
         return PeakSampler(self.nodes.process_ids().values())
+
+    def wait_until_quiet(self) -> None:
+        """Wait until the background work of earlier operations, such as a Raft snapshot, ends."""
+        wait_until_quiet(self.nodes.process_ids().values(), self.timeout_s)
+
+    @contextmanager
+    def discard_changes(self) -> Iterator[None]:
+        """Run the block on a copy of the stopped cluster's files, and then stop its nodes."""
+        directory = self.nodes.folder
+        with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
+            original = directory.rename(Path(name, "original"))
+            shutil.copytree(original, directory)
+            try:
+                yield
+            finally:
+                self.nodes.stop()
+                shutil.rmtree(directory)
+                original.rename(directory)
 
     def start(self, sampler: PeakSampler, *names: str) -> None:
         """Start nodes without waiting for them, and add them to `sampler`."""
@@ -93,7 +114,9 @@ class SizedCluster:
             if not self.nodes.has_exited(name):
                 os.kill(pid, signal.SIGHUP)
 
-    def wait(self, description: str, is_done: Callable[[], object]) -> None:
+    def wait(
+        self, description: str, is_done: Callable[[], object], every_s: float = _POLL_S
+    ) -> None:
         """Wait until `is_done`. Raise OperationFailed after the timeout, or if a node exits."""
         end_s = time.monotonic() + self.timeout_s
         while time.monotonic() < end_s:
@@ -102,7 +125,7 @@ class SizedCluster:
             with suppress(ConnectionError):
                 if is_done():
                     return
-            time.sleep(_POLL_S)
+            time.sleep(every_s)
         raise OperationFailed(f"timed out after {self.timeout_s:.0f} s waiting for {description}")
 
     def find_leader(self) -> str:
@@ -114,7 +137,7 @@ class SizedCluster:
             leaders.extend(s["node"] for s in statuses if s["role"] == "leader" and s["is_ready"])
             return bool(leaders)
 
-        self.wait("a leader", has_leader)
+        self.wait("a leader", has_leader, _TIMED_POLL_S)
         return leaders[0]
 
     def wait_for_members(self) -> None:
@@ -125,6 +148,7 @@ class SizedCluster:
         self.wait(
             "all members to apply a write",
             lambda: all(self.nodes.status(name)["revision"] >= revision for name in self.members),
+            _TIMED_POLL_S,
         )
 
     def run_command(self, sampler: PeakSampler, *words: str | Path) -> None:
@@ -136,6 +160,7 @@ class SizedCluster:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            env=self.nodes.environment,
         ) as process:
             sampler.add(process.pid)
             try:
@@ -154,10 +179,23 @@ class SizedCluster:
             if (count := self.nodes.status(name)["rows"]["jobs"]) != rows:
                 raise OperationFailed(f"{name} has {count} jobs instead of {rows}")
             with self.connect(name) as client:
-                for number in (*range(0, rows, max(1, rows // _SAMPLED_ROWS)), rows - 1):
+                for number in self.state.sampled_numbers:
                     job = client.jobs.get(job_name(number), consistency="stale")
                     if job.spec != self.state.build_spec(number):
                         raise OperationFailed(f"{name} has a wrong spec for {job.name}")
+
+
+def wait_until_quiet(pids: Collection[int], timeout_s: float = _TIMEOUT_BASE_S) -> None:
+    """Wait until all written data is on the disk, and the processes use almost no CPU."""
+    end_s = time.monotonic() + timeout_s
+    while time.monotonic() < end_s:
+        os.sync()  # A process that waits for the disk would also look quiet.
+        before_s = {pid: read_process_cpu_s(pid) for pid in pids}
+        time.sleep(_QUIET_WINDOW_S)
+        used_s = (read_process_cpu_s(pid) - before_s[pid] for pid in pids)
+        if max(used_s, default=0) < _QUIET_CPU_SHARE * _QUIET_WINDOW_S:
+            return
+    raise OperationFailed(f"a node is still busy after {timeout_s:.0f} s")
 
 
 @contextmanager

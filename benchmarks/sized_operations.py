@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from benchmarks.filled import CLUSTER, job_name
 from benchmarks.memory import PeakSampler, resident_mb
+from benchmarks.report import percentile
 from benchmarks.sized_cluster import (
     DESTINATION,
     OperationFailed,
@@ -19,9 +20,11 @@ from benchmarks.sized_cluster import (
     create_cluster,
     write_pipelined,
 )
-from benchmarks.sized_state import MB, SizedState
+from benchmarks.sized_state import MB, SizedState, build_text
 from benchmarks.slow_link import SlowLink
+from heroctl_core import Client
 from heroctl_core.catalogue.records.backup_records import CopyState
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.snapshot.archive import outline
 
 Figures = dict[str, float]
@@ -30,6 +33,9 @@ SETTLE_S: Final = 30
 _CONFIRM: Final = ("--yes", "--confirm-cluster", CLUSTER)
 _STEADY_PER_S: Final = 100
 _STEADY_BYTES: Final = 1000
+_RECORD_POLL_S: Final = 0.25  # More requests would compete with the backup.
+_P99_SAMPLES: Final = 1000
+_TIMED_WRITE_BYTES: Final = 256
 _RUNNING_S: Final = 2.0
 _SLOW_TRANSFER_S: Final = 20  # The slow link needs this long for the state alone.
 _SLOW_BYTES_PER_S_MIN: Final = MB  # On a slower link, a follower is never within one poll.
@@ -39,6 +45,14 @@ _REWRITES_BEFORE_RESTART: Final = 0.7  # of the state, which is too little for a
 _REWRITE_STEP_ROWS: Final = 100
 _REWRITTEN_STATES_MAX: Final = 4
 _REWRITTEN_MB_MIN: Final = 300  # A small state is compacted only after much more than its size.
+
+
+class _StoredBackup(NamedTuple):
+    """A backup run, with the Unix times that the node has recorded, which no polling blurs."""
+
+    archive: str
+    started_s: float
+    ended_s: float
 
 
 @contextmanager
@@ -64,32 +78,77 @@ def measure_start(cluster: SizedCluster) -> Figures:
 
 def measure_snapshot(cluster: SizedCluster) -> Figures:
     """Let the leader take a snapshot, until its copy in a local destination is verified."""
-
-    def is_stored() -> bool:
-        if errors := [run.error for run in client.backups.runs() if run.error]:
-            raise OperationFailed(errors[0])
-        copies = (archive.copies.get(DESTINATION) for archive in client.backups.archives())
-        return any(copy and copy.state is CopyState.OK for copy in copies)
-
     with (
         _keep_leader(cluster) as leader,
         cluster.connect(leader) as client,
         cluster.sample_peak() as sampler,
         cluster.enable_backups(),
     ):
-        cluster.wait("the backup", is_stored)
-        # The run's own start leaves out the time until the scheduler's next poll.
-        taken_s = time.time() - client.backups.runs()[-1].started_ms / 1000
-        name = client.backups.archives()[0].name
-    cluster.archive.hardlink_to(cluster.nodes.folder / DESTINATION / name)
+        backup = _wait_for_backup(cluster, client, after_s=0)
+    cluster.archive.hardlink_to(cluster.nodes.folder / DESTINATION / backup.archive)
     if (count := outline(cluster.archive).manifest.records("jobs")) != cluster.state.rows:
         raise OperationFailed(f"the snapshot has {count} jobs instead of {cluster.state.rows}")
-    return {"s": taken_s, "mb": sampler.peak_mb}
+    return {"s": backup.ended_s - backup.started_s, "mb": sampler.peak_mb}
+
+
+def _wait_for_backup(cluster: SizedCluster, client: Client, *, after_s: float) -> _StoredBackup:
+    """Wait until a run that has started after a Unix time has a verified copy."""
+    stored: list[_StoredBackup] = []
+
+    def is_stored() -> bool:
+        for run in client.backups.runs():
+            if run.error:
+                raise OperationFailed(run.error)
+            if run.archive is None or run.started_ms / 1000 <= after_s:
+                continue
+            archives = {archive.name: archive for archive in client.backups.archives()}
+            copy = archives[run.archive].copies[DESTINATION]
+            if copy.state is CopyState.OK and (ended_ms := copy.opened_ms or copy.verified_ms):
+                stored.append(_StoredBackup(run.archive, run.started_ms / 1000, ended_ms / 1000))
+        return bool(stored)
+
+    cluster.wait("the backup", is_stored, _RECORD_POLL_S)
+    return stored[0]
+
+
+def measure_writes_during_backup(cluster: SizedCluster) -> Figures:
+    """Write one setting after another during further backups, until there are enough for a p99."""
+    latencies_s: list[float] = []
+    with (
+        _keep_leader(cluster) as leader,
+        cluster.connect(leader) as client,
+        cluster.enable_backups(),
+    ):
+        while len(latencies_s) < _P99_SAMPLES:
+            cluster.wait_until_quiet()
+            latencies_s += _time_writes_during_backup(cluster, client)
+    return {"p99_ms": percentile(latencies_s, 0.99) * 1000}
+
+
+def _time_writes_during_backup(cluster: SizedCluster, client: Client) -> list[float]:
+    value = build_text(0, _TIMED_WRITE_BYTES)
+    writes: list[tuple[float, float]] = []
+    last_run_s = max(run.started_ms for run in client.backups.runs()) / 1000
+    TypedApi(client).start_backup()
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(_wait_for_backup, cluster, client, after_s=last_run_s)
+        while not waiting.done():
+            started_s = time.time()
+            client.settings.put("timed", [started_s, value])
+            writes.append((started_s, time.time() - started_s))
+    backup = waiting.result()
+    return [taken_s for at_s, taken_s in writes if backup.started_s <= at_s <= backup.ended_s]
 
 
 def measure_restore_test(cluster: SizedCluster) -> Figures:
-    """Run a restore test, which compares every restored row with the snapshot."""
-    return _measure_command(cluster, "backup", "test", "--run")
+    """Run a restore test, which compares every restored row with the snapshot.
+
+    The time is the node's own, because the command polls only four times a second.
+    """
+    figures = _measure_command(cluster, "backup", "test", "--run")
+    with cluster.connect(cluster.find_leader()) as client:
+        test = max(client.backups.restore_tests(), key=lambda each: each.started_ms)
+    return figures | {"s": (test.ended_ms - test.started_ms) / 1000}
 
 
 def _measure_command(cluster: SizedCluster, *words: str | Path) -> Figures:
@@ -102,8 +161,9 @@ def _measure_command(cluster: SizedCluster, *words: str | Path) -> Figures:
 
 @contextmanager
 def _keep_leader(cluster: SizedCluster) -> Iterator[str]:
-    """Yield the leader, and raise OperationFailed if the block caused an election."""
+    """Yield the leader of a quiet cluster. Raise OperationFailed if the block causes elections."""
     leader = cluster.find_leader()
+    cluster.wait_until_quiet()
     term = cluster.nodes.status(leader)["term"]
     yield leader
     if (new_term := cluster.nodes.status(cluster.find_leader())["term"]) != term:
@@ -158,9 +218,19 @@ def measure_restart(cluster: SizedCluster) -> Figures:
     return {"extra_mb": measure_start(cluster)["mb"] - running.peak_mb}
 
 
-def measure_online_restore(cluster: SizedCluster) -> tuple[Figures, Future[Figures]]:
-    """Restore the snapshot online. The future has the memory that remains SETTLE_S later."""
+def measure_online_restore(cluster: SizedCluster) -> Figures:
+    """Restore the snapshot through the leader."""
     _damage_rows(cluster)
+    figures = _measure_command(
+        cluster, "snapshot", "restore", "--online", *_CONFIRM, cluster.archive
+    )
+    cluster.wait_for_members()
+    cluster.verify_rows(*cluster.members)
+    return figures
+
+
+def measure_online_restore_and_settling(cluster: SizedCluster) -> tuple[Figures, Future[Figures]]:
+    """Restore the snapshot online. The future has the memory that remains SETTLE_S later."""
     pids = [*cluster.nodes.process_ids().values()]
     before_mb = {pid: resident_mb(pid) for pid in pids}
 
@@ -168,14 +238,10 @@ def measure_online_restore(cluster: SizedCluster) -> tuple[Figures, Future[Figur
         time.sleep(SETTLE_S)
         return {"extra_mb": max(resident_mb(pid) - before_mb[pid] for pid in pids)}
 
-    figures = _measure_command(
-        cluster, "snapshot", "restore", "--online", *_CONFIRM, cluster.archive
-    )
+    figures = measure_online_restore(cluster)
     pool = ThreadPoolExecutor(1)
     settled = pool.submit(measure_remaining_memory)
     pool.shutdown(wait=False)
-    cluster.wait_for_members()
-    cluster.verify_rows(*cluster.members)
     return figures, settled
 
 
@@ -186,6 +252,7 @@ def measure_offline_restore(cluster: SizedCluster) -> Figures:
     loads the old state too, and saves it as a safety copy.
     """
     _damage_rows(cluster)
+    cluster.wait_until_quiet()
     cluster.nodes.stop()
     del cluster.members[1:]
     data_dir = cluster.nodes.config(cluster.members[0]).node.data_dir

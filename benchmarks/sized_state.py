@@ -21,6 +21,8 @@ MB: Final = 1_000_000
 # Two versions of a large row exceed the limit of a row, so a rewrite does not grow the state.
 # Small rows are as small as the limit on rows allows in a state of 1,000 MB.
 ROW_BYTES: Final = {"large": 100_000, "small": 1_010}
+_SAMPLED_ROWS: Final = 50
+_CREATED_MS: Final = time.time_ns() // 1_000_000
 _SPARE_BYTES: Final = 8 * limits.MIB  # for the writes of the benchmark and the node's own metrics
 
 
@@ -51,24 +53,29 @@ class SizedState:
         """The memory that the sizing rule allows a machine with this state."""
         return estimate_needed_bytes(self.size_bytes, self.rows) // MB
 
+    @property
+    def sampled_numbers(self) -> list[int]:
+        """The numbers of the rows that a verification reads, including the first and the last."""
+        return [*range(0, self.rows, max(1, self.rows // _SAMPLED_ROWS)), self.rows - 1]
+
+    def encode_row(self, number: int) -> bytes:
+        """Return the stored row of the job with this number."""
+        return _encode_row(self.build_spec(number), number + 1, _CREATED_MS)
+
     def build_spec(self, number: int) -> dict[str, str]:
         """Return the spec of the job with this number."""
         return {"v": build_text(number, self._text_length)}
 
     def store(self, folders: Mapping[str, Path], addresses: Mapping[str, str]) -> None:
         """Create data directories with this state. This needs the state's memory."""
-        now_ms = time.time_ns() // 1_000_000
-        rows = (
-            ("jobs", job_name(number), _encode_row(self.build_spec(number), number + 1, now_ms))
-            for number in range(self.rows)
-        )
+        rows = (("jobs", job_name(number), self.encode_row(number)) for number in range(self.rows))
         machine = StateMachine()
-        machine.load(rows, revision=self.rows, epoch=1, time_ms=now_ms)
+        machine.load(rows, revision=self.rows, epoch=1, time_ms=_CREATED_MS)
         store_machine(machine, folders, addresses)
 
     @cached_property
     def _text_length(self) -> int:
-        row = _encode_row({"v": "x" * self.row_bytes}, self.rows, time.time_ns() // 1_000_000)
+        row = _encode_row({"v": "x" * self.row_bytes}, self.rows, _CREATED_MS)
         overhead_bytes = len(row) - self.row_bytes
         return self.row_bytes - overhead_bytes
 
