@@ -132,16 +132,23 @@ def test_directory_that_is_filled_after_the_plan(
         operator.resolve_refusal("was empty when the restore was planned", *command)
 
 
+@pytest.mark.parametrize(
+    ("step", "options"),
+    [(REVIEW, ["--verbose"]), ("heroctl_cli.backups.online_restore._fetch_epoch", [])],
+    ids=["with a plan", "without a plan"],
+)
 def test_restore_that_another_one_overtakes(
-    site: OperatedSite, node: SiteMachine, archive: Path
+    site: OperatedSite, node: SiteMachine, archive: Path, step: str, options: list[str]
 ) -> None:
     node.must("snapshot", "save", "other.tar.gz")
     overtake = partial(node.must, *RESTORE, "other.tar.gz", "--online", *YES)
     with (
         node.operate({"run it again": do_nothing}) as operator,
-        Breakpoint(site, REVIEW).interleave(overtake),
+        Breakpoint(site, step).interleave(overtake),
     ):
-        operator.resolve_refusal("after this restore began", *RESTORE, archive, "--online", *YES)
+        operator.resolve_refusal(
+            "after this restore began", *RESTORE, archive, "--online", *YES, *options
+        )
 
 
 def test_restore_while_another_one_runs(

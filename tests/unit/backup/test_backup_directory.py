@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import shutil
@@ -35,6 +36,26 @@ def test_missing_directory_is_unavailable_rather_than_empty(tmp_path: Path, sour
             call()
         assert caught.value.hint == "mount its disk, or create the directory"
     assert not (tmp_path / "mnt").exists()
+
+
+@pytest.mark.parametrize("is_same_disk", [True, False])
+def test_file_is_moved_in_or_else_copied(
+    tmp_path: Path, source: Path, monkeypatch: pytest.MonkeyPatch, is_same_disk: bool
+) -> None:
+    rename = Path.replace
+
+    def rename_within_disk(path: Path, target: Path) -> Path:
+        if path == source and not is_same_disk:
+            raise OSError(errno.EXDEV, "Invalid cross-device link")
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "replace", rename_within_disk)
+    inode = source.stat().st_ino
+    storage = DirectoryStorage("near", tmp_path)
+    storage.move_in("a", source, {"sha256": "ab"})
+    assert (tmp_path / "a").read_bytes() == b"archive"
+    assert dict(storage.head("a").metadata) == {"sha256": "ab"}
+    assert ((tmp_path / "a").stat().st_ino == inode) == is_same_disk
 
 
 def test_copied_directory_keeps_its_metadata(tmp_path: Path, source: Path) -> None:

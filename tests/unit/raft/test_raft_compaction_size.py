@@ -14,7 +14,8 @@ from heroctl_core.base.codec import pack
 from heroctl_core.raft.consensus import compaction
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.log.entry_log import RaftLog
-from heroctl_core.state.commands import PutJob
+from heroctl_core.state.cluster_commands import AbortRestore, StageRows
+from heroctl_core.state.commands import Command, PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from tests.harness.in_memory.raft_bench import (
     RaftBench,
@@ -42,9 +43,12 @@ def lower_minimum_log_size(monkeypatch: pytest.MonkeyPatch) -> None:
 def write_row(leader: RaftNode) -> None:
     """Write the next of `ROWS` rows. Once all exist, the state no longer grows."""
     number = next(_numbers)
-    put = PutJob(f"job-{number % ROWS}", bytes(VALUE_BYTES), {}, None)
+    propose(leader, number, PutJob(f"job-{number % ROWS}", bytes(VALUE_BYTES), {}, None))
+
+
+def propose(leader: RaftNode, number: int, command: Command) -> None:
     request_id = number.to_bytes(16)
-    leader.propose(encode(Envelope(request_id, 1_700_000_000_000, "ci", "t", put)), request_id)
+    leader.propose(encode(Envelope(request_id, 1_700_000_000_000, "ci", "t", command)), request_id)
 
 
 def fill_state(bench: RaftBench, cut: str = "") -> None:
@@ -71,6 +75,22 @@ def test_log_grows_to_the_size_of_the_state() -> None:
     bench.start_cluster("a")
     fill_state(bench)
     assert count_writes_until_snapshot(bench) == pytest.approx(ROWS, rel=0.15)
+
+
+def test_staged_restore_delays_compaction_at_most_twofold_and_until_it_ends() -> None:
+    bench = RaftBench()
+    bench.start_cluster("a")
+    fill_state(bench)
+    leader = bench.nodes["a"]
+    propose(leader, next(_numbers), StageRows("restore", "", []))
+    assert count_writes_until_snapshot(bench) == pytest.approx(2 * ROWS, rel=0.15)
+    for _ in range(ROWS * 3 // 2):
+        write_row(leader)
+    bench.run(1)
+    dump = leader.log.dump
+    propose(leader, next(_numbers), AbortRestore("restore"))
+    bench.run(1)
+    assert leader.log.dump != dump
 
 
 @pytest.mark.parametrize(("is_down", "factor"), [(False, 2), (True, 1)])

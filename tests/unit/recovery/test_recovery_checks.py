@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import resource
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from heroctl_core.catalogue.records.backup_records import Check
 from heroctl_core.errors import FileFault
 from heroctl_core.recovery.selftest.checks import verify_restored_state
 from heroctl_core.scratch_process import restore_and_verify
+from heroctl_core.snapshot.archive import write_archive
 from heroctl_core.state.acl_commands import DeleteToken, PutToken
 from tests.harness.samples import prepared_backups
 from tests.harness.samples.prepared_backups import (
@@ -45,6 +47,21 @@ def test_state_time_that_is_ahead_passes_the_checks(
     path = write_prepared_backup(tmp_path, build_small_state(ahead_ms), created_ms=now_ms)
     found = restore_and_verify(path, [KEY], tmp_path)
     assert found.checks and all(check.passed for check in found.checks), found.checks
+
+
+@pytest.mark.parametrize("name", ["keyring", "jobs", "secrets", "acl", "metrics"])
+def test_rows_that_differ_from_their_fingerprint_fail_the_archive_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    def write_corrupt_archive(path, sections, *arguments):
+        sections = [replace(s, fingerprint=1) if s.name == name else s for s in sections]
+        write_archive(path, sections, *arguments, is_loaded_next=True)
+
+    monkeypatch.setattr(prepared_backups, "write_archive", write_corrupt_archive)
+    path = write_prepared_backup(tmp_path, build_small_state())
+    (check,) = restore_and_verify(path, [KEY], tmp_path).checks
+    assert (check.name, check.passed) == ("archive", False)
+    assert f"section {name}: fingerprint does not match" in check.told
 
 
 def test_acl_without_an_administrator_token_passes() -> None:

@@ -188,6 +188,18 @@ def test_late_writes_are_counted_and_in_the_safety_copy(
 
 
 @pytest.mark.process
+@pytest.mark.parametrize(("series", "is_saved"), [("cpu", True), ("heroctl_example", False)])
+def test_only_late_metrics_of_users_cause_a_second_safety_copy(
+    plane: ControlPlane, archive: Path, actions_before_switch: Acts, series: str, is_saved: bool
+) -> None:
+    samples = [(plane.status().raft.mode_since_ms, 1.0)]
+    actions_before_switch.append(partial(plane.metrics.append, series, samples))
+    report = plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
+    with open_archive(Path(report.to_json()["safety_copy"]), [KEY]) as copy:
+        assert any(key.startswith(series) for key, _ in copy.records("metrics")) == is_saved
+
+
+@pytest.mark.process
 def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive: Path) -> None:
     """No old generation is kept, so the copy is the only way back."""
     backups = plane.config.node.data_dir / "backups"
