@@ -90,7 +90,7 @@ def is_verbose() -> bool:
 
 
 def report_stage(stage: str) -> None:
-    """Report an internal stage of a restore. By default, one line stands for all of them."""
+    """Report an internal stage of a restore. By default, one step stands for all of them."""
     from heroctl_core.recovery.applying.execution import STEPS
 
     if output.get_settings().progress == "json":

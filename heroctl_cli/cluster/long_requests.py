@@ -17,10 +17,11 @@ from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied
 from heroctl_core.limits import FAIL_FAST_TIMEOUT_S
 
 from ..terminal import output
-from ..terminal.progress import erase_progress_bar
+from ..terminal.progress import has_status_line, show_step
 
 T = TypeVar("T")
 
+_WAITING: Final = "waiting for the node"
 _PROGRESS_EVERY_S: Final = 5.0
 _LONGEST_TIMEOUT_S: Final = 24 * 3600.0  # The client accepts no more.
 
@@ -35,9 +36,12 @@ def wait_for_node(client: Client, request: Callable[[TypedApi], T]) -> T:
     pool = DaemonThreadPool(1, "heroctl-request")
     response = pool.submit(request, TypedApi(client.within(_LONGEST_TIMEOUT_S)))
     pool.shutdown(wait=False)
-    while not wait([response], _PROGRESS_EVERY_S).done:
-        progress = _fetch_progress(client) or "waiting for the node"
-        output.print_notice(f"{progress} ({time.monotonic() - started_s:.0f} s)")
+    with show_step(_WAITING):
+        while not wait([response], _PROGRESS_EVERY_S).done:
+            listings = _fetch_progress(client)
+            if listings or not has_status_line():
+                elapsed_s = time.monotonic() - started_s
+                output.print_notice(f"{listings or _WAITING} ({elapsed_s:.0f} s)")
     return response.result()
 
 
@@ -53,12 +57,12 @@ def show_listings(client: Client) -> Iterator[None]:
         while not done.wait(_PROGRESS_EVERY_S):
             with suppress(HeroctlError):
                 if (progress := _fetch_progress(client)) and not done.is_set():
-                    erase_progress_bar()
                     output.print_notice(progress)
 
     threading.Thread(target=show_until_done, name="heroctl-progress", daemon=True).start()
     try:
-        yield
+        with show_step(_WAITING):
+            yield
     finally:
         done.set()
 

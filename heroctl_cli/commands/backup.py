@@ -20,7 +20,7 @@ from heroctl_core.errors import (
 from ..backups import inspection, restores, saves, stored_commands
 from ..cluster import connection
 from ..cluster.long_requests import wait_for_node
-from ..terminal import output
+from ..terminal import output, progress
 from ..terminal.sections import SectionedGroup
 from .backup_doctor import diagnose_backups
 
@@ -55,6 +55,7 @@ def _print_stored_revisions(position: PositionJson) -> None:
 )
 @click.option("--history", is_flag=True, help="List all recorded restore tests.")
 @restores.add_report_option
+@progress.add_status_line
 @connection.add_connection_options
 def show_or_run_restore_test(
     addr: str | None, report: Path | None, *, is_run: bool, history: bool

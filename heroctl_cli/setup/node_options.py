@@ -23,7 +23,7 @@ from heroctl_core.config.peers import derive_node_name
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import NodeFault, UsageError
 
-from ..terminal import output
+from ..terminal import output, progress
 from .keys import read_key_option
 from .node_files import NodeFiles
 
@@ -138,7 +138,15 @@ class NodeOptions:
 
     def start_if_requested(self) -> None:
         """Start the systemd service if --start was given."""
-        if self.start and subprocess.run(_START_UNIT, check=False).returncode != 0:
+        if not self.start:
+            return
+        # Its messages go through this process, which first erases the status line.
+        with progress.show_step("starting the server"):
+            started = subprocess.run(
+                _START_UNIT, stderr=subprocess.PIPE, errors="replace", check=False
+            )
+        output.print_line(started.stderr, err=True, nl=False)
+        if started.returncode != 0:
             raise NodeFault(
                 "the node is set up, but its service did not start",
                 hint="see: journalctl --unit heroctl-server",

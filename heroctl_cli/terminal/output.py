@@ -22,6 +22,7 @@ from heroctl_core.errors import HeroctlError, UsageError
 from heroctl_core.toolkit.text import redact
 
 from . import streams
+from .status_line import STATUS_LINE
 from .tables import NO_VALUE, TableLayout
 
 OUTPUT_FORMATS: Final = ("table", "json", "yaml")
@@ -263,7 +264,8 @@ def run_prompt(prompt: Callable[[], T]) -> T:
     Ctrl-C and Ctrl-D both end the prompt's line. Ctrl-D counts as declining.
     """
     try:
-        return prompt()
+        with STATUS_LINE.pause():
+            return prompt()
     except click.Abort as abort:
         print_line(err=True)
         if isinstance(abort.__context__, EOFError):

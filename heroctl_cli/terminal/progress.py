@@ -1,4 +1,4 @@
-"""Progress reporting: a bar on a terminal, JSON lines on request, and otherwise nothing.
+"""Progress reporting: a status line on a terminal, JSON lines on request, and otherwise nothing.
 
 Progress always goes to stderr, because stdout carries the result.
 """
@@ -6,28 +6,28 @@ Progress always goes to stderr, because stdout carries the result.
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
 
 import click
 
 from heroctl_core.toolkit.text import format_size as size_in_bytes
 
 from . import output
+from .status_line import STATUS_LINE
 
 _REFRESH_INTERVAL_S: Final = 0.1
 _BAR_WIDTH: Final = 24
-_ERASE_LINE: Final = "\r\x1b[K"
+_FULL_BAR_S: Final = 0.5  # After this time, a full bar gives way to the enclosing step.
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 def add_progress_option(function: F) -> F:
-    """Add the `--progress json` option to a command."""
+    """Add the status line and the `--progress json` option to a command."""
 
     def store_progress_format(
         context: click.Context, _: click.Parameter, progress_format: str | None
@@ -40,7 +40,37 @@ def add_progress_option(function: F) -> F:
         expose_value=False,
         callback=store_progress_format,
         help="Report progress as JSON lines on stderr.",
-    )(function)
+    )(add_status_line(function))
+
+
+def add_status_line(function: F) -> F:
+    """Make a command show its name and the elapsed time on a terminal while it is silent."""
+
+    @wraps(function)
+    def run_command(*arguments: Any, **options: Any) -> Any:
+        with show_step(click.get_current_context().command_path.partition(" ")[2]):
+            return function(*arguments, **options)
+
+    return cast("F", run_command)
+
+
+def show_step(label: str) -> AbstractContextManager[None]:
+    """Name the work of the block in the status line, if there is one."""
+    return _show_status(lambda: f"{label} ...")
+
+
+def _show_status(describe: Callable[[], str]) -> AbstractContextManager[None]:
+    if not has_status_line():
+        return nullcontext()
+    return STATUS_LINE.show(lambda: output.escape_to_single_line(describe()))
+
+
+def has_status_line() -> bool:
+    """Check whether stderr is a terminal and is not reserved for JSON."""
+    if not sys.stderr.isatty():
+        return False
+    settings = output.get_settings()
+    return "json" not in (settings.progress, settings.output_format)
 
 
 @contextmanager
@@ -51,33 +81,21 @@ def track_progress(
 
     Call the yielded object with the amount of newly completed work, measured in `unit`.
     """
-    renderer = _choose_progress_renderer()
-    progress = ProgressCounter(label, total, renderer, unit)
-    progress.render()
-    try:
-        yield progress
-    finally:
+    progress = ProgressCounter(label, total, _choose_progress_renderer(), unit)
+    with _show_status(progress.describe):
         progress.render()
-        if renderer is _draw_progress_bar:
-            _write_stderr(_ERASE_LINE)
-
-
-def erase_progress_bar() -> None:
-    """Clear the terminal's line for a notice. A bar returns with its next update."""
-    if _is_terminal():
-        _write_stderr(_ERASE_LINE)
-
-
-def _is_terminal() -> bool:
-    return sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+        try:
+            yield progress
+        finally:
+            progress.render()
 
 
 def report_step(label: str) -> None:
     """Report the start of a step whose progress cannot be measured."""
     if output.get_settings().progress == "json":
         output.print_line(json.dumps({"type": "progress", "what": label}), err=True)
-    elif sys.stderr.isatty():
-        output.print_notice(f"{label} ...")
+    else:
+        click.get_current_context().with_resource(show_step(label))
 
 
 class CountingStream:
@@ -116,12 +134,15 @@ class ProgressCounter:
         self.done = 0
         self._renderer = renderer
         self.started_s = self._first_progress_at_s = self._rendered_at_s = time.monotonic()
+        self._advanced_at_s = self.started_s
 
     def __call__(self, count: int) -> None:
         if not self.done:
             # A node builds a snapshot before sending it, so the rate is measured from the first
             # byte.
             self._first_progress_at_s = time.monotonic()
+        if count:
+            self._advanced_at_s = time.monotonic()
         self.done += count
         if time.monotonic() - self._rendered_at_s >= _REFRESH_INTERVAL_S:
             self.render()
@@ -139,6 +160,13 @@ class ProgressCounter:
         """The average rate per second since the first unit of work was completed."""
         return int(self.done / max(time.monotonic() - self._first_progress_at_s, 0.001))
 
+    def describe(self) -> str:
+        """Return the text for the status line, or "" if the counted work has ended."""
+        is_full = self.total is not None and self.done >= self.total
+        if is_full and time.monotonic() - self._advanced_at_s > _FULL_BAR_S:
+            return ""
+        return format_progress_line(self)
+
     def render(self) -> None:
         """Display the current progress immediately."""
         self._rendered_at_s = time.monotonic()
@@ -150,11 +178,7 @@ def _choose_progress_renderer() -> Callable[[ProgressCounter], None] | None:
     """Return the function that displays progress, or None if it should be hidden."""
     if output.get_settings().progress == "json":
         return _print_json_progress
-    return (
-        _draw_progress_bar
-        if _is_terminal() and output.get_settings().output_format != "json"
-        else None
-    )
+    return (lambda _: STATUS_LINE.redraw()) if has_status_line() else None
 
 
 def _print_json_progress(progress: ProgressCounter) -> None:
@@ -166,13 +190,6 @@ def _print_json_progress(progress: ProgressCounter) -> None:
         "elapsed_s": round(time.monotonic() - progress.started_s, 3),
     }
     output.print_line(json.dumps(fields, ensure_ascii=False), err=True)
-
-
-def _draw_progress_bar(progress: ProgressCounter) -> None:
-    columns = shutil.get_terminal_size().columns - 1
-    _write_stderr(
-        _ERASE_LINE + output.escape_control_characters(format_progress_line(progress))[:columns]
-    )
 
 
 def format_progress_line(progress: ProgressCounter) -> str:
@@ -192,8 +209,3 @@ def format_progress_line(progress: ProgressCounter) -> str:
     bar = ("#" * int(fraction * _BAR_WIDTH)).ljust(_BAR_WIDTH, "-")
     amount = f"{format_amount(done)} of {format_amount(total)}"
     return f"{progress.label}  [{bar}]  {fraction:4.0%}  {amount}  {rate}"
-
-
-def _write_stderr(text: str) -> None:
-    sys.stderr.write(text)
-    sys.stderr.flush()

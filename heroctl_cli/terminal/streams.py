@@ -10,17 +10,25 @@ from typing import Any, Final, TextIO
 
 from heroctl_core.toolkit import portable
 
+from .status_line import STATUS_LINE
+
 _STDOUT: Final = 1
 _broken_descriptors: Final[set[int]] = set()
 
 
-class _BrokenPipeTolerantFile(io.FileIO):
-    """An output file that discards writes after its reader has closed the pipe.
+class _OutputFile(io.FileIO):
+    """An output file that erases the status line, and tolerates a closed pipe.
 
-    This lets a command that is piped to `head -1` finish its work and exit with its own code.
+    A command that is piped to `head -1` can thus finish its work and exit with its own code.
     """
 
     def write(self, data: Any, /) -> int:
+        if not STATUS_LINE.is_active:
+            return self._write_or_discard(data)
+        with STATUS_LINE.hide_for_output(memoryview(data), is_terminal=self.isatty()):
+            return self._write_or_discard(data)
+
+    def _write_or_discard(self, data: Any) -> int:
         try:
             return super().write(data)
         except OSError as error:
@@ -60,7 +68,7 @@ def _wrap_output_stream(stream: TextIO) -> TextIO:
     if is_terminal and portable.IS_WINDOWS:
         return stream  # Its console does not take UTF-8 bytes.
     return io.TextIOWrapper(
-        io.BufferedWriter(_BrokenPipeTolerantFile(stream.fileno(), "w", closefd=False)),
+        io.BufferedWriter(_OutputFile(stream.fileno(), "w", closefd=False)),
         encoding=stream.encoding if is_terminal else "utf-8",
         errors="backslashreplace",
         line_buffering=is_terminal or stream is sys.stderr,
