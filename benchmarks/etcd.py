@@ -121,10 +121,10 @@ class Connection:
         """Return the node's status, which includes leader, raftIndex and raftAppliedIndex."""
         return self.post("/v3/maintenance/status", {})
 
-    def put_all(self, rows: Iterable[tuple[str, bytes]], batch_max: int = _BATCH) -> None:
-        """Write many keys, with at most `batch_max` in each transaction."""
+    def put_all(self, rows: Iterable[tuple[str, bytes]]) -> None:
+        """Write many keys in batched transactions."""
         source = iter(rows)
-        while batch := list(islice(source, min(batch_max, _BATCH))):
+        while batch := list(islice(source, _BATCH)):
             puts = [{"request_put": _encode_pair(*row)} for row in batch]
             self.post("/v3/kv/txn", {"success": puts})
 

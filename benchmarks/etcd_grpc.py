@@ -7,10 +7,12 @@ than a generated client, so it does not understate etcd.
 from __future__ import annotations
 
 import importlib.util
+from collections.abc import Iterable
 from typing import Any, Final
 
 MISSING: Final = "etcd's gRPC API was skipped: grpcio is not installed (pip install --group bench)"
 PUT_METHOD: Final = "/etcdserverpb.KV/Put"
+TRANSACTION_METHOD: Final = "/etcdserverpb.KV/Txn"
 RANGE_METHOD: Final = "/etcdserverpb.KV/Range"
 WATCH_METHOD: Final = "/etcdserverpb.Watch/Watch"
 LOCK_METHOD: Final = "/v3lockpb.Lock/Lock"
@@ -35,6 +37,11 @@ def open_channel(address: str, *, is_async: bool = False) -> Any:
 def encode_put(key: str, value: bytes) -> bytes:
     """Encode a PutRequest, whose first two fields are the key and the value."""
     return _encode_field(1, key.encode()) + _encode_field(2, value)
+
+
+def encode_transaction(rows: Iterable[tuple[str, bytes]]) -> bytes:
+    """Encode a TxnRequest. Its second field lists operations, whose second field is a put."""
+    return b"".join(_encode_field(2, _encode_field(2, encode_put(*row))) for row in rows)
 
 
 def encode_range(key: str, *, is_stale: bool) -> bytes:

@@ -6,15 +6,17 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from benchmarks import etcd
+from benchmarks import etcd, etcd_grpc
 from benchmarks.filled import job_name
 from benchmarks.sized_cluster import OperationFailed, wait_until_quiet
 from benchmarks.sized_state import MB, SizedState
 
 _PREFIX: Final = "jobs/"
+_TRANSACTION_ROWS: Final = 128  # etcd accepts no more.
 _TRANSACTION_BYTES: Final = MB  # etcd refuses a request of more than 1.5 MiB.
 
 
@@ -22,10 +24,23 @@ _TRANSACTION_BYTES: Final = MB  # etcd refuses a request of more than 1.5 MiB.
 def run_filled_etcd(state: SizedState) -> Iterator[etcd.Etcd]:
     """Yield a single node that has one key for each row of `state`."""
     with etcd.running(1) as node:
-        rows = ((_PREFIX + job_name(n), state.encode_row(n)) for n in range(state.rows))
-        with closing(etcd.Connection(node.leader)) as connection:
-            connection.put_all(rows, _TRANSACTION_BYTES // state.row_bytes)
+        if etcd_grpc.is_installed():  # The gateway takes several times as long.
+            with etcd_grpc.open_channel(node.leader) as channel:
+                commit = channel.unary_unary(etcd_grpc.TRANSACTION_METHOD)
+                for batch in _generate_batches(state):
+                    commit(etcd_grpc.encode_transaction(batch))
+        else:
+            with closing(etcd.Connection(node.leader)) as connection:
+                for batch in _generate_batches(state):
+                    connection.put_all(batch)
         yield node
+
+
+def _generate_batches(state: SizedState) -> Iterator[list[tuple[str, bytes]]]:
+    rows = ((_PREFIX + job_name(n), state.encode_row(n)) for n in range(state.rows))
+    size = min(_TRANSACTION_ROWS, _TRANSACTION_BYTES // state.row_bytes)
+    while batch := list(islice(rows, size)):
+        yield batch
 
 
 def measure_etcd(source: etcd.Etcd, state: SizedState) -> dict[str, float]:
