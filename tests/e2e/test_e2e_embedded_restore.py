@@ -117,12 +117,14 @@ def test_file_check_during_the_switch_does_not_make_the_node_read_only(
     execute = PreparedRestore.execute
     with replace(lonely, config=replace(lonely.config, node=node)).open() as plane:
 
+        def make_file_check_due() -> None:
+            plane._runtime._files._next_check_s = 0
+            plane._runtime.schedule_generation_check()
+
         def execute_and_check_files(self: PreparedRestore) -> RestoreReport:
             report = execute(self)
             for _ in range(2):  # The second call returns after the first one's iteration.
-                plane._runtime.call(
-                    lambda: setattr(plane._runtime._files, "_next_check_s", 0)
-                ).result()
+                plane._runtime.call(make_file_check_due).result()
             return report
 
         monkeypatch.setattr(PreparedRestore, "execute", execute_and_check_files)

@@ -63,6 +63,17 @@ class CoreCallbacks:
         """
         node = self._node
         core = node.core
+        if core.applied_index < core.commit_index:
+            self._apply_slice()
+        index = core.applied_index
+        node.freshness.record_applied_index(index, node.log.term_at(index))
+        node.completeness.update()
+        node.reads.complete_applied_reads(index)
+        return False
+
+    def _apply_slice(self) -> None:
+        node = self._node
+        core = node.core
         log = node.log
         machine = node.machine
         first = log.first_index
@@ -103,10 +114,6 @@ class CoreCallbacks:
             if now_s > started_s + APPLY_SLICE_S:
                 break
         node.compaction.applying_s += now_s - started_s
-        node.freshness.record_applied_index(core.applied_index, log.term_at(core.applied_index))
-        node.completeness.update()
-        node.reads.complete_applied_reads(core.applied_index)
-        return False
 
     def _read_entry(self, index: int) -> bytes | None:
         """Read an entry's data from disk, or return None if that must be tried again later."""

@@ -52,12 +52,13 @@ def campaign_if_due(node: RaftNode) -> None:
     Only a node that is a voter in its own configuration campaigns (row 21). A sole voter and the
     target of a leadership transfer campaign without a pre-vote.
     """
+    is_transfer_target = node.elections.timeout_now_term == node.core.term
+    if not (is_transfer_target or node.elections.has_timed_out()):
+        return
     if not may_participate(node) or node.member_id not in node.configuration.voters:
         return
-    if node.elections.timeout_now_term == node.core.term:
+    if is_transfer_target:
         node.core.campaign()
-        return
-    if not node.elections.has_timed_out():
         return
     proposed_term, nonce = node.elections.start_pre_vote(node.member_id, node.core.term)
     if node.configuration.is_quorum({node.member_id}):

@@ -40,6 +40,7 @@ class StallDetector:
         self._node = node
         self._get_ack_age_s = get_ack_age_s
         self._max_s = STALL_TIMEOUTS_MAX * node.timing.election_timeout_s
+        self._heartbeat_s = node.timing.heartbeat_s
         self._expected_s = math.inf
         self.is_disk_slow = False  # The last sync exceeded the election timeout.
         self._slow_sync = _SlowSync(0, 0.0, -math.inf)
@@ -56,12 +57,12 @@ class StallDetector:
         now = node.clock.monotonic_s()
         late_s = now - self._expected_s
         self._expected_s = now + next_call_in_s
-        if late_s - self._syncing_s > 2 * node.timing.heartbeat_s:
+        if late_s - self._syncing_s > 2 * self._heartbeat_s:
             self._stalled_at_s = now
         self._syncing_s = 0.0
         if self.is_disk_slow and node.leading and self._is_embedded(node.member_id):
             self._excuse_syncing_followers()
-        if late_s <= node.timing.heartbeat_s or not self._is_embedded(node.member_id):
+        if late_s <= self._heartbeat_s or not self._is_embedded(node.member_id):
             return
         if node.leading:
             for follower in node.replication.followers.values():

@@ -161,6 +161,8 @@ class AdminRequests:
 
     def send_pending(self) -> None:
         """Send the leader, which may be this node, every request it has not received."""
+        if not (self._inbox or self._pending):
+            return
         for _ in range(len(self._inbox)):
             self._track_request(self._inbox.popleft())
         node = self._node
