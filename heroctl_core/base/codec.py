@@ -214,6 +214,12 @@ def pack_frame(value: object) -> bytes:
     return msgpack.packb(value, use_bin_type=True)  # type: ignore[no-any-return]
 
 
+def create_frame_packer() -> Callable[[object], bytes]:
+    """Return a faster `pack_frame` for one thread. It keeps the buffer of its largest frame."""
+    pack_value: Callable[[object], bytes] = msgpack.Packer(use_bin_type=True).pack
+    return pack_value
+
+
 def unpack(
     data: bytes | memoryview, *, max_bytes: int = limits.FRAME_BYTES, use_list: bool = True
 ) -> Any:
