@@ -124,6 +124,9 @@ class LogState:
 
     def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:
         self.entries: list[Entry] = entries
+        # These two follow `entries`. They are stored because each write reads them thirty times.
+        self.first_index: int = entries[0][INDEX]  # The index of the anchor.
+        self.last_index: int = entries[-1][INDEX]
         self.term: int = base.term
         self.vote: str | None = base.vote
         self.dump: DumpRef | None = base.dump
@@ -134,21 +137,12 @@ class LogState:
         self.free_bytes: float = math.inf  # On the disk, when the newest segment was opened.
 
     @property
-    def first_index(self) -> int:
-        """The index of the anchor, the placeholder entry at the start of the log."""
-        return self.entries[0][INDEX]
-
-    @property
-    def last_index(self) -> int:
-        return self.entries[-1][INDEX]
-
-    @property
     def last_term(self) -> int:
         return self.entries[-1][TERM]
 
     def term_at(self, index: int) -> int:
         """Return the term of the log entry at `index`, from `first_index` to `last_index`."""
-        position = index - self.entries[0][INDEX]
+        position = index - self.first_index
         if not 0 <= position < len(self.entries):
             raise ValueError(f"entry {index} is not in {self.first_index}..{self.last_index}")
         return self.entries[position][TERM]
@@ -160,18 +154,21 @@ class LogState:
         positions = (anchor_index, anchor_term, last_index, last_term)
         return LogCheckpoint(*positions, self.term, self.vote, commit_index, self.dump)
 
-    def _check_entry_follows_last(self, index: int, term: int) -> None:
+    def _append_entry(self, data: bytes, index: int, term: int) -> None:
         _, last_index, last_term = self.entries[-1]
         if index != last_index + 1 or term < last_term:
             raise ValueError(
                 f"entry {index} of term {term} cannot follow entry {last_index} of term {last_term}"
             )
+        self.entries.append((data, index, term))
+        self.last_index = index
 
     def _truncate_entries(self, index: int) -> None:
         """Delete the entries from `index` onward."""
         if index <= self.first_index:
             raise ValueError(f"cannot truncate at {index}, the anchor is {self.first_index}")
         del self.entries[index - self.first_index :]
+        self.last_index = self.entries[-1][INDEX]
         self.synced_index = min(self.synced_index, index - 1)
 
     def _check_compaction_in_range(self, dump: DumpRef, keep_from: int) -> None:
@@ -185,6 +182,7 @@ class LogState:
         term = self.term_at(keep_from)
         del self.entries[: keep_from - self.first_index]
         self.entries[0] = (ANCHOR_DATA, keep_from, term)
+        self.first_index = keep_from
         self.dump = dump
         self.commit_index = max(self.commit_index, dump.index)
 
@@ -192,4 +190,5 @@ class LogState:
         """Replace all log entries with one placeholder at the index of the snapshot `dump`."""
         self.entries[:] = [(ANCHOR_DATA, dump.index, dump.term)]
         self.dump = dump
+        self.first_index = self.last_index = dump.index
         self.commit_index = self.synced_index = dump.index

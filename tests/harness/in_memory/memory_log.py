@@ -45,8 +45,7 @@ class MemoryLog(LogState):
         return self._dirty
 
     def append(self, data: bytes, index: int, term: int) -> None:
-        self._check_entry_follows_last(index, term)
-        self.entries.append((data, index, term))
+        self._append_entry(data, index, term)
         self._dirty = True
 
     def unload_through(self, committed_index: int) -> None:
