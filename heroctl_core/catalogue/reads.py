@@ -121,7 +121,7 @@ class StateReader:
 
     def get_age_s(self) -> float:
         """Return the seconds by which this node may be behind, or infinity if that is unknown."""
-        return self._replicator.status().last_contact_s
+        return self._replicator.get_age_s()
 
     def clock_ms(self) -> int:
         """Return the cluster's wall-clock time in Unix milliseconds."""

@@ -418,5 +418,8 @@ class Replicator(Protocol):
     def status(self) -> RaftStatus:
         """Return the last published status without waiting for the engine."""
 
+    def get_age_s(self) -> float:
+        """Return `status().last_contact_s` without building a status."""
+
     def close(self) -> None:
         """Stop the node and fail pending proposals. Safe to call more than once."""

@@ -32,9 +32,13 @@ class StatusSample(NamedTuple):
 
     def get_current_status(self, clock: Clock) -> RaftStatus:
         """Return the status with its ages updated to the current time."""
-        age_s = clock.monotonic_s() - self.at_s
-        value = self.value
-        return replace(value, tick_age_s=age_s, last_contact_s=value.last_contact_s + age_s)
+        now_s = clock.monotonic_s()
+        state_age_s = self.get_state_age_s(now_s)
+        return replace(self.value, tick_age_s=now_s - self.at_s, last_contact_s=state_age_s)
+
+    def get_state_age_s(self, now_s: float) -> float:
+        """Return the seconds by which the node's state may be behind at `now_s`."""
+        return self.value.last_contact_s + (now_s - self.at_s)
 
 
 def sample_status(

@@ -70,6 +70,15 @@ _REQUEST_COUNTER: Final = itertools.count(1)
 _log = logging.getLogger("heroctl.api")
 
 
+def _split_query(text: str) -> list[tuple[str, str]]:
+    if text == "consistency=stale":  # The most common query needs no decoding.
+        return [("consistency", "stale")]
+    try:
+        return parse_qsl(text, keep_blank_values=True, errors="strict")
+    except UnicodeDecodeError as error:
+        raise UsageError("the query string is not valid UTF-8") from error
+
+
 class HttpExchange:
     """The state of one request while it is being processed.
 
@@ -112,11 +121,7 @@ class HttpExchange:
     def parse_query(self) -> None:
         """Parse the query string, and raise UsageError if a parameter is repeated."""
         self.query = query = {}
-        try:
-            pairs = parse_qsl(self.request.query, keep_blank_values=True, errors="strict")
-        except UnicodeDecodeError as error:
-            raise UsageError("the query string is not valid UTF-8") from error
-        for name, value in pairs:
+        for name, value in _split_query(self.request.query):
             if name in query:
                 raise UsageError(f"query parameter {name[:40]!r} is repeated; specify it only once")
             query[name] = value

@@ -142,6 +142,9 @@ class InMemoryReplicator:
             self._listener()
         return future
 
+    def get_age_s(self) -> float:
+        return self.status().last_contact_s
+
     def status(self) -> RaftStatus:
         """Return the status of a single voter that is either the leader or isolated."""
         with self._lock:
