@@ -37,6 +37,7 @@ from heroctl_core.raft.consensus import pysyncobj_adapter
 OVERRIDDEN = (
     "_SyncObj__applyLogEntries",
     "_SyncObj__generateRaftTimeout",
+    "_SyncObj__getCurrentLogIndex",
     "_SyncObj__onBecomeLeader",
     "_SyncObj__sendAppendEntries",
     "_SyncObj__tryLogCompaction",
