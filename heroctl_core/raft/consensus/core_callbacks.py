@@ -66,8 +66,10 @@ class CoreCallbacks:
         if core.applied_index < core.commit_index:
             self._apply_slice()
         index = core.applied_index
-        node.freshness.record_applied_index(index, node.log.term_at(index))
-        node.completeness.update()
+        if node.freshness.pending_notice is not None:
+            node.freshness.record_applied_index(index, node.log.term_at(index))
+        if node.machine.is_incomplete:
+            node.completeness.update()
         node.reads.complete_applied_reads(index)
         return False
 
@@ -128,7 +130,7 @@ class CoreCallbacks:
 
     def batch_proposals(self) -> None:
         """Batch the pending proposals into one log entry (raft/consensus/node.py, step 4)."""
-        if self._node.leading:
+        if self._node.core.leads:
             self._node.leadership.batch_proposals()
 
     def on_become_leader(self) -> None:

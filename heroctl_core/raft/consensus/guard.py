@@ -100,12 +100,12 @@ def find_format_error(message: AppendEntries) -> str | None:
             return f"received entry {index} where entry {position} was expected"
         if not previous <= term <= message.term:
             return f"entry {index} has term {term} outside {previous}..{message.term}"
-        if not data or get_kind(data) not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
+        if not data or (kind := get_kind(data)) not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
             return f"entry {index} is of an unknown kind"
         # Release 0.5.0 filled ENTRY_BYTES with one command and added the overhead on top.
         if len(data) > limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES:
             return f"entry {index} has {len(data)} bytes, the limit is {limits.ENTRY_BYTES}"
-        if get_kind(data) == MEMBERSHIP and not membership.is_configuration(get_payload(data)):
+        if kind == MEMBERSHIP and not membership.is_configuration(get_payload(data)):
             return f"entry {index} is not a valid configuration"
         previous = term
     return None
@@ -157,6 +157,8 @@ def _evaluate_uncommitted_entries(message: AppendEntries, local: LocalRaftState)
             message, committed, _find_first_index_of_term(previous, local), success=False
         )
     verified = min(message.commit_index, message.last_index)
+    if previous == last and message.entries and verified == message.commit_index:
+        return AppendVerdict(message)  # 7b, with nothing to trim. Nearly all entries arrive so.
     for offset, (_, index, term) in enumerate(message.entries):
         if index > last or local.term_at(index) != term:  # 7b, 7c
             prev_term = local.term_at(index - 1)
@@ -194,9 +196,7 @@ def _refuse_other_history(index: int) -> AppendVerdict:
 def _find_committed_conflict(message: AppendEntries, local: LocalRaftState) -> AppendVerdict | None:
     """Return a fatal verdict if `message` contradicts a locally committed entry."""
     assert message.prev_index is not None
-    claims = [(message.prev_index, message.prev_term)]
-    claims += [(index, term) for _, index, term in message.entries]
-    for index, term in claims:
+    for _, index, term in ((b"", message.prev_index, message.prev_term), *message.entries):
         if local.first_index <= index <= local.committed and local.term_at(index) != term:
             return _refuse_other_history(index)
     return None

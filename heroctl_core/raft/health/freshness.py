@@ -34,18 +34,18 @@ class Freshness:
     """
 
     current_at_s: float = -math.inf
-    _pending_notice: _CommitNotice | None = None  # A commit index that is not applied yet.
+    pending_notice: _CommitNotice | None = None  # A commit index that is not applied yet.
 
     @property
     def awaited_index(self) -> int:
         """A leader's commit index that this node has yet to apply, or 0."""
-        return 0 if self._pending_notice is None else self._pending_notice.commit_index
+        return 0 if self.pending_notice is None else self.pending_notice.commit_index
 
     def record_leader_commit(self, term: int, commit_index: int, now_s: float) -> None:
         """Record that the leader of `term` reported `commit_index`."""
         # Track one at a time: under load, the latest commit index is always ahead.
-        if self._pending_notice is None:
-            self._pending_notice = _CommitNotice(term, commit_index, now_s)
+        if self.pending_notice is None:
+            self.pending_notice = _CommitNotice(term, commit_index, now_s)
 
     def record_applied_index(self, index: int, term: int) -> None:
         """Record that entries up to `index`, an entry of `term`, have been applied.
@@ -53,10 +53,10 @@ class Freshness:
         The term matters because a leader does not know how much is committed until it has committed
         an entry of its own term.
         """
-        notice = self._pending_notice
+        notice = self.pending_notice
         if notice is not None and index >= notice.commit_index and term >= notice.term:
             self.current_at_s = notice.at_s
-            self._pending_notice = None
+            self.pending_notice = None
 
     def record_leader_up_to_date(self, now_s: float) -> None:
         """Record that this node is an up-to-date leader with a quorum."""

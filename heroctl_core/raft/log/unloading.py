@@ -58,8 +58,9 @@ class EntryUnloader:
     def record_sync(self, parts: list[bytes], segment_number: int, offset: int) -> None:
         """Record that the `parts` of a frame are durable in a segment, starting at `offset`."""
         if self._unsynced:
-            offsets = list(accumulate(map(len, parts), initial=offset))
-            self._synced += [(index, segment_number, offsets[at]) for index, at in self._unsynced]
+            ends = list(accumulate(map(len, parts)))
+            for index, at in self._unsynced:  # The entry's head precedes its data.
+                self._synced.append((index, segment_number, offset + ends[at - 1]))
             self._unsynced.clear()
 
     def load_from(self, directory: Path, first_index: int) -> None:

@@ -25,6 +25,7 @@ from .handshake import Hello, compute_frame_tag
 from .inspection import create_inspection_context, read_inspection_result
 
 FRAME_HEAD: Final = struct.Struct(">I8s")
+_HEAD_BYTES: Final = FRAME_HEAD.size
 HTTP_ON_RAFT_PORT: Final = "it sent an HTTP request to the Raft port: the API is at api.listen"
 _HTTP: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE")  # Prefixes of HTTP requests.
 _TLS_HANDSHAKE: Final = b"\x16\x03"  # The prefix of a TLS handshake record.
@@ -206,7 +207,7 @@ class PeerChannel:
                 the body is buffered.
         """
         inbox = self._inbox
-        if len(inbox) < FRAME_HEAD.size:
+        if len(inbox) < _HEAD_BYTES:
             return None
         length, tag = FRAME_HEAD.unpack_from(inbox)
         limit = limits.FRAME_BYTES if self.member_id is not None else _HELLO_BYTES
@@ -216,10 +217,10 @@ class PeerChannel:
             if self.member_id is None and bytes(inbox[:4]) in _HTTP:
                 raise ValueError(HTTP_ON_RAFT_PORT)
             raise ValueError(f"a frame of {length} bytes exceeds the limit of {limit}")
-        end = FRAME_HEAD.size + length
+        end = _HEAD_BYTES + length
         if len(inbox) < end:
             return None
-        body = bytes(inbox[FRAME_HEAD.size : end])
+        body = bytes(inbox[_HEAD_BYTES:end])
         del inbox[:end]  # This moves the start offset without copying.
         if self._cipher is not None:
             body = self._cipher.open(body, tag)
