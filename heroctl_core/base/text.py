@@ -57,6 +57,8 @@ def decode(data: bytes) -> str:
         TextParseError: The data is not valid text. The message never quotes it, because it may be a
             secret.
     """
+    if data.isascii() and b"\0" not in data:  # Most request bodies need no guessing.
+        return data.decode()
     mark, encoding = next(
         (pair for pair in _BYTE_ORDER_MARKS if data.startswith(pair[0])), (b"", "")
     )

@@ -210,7 +210,7 @@ def build_call(
         except (RecursionError, TypeError, ValueError) as error:
             raise UsageError(f"the body cannot be encoded as JSON: {error}") from error
     request = f"{method} {path}?"
-    target = with_query(path, query)
+    target = with_query(path, query) if query else path
     is_batchable = (
         request.startswith(BATCHABLE_WRITES)
         and not headers

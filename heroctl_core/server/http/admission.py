@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -76,7 +76,7 @@ class FairQueue:
         self._max_wait_s = max_wait_s
         self._clock = clock
         self._backlogs: dict[str, _Backlog] = {}  # The caller whose turn is next comes first.
-        self._held: Counter[str] = Counter()
+        self._held: dict[str, int] = {}
         self._held_count = 0
         self._left_s = _SLICE_S[0]  # The unused part of the current slice.
         self._is_scheduled = False
@@ -126,7 +126,7 @@ class FairQueue:
 
     def hold(self, caller: str, count: int = 1) -> None:
         """Occupy `count` slots for a job that has started."""
-        self._held[caller] += count
+        self._held[caller] = self._held.get(caller, 0) + count
         self._held_count += count
 
     def release(self, caller: str, count: int = 1) -> None:
@@ -137,7 +137,9 @@ class FairQueue:
         self._schedule_slice()
 
     def _has_slot(self, caller: str) -> bool:
-        return self._held_count < (self.slots if caller in self._held else self.max_slots)
+        if self._held_count < self.slots:
+            return True
+        return caller not in self._held and self._held_count < self.max_slots
 
     def _start(self, job: Job) -> None:
         started_s = self._clock()

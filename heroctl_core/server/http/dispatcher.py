@@ -173,7 +173,8 @@ class RequestDispatcher:
     def _run_request_step(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> None:
         """Run one processing step, then send its reply, propose its command or report its error."""
         try:
-            result = step()
+            if (result := step()) is None:
+                return
             if isinstance(result, wire.ApiReply):
                 self._send_reply_or_read_again(exchange, result)
             elif isinstance(result, Future):
@@ -181,7 +182,7 @@ class RequestDispatcher:
                 result.add_done_callback(lambda _: self._inbox.post_callback(send_reply))
             elif isinstance(result, wire.WriteBatch):
                 self._execute_batch(exchange, result)
-            elif result is not None:
+            else:
                 self._propose_command(exchange, result)
         except HeroctlError as error:
             if error.reason == "denied" and exchange.may_be_behind:
@@ -270,13 +271,11 @@ class RequestDispatcher:
             exchange.parse_query()
             route.check_query(exchange.query)
         exchange.may_be_behind = not (is_retry or route.is_public or request.connection.is_local)
-        authenticate = (
-            self._authenticator.authenticate
-            if is_retry
-            else partial(self._authenticator.admit_request, route=route)
-        )
         try:
-            exchange.actor = authenticate(request)
+            if is_retry:
+                exchange.actor = self._authenticator.authenticate(request)
+            else:
+                exchange.actor = self._authenticator.admit_request(request, route)
         except NoLeader as error:
             # This node is missing its state. Only a stale read does not wait for a quorum.
             if is_retry or exchange.query.get("consistency") == "stale":
@@ -308,11 +307,9 @@ class RequestDispatcher:
         max_body_bytes = limits.BATCH_BYTES if route is write_batch else self._max_body_bytes
         exchange.check_body_type_and_size(max_body_bytes)
         request.send_100_continue()
+        handle_body = partial(self._handle_complete_request, exchange, route, names)
         request.call_when_complete(
-            max_body_bytes,
-            lambda: self._run_request_step(
-                exchange, partial(self._handle_complete_request, exchange, route, names)
-            ),
+            max_body_bytes, partial(self._run_request_step, exchange, handle_body)
         )
         return None
 
@@ -431,13 +428,13 @@ class RequestDispatcher:
 
         Their queues would otherwise grow until a garbage collection outlasts an election timeout.
         """
-        release = partial(self._loop_queue.release, caller, slots)
+        queue = self._loop_queue
         if self._watch_handler.is_behind():
-            self._loop_queue.slots = _PACED_WRITES_IN_FLIGHT
-            self._watch_handler.call_after_deliveries(release)
+            queue.slots = _PACED_WRITES_IN_FLIGHT
+            self._watch_handler.call_after_deliveries(partial(queue.release, caller, slots))
         else:
-            self._loop_queue.slots = WRITES_IN_FLIGHT
-            release()
+            queue.slots = WRITES_IN_FLIGHT
+            queue.release(caller, slots)
 
     def _execute_batch(self, exchange: HttpExchange, batch: wire.WriteBatch) -> None:
         def send_reply(reply: wire.ApiReply) -> None:

@@ -162,17 +162,12 @@ class HttpExchange:
         get_header = self.request.headers.get
         self.request_id = wire.parse_idempotency_key(get_header("idempotency-key"))
         # For reads, If-None-Match refers to the response instead.
-        is_read = self.request.method in ("GET", "HEAD")
-        return wire.ApiCall(
-            names=names,
-            query=self.query,
-            body=body,
-            request_id=self.request_id,
-            expect=None
-            if is_read
-            else wire.parse_expected_revision(get_header("if-match"), get_header("if-none-match")),
-            may_be_behind=self.may_be_behind,
-        )
+        expect = None
+        if self.request.method not in ("GET", "HEAD"):
+            expect = wire.parse_expected_revision(
+                get_header("if-match"), get_header("if-none-match")
+            )
+        return wire.ApiCall(names, self.query, body, self.request_id, expect, self.may_be_behind)
 
     def send_reply(self, reply: wire.ApiReply, error: HeroctlError | None = None) -> None:
         """Send a handler's reply as the HTTP response and log the request."""
