@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,7 +18,8 @@ from hypothesis import strategies as st
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.outcome import Stamp
-from tests.harness.checkouts import ROOT, run
+from tests.harness.checkouts import ROOT
+from tests.harness.compiled_wheel import unpack_compiled_wheel
 
 pytestmark = pytest.mark.process
 
@@ -38,20 +37,8 @@ def wheel(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
     Both builds have the same C source. Users get the optimized one.
     """
-    header = Path(sysconfig.get_path("include"), "Python.h")
-    if shutil.which("cc") is None or not header.is_file():
-        pytest.skip("no C compiler here, or no header of Python: the wheel is plain Python")
-    if sysconfig.get_config_var("Py_GIL_DISABLED"):
-        pytest.skip("machine code would bring the global lock back: the wheel is plain Python")
-    directory = tmp_path_factory.mktemp("wheel")
     variables = [f"CC={UNOPTIMIZING_CC}"] if request.param == "unoptimized" else []
-    uv = Path(sys.executable).with_name("uv")
-    options = ("--quiet", "--wheel", "--python", sys.executable, "--out-dir", directory)
-    run("env", *variables, uv, "build", *options, cwd=ROOT)
-    (built,) = directory.glob("*.whl")
-    shutil.unpack_archive(built, directory, "zip")
-    assert any(directory.rglob("*.so")), "compiling failed: uv build --wheel -v says why"
-    return directory
+    return unpack_compiled_wheel(tmp_path_factory.mktemp("wheel"), *variables)
 
 
 @pytest.fixture(scope="module")
