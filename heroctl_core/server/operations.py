@@ -375,6 +375,9 @@ class _DryRunReplicator:
     ) -> Future[tuple[Member, ...]]:
         raise _make_not_a_member_error()
 
+    def get_age_s(self) -> float:
+        return self.status().last_contact_s
+
     def status(self) -> RaftStatus:
         raise _make_not_a_member_error()
 
