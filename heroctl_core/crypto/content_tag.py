@@ -22,7 +22,7 @@ class ContentTag:
         self._mac = _CIPHER.encryptor()
         self._tag = b""
 
-    def update(self, chunk: bytes) -> None:
+    def update(self, chunk: bytes | memoryview) -> None:
         """Append `chunk` to the stream."""
         self._mac.authenticate_additional_data(chunk)
 

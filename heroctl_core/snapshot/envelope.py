@@ -7,6 +7,7 @@ recently. Only the content can identify those: damage keeps a file's name, size 
 
 from __future__ import annotations
 
+import hashlib
 from collections import deque
 from dataclasses import dataclass
 from typing import Final
@@ -105,21 +106,50 @@ def compute_file_tag(fd: int) -> ContentTag:
     return tag
 
 
+class _TaggingReader:
+    """A `ContentReader` that tags all bytes that it returns."""
+
+    def __init__(self, gzip: GzipReader, tag: ContentTag) -> None:
+        self.size = gzip.size
+        self._gzip = gzip
+        self._tag = tag
+
+    def read(self, offset: int, length: int) -> bytes:
+        data = self._gzip.read(offset, length)
+        self._tag.update(data)
+        return data
+
+
 def _verify_envelope(gzip: GzipReader, location: str) -> Envelope:
-    """Verify both layers, each on its own core. An error in the gzip layer takes precedence."""
-    tag = ContentTag()
+    """Verify both layers, each on its own core. An error in the gzip layer takes precedence.
+
+    Each layer reads the file. The result is reused for other files, so both must have read the
+    same content, even if the file changed or the disk returned wrong bytes once.
+    """
+    file_tag = ContentTag()
+    gzip_content = ContentTag()
+    tar_content = ContentTag()
+
+    def update_tags(raw: bytes, content: bytes | memoryview) -> None:
+        file_tag.update(raw)
+        gzip_content.update(content)
+
     thread_count = 1 if gzip.file_size > INLINE_BYTES else 0
     with DaemonThreadPool(thread_count, "heroctl-hash") as pool:
-        verifying_tar = pool.submit(_verify_tar_layer, gzip, location)
-        sha256, size_bytes = gzip.verify(tag.update)
-    tag.finish()
+        verifying_tar = pool.submit(_verify_tar_layer, gzip, tar_content, location)
+        sha256, size_bytes = gzip.verify(update_tags)
     tar = verifying_tar.result()
+    for tag in (file_tag, gzip_content, tar_content):
+        tag.finish()
+    if not gzip_content.matches(tar_content):
+        raise Damaged(f"{location}: changed while it was read")
     key_ids = tuple(slot.key_id for slot in tar.slots)
-    return Envelope(tar, Outline(tar.manifest, key_ids, sha256, size_bytes), gzip.file_size, tag)
+    outline = Outline(tar.manifest, key_ids, sha256, size_bytes)
+    return Envelope(tar, outline, gzip.file_size, file_tag)
 
 
-def _verify_tar_layer(gzip: GzipReader, location: str) -> TarLayer:
-    member_stream = read_members(gzip, location)
+def _verify_tar_layer(gzip: GzipReader, tag: ContentTag, location: str) -> TarLayer:
+    member_stream = read_members(_TaggingReader(gzip, tag), location)
     first = next(member_stream)
     manifest = parse_manifest(
         read_small_member(gzip, first, location), f"{location}: manifest.json"
@@ -163,8 +193,11 @@ def _verify_member_checksums(
 
 
 def read_small_member(gzip: GzipReader, member: TarMember, location: str) -> bytes:
-    """Return the content of a member that is not a section, or raise Damaged if it is too large."""
+    """Return the content of a member that is not a section, or raise Damaged."""
     if member.size > limits.ARCHIVE_JSON_BYTES:
         max_bytes = limits.ARCHIVE_JSON_BYTES
         raise Damaged(f"{location}: {member.name}: {member.size} bytes, more than {max_bytes}")
-    return gzip.read(member.offset, member.size)
+    data = gzip.read(member.offset, member.size)
+    if hashlib.sha256(data).digest() != member.sha256:
+        raise Damaged(f"{location}: {member.name}: changed while it was read")
+    return data

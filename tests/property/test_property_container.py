@@ -35,7 +35,8 @@ def open_reader(data: bytes) -> Iterator[GzipReader]:
         file.write(data)
         reader = GzipReader(file.fileno(), "here")
         observed = bytearray()
-        assert reader.verify(observed.extend) == (sha256(data).hexdigest(), len(data))
+        summary = reader.verify(lambda raw, _: observed.extend(raw))
+        assert summary == (sha256(data).hexdigest(), len(data))
         assert observed == data
         yield reader
 

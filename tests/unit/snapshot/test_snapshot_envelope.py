@@ -8,7 +8,9 @@ import os
 import random
 import threading
 from collections import deque
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 
 import pytest
@@ -17,11 +19,12 @@ from heroctl_core.base import portable
 from heroctl_core.base.second_core import INLINE_BYTES
 from heroctl_core.errors import ArchiveError, Damaged, FileFault
 from heroctl_core.snapshot import envelope
-from heroctl_core.snapshot.archive import hash_archive_file, open_archive
+from heroctl_core.snapshot.archive import hash_archive_file, open_archive, outline
 from heroctl_core.snapshot.container import GzipWriter
 from tests.harness.polling import wait
 
 ROW_BYTES = 100_000
+READS_MAX = 60
 
 
 def add_large_rows(workshop):
@@ -83,6 +86,30 @@ def test_any_change_gives_the_error_of_a_new_process(workshop, monkeypatch, form
         with monkeypatch.context() as new_process:
             new_process.setattr(envelope, "_intact", deque())
             assert errors == {find_error(workshop)}
+
+
+def test_one_wrong_read_during_the_first_opening_is_not_remembered(workshop, monkeypatch):
+    workshop.save()
+    intact = gzip.decompress(workshop.target.read_bytes())
+    forged = intact.replace(b"node-1", b"node-2")
+    reads = []
+
+    def read_at(wrong_read, _fd, length, offset):
+        reads.append(offset)
+        return (forged if len(reads) == wrong_read else intact)[offset : offset + length]
+
+    for wrong_read in range(READS_MAX):
+        reads.clear()
+        monkeypatch.setattr(envelope, "_intact", deque())
+        workshop.target.write_bytes(intact)
+        with monkeypatch.context() as disk, suppress(Damaged):
+            disk.setattr(portable, "read_at", partial(read_at, wrong_read))
+            outline(workshop.target)
+        assert len(reads) < READS_MAX
+        assert outline(workshop.target).manifest.header.node == "node-1"
+        workshop.target.write_bytes(forged)
+        with pytest.raises(Damaged):
+            outline(workshop.target)
 
 
 def test_change_after_opening_a_verified_archive_is_found(workshop):
