@@ -78,10 +78,12 @@ class StatusLine:
         """Hide the line while the block writes `data`, even to a pipe, whose reader may show it."""
         with self._lock:
             self._erase()
-            yield
             if is_terminal:
+                yield
                 self._written_s = time.monotonic()
                 self._has_partial_line = bytes(data[-1:]) != b"\n"
+                return
+        yield  # A slow reader must not stop the line, or the output of other threads.
 
     def redraw(self) -> None:
         """Draw the line now, if the terminal can erase it again."""

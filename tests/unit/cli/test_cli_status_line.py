@@ -125,6 +125,17 @@ def test_output_logs_and_prompts_stay_intact() -> None:
     assert "work ..." in terminal.shown and "restoring ..." in terminal.shown
 
 
+def test_nothing_is_drawn_over_typed_documents() -> None:
+    command = build_command(
+        "from heroctl_cli.documents.reading import _read_file_or_stdin",
+        "from heroctl_core.toolkit import documents",
+        "documents.read_text_stream = lambda *_, name: STATUS_LINE.redraw()",
+        "_read_file_or_stdin('-'); os.write(2, b'typed')",
+    )
+    with run(*command) as terminal:
+        terminal.expect("on an empty line\r\ntyped")
+
+
 def test_full_bar_fits_the_terminal_and_gives_way_to_the_enclosing_step() -> None:
     command = build_command(
         "with progress.show_step('waiting'), progress.track_progress('upload', 9) as bar:",
