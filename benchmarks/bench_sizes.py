@@ -169,6 +169,7 @@ class CaseRun:
             return sized_rounds.add_ratios(ours | measure())
 
     def _restore_online(self, cluster: SizedCluster) -> Figures:
+        operations.forget_archives(cluster)
         figures, self._settled = operations.measure_online_restore_and_settling(cluster)
         return figures
 

@@ -76,6 +76,11 @@ def measure_start(cluster: SizedCluster) -> Figures:
     return figures
 
 
+def forget_archives(cluster: SizedCluster) -> None:
+    """Restart the nodes, because a process opens an archive faster once it has verified it."""
+    measure_start(cluster)
+
+
 def measure_snapshot(cluster: SizedCluster) -> Figures:
     """Let the leader take a snapshot, until its copy in a local destination is verified."""
     with (

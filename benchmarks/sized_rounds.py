@@ -112,6 +112,8 @@ def _measure_version(cluster: SizedCluster, parts: Collection[str]) -> Figures:
     with cluster.discard_changes():
         operations.measure_start(cluster)
         for part, measure in OPERATIONS.items():
+            if part == "online" and part in parts:
+                operations.forget_archives(cluster)
             if part in parts or part == "snapshot":  # The others need the snapshot.
                 figures |= prefixed(part, measure(cluster))
     return figures
