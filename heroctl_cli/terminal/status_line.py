@@ -164,9 +164,11 @@ def _fit_to_terminal(text: str) -> str:
         columns = os.get_terminal_size(_STDERR).columns or columns
     room = columns - len("^C ")
     # Other characters may be two columns wide.
-    step, separator, elapsed = text.encode("ascii", "replace").decode().rpartition("  ")
-    suffix = separator + elapsed
-    return (step[: max(0, room - len(suffix))] + suffix)[:room]
+    *fields, elapsed = text.encode("ascii", "replace").decode().split("  ")
+    suffix = f"  {elapsed}"
+    while len(fields) > 1 and len("  ".join(fields) + suffix) > room:
+        fields.pop()  # A part of a number would mislead.
+    return ("  ".join(fields)[: max(0, room - len(suffix))] + suffix)[:room]
 
 
 def _write(text: str) -> None:

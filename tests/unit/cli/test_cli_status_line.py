@@ -144,6 +144,7 @@ def test_full_bar_fits_the_terminal_and_gives_way_to_the_enclosing_step() -> Non
     with run(*command) as terminal:
         terminal.expect(r"100%.*waiting \.\.\.  \d+ s")
     assert max(map(len, terminal.shown.split(ERASE))) < 60
+    assert re.search(r"(100%|of 9 B)  \d+ s", terminal.shown), "a field is cut"
 
 
 @pytest.mark.parametrize("option", ["--output", "--progress"])
