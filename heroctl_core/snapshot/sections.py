@@ -8,7 +8,6 @@ exact end of the frame is known.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
 from typing import Final
 
 import zstandard
@@ -21,9 +20,7 @@ from ..errors import Damaged
 Record = tuple[str, bytes]
 Pause = Callable[[], None]
 
-_BATCH_RECORDS: Final = 32  # This is 6 MiB with the longest rows, and usually far less.
-STEP_RECORDS: Final = 2 * _BATCH_RECORDS  # A step takes 0.1 to 0.2 ms.
-_FEED_BYTES: Final = limits.MIB
+STEP_RECORDS: Final = 64  # A step takes 0.1 to 0.2 ms.
 _FRAME_HEAD_MAX: Final = 18
 _BLOCK_HEAD_BYTES: Final = 3
 _BLOCK_BYTES: Final = 128 * limits.KIB
@@ -40,7 +37,9 @@ class RecordEncoder:
     """An encoder that packs, compresses and counts the records of one section."""
 
     def __init__(self, level: int) -> None:
-        self._frame = _create_zstd_compressor(level, threads=1)
+        compressor = _create_zstd_compressor(level, threads=1)
+        # Chunks of this size are encrypted without being copied.
+        self._frame = compressor.chunker(chunk_size=limits.ARCHIVE_CHUNK_BYTES)
         self._packer = RecordPacker()
         self.count = 0
 
@@ -49,45 +48,43 @@ class RecordEncoder:
 
         It uses about 12 MiB of memory, most of it inside zstd.
         """
-        buffered: list[bytes] = []
-        size = 0
-        source = iter(records)
-        while batch := list(islice(source, _BATCH_RECORDS)):
-            packed = self._packer.pack(batch)
+        for batch in _split_into_batches(records):
             self.count += len(batch)
-            buffered.append(packed)
-            size += len(packed)
-            if self.count % STEP_RECORDS == 0:
-                pause()
-            if size >= _FEED_BYTES:
-                yield from _split_output(self._frame.compress(b"".join(buffered)))
-                buffered = []
-                size = 0
-        yield from _split_output(self._frame.compress(b"".join(buffered)))
-        yield from _split_output(self._frame.flush())
+            yield from self._frame.compress(self._packer.pack(batch))
+            pause()
+        yield from self._frame.finish()
 
 
-def _split_output(compressed: bytes) -> Iterator[bytes]:
-    """Split a burst of output from zstd's thread, which encryption would copy several times."""
-    for start in range(0, len(compressed), _FEED_BYTES):
-        yield compressed[start : start + _FEED_BYTES]
+def _split_into_batches(records: Iterable[Record]) -> Iterator[list[Record]]:
+    """Yield batches that stay in the CPU's cache, and are packed without delaying other threads."""
+    batch: list[Record] = []
+    size_bytes = 0
+    for record in records:
+        batch.append(record)
+        size_bytes += len(record[1])
+        if size_bytes >= _BLOCK_BYTES or len(batch) == STEP_RECORDS:
+            yield batch
+            batch = []
+            size_bytes = 0
+    if batch:
+        yield batch
 
 
 def compress(plain: Iterable[bytes], level: int = 1) -> Iterator[bytes]:
     """Compress a small input into one zstd frame on the calling thread, yielding chunks."""
-    frame = _create_zstd_compressor(level, threads=0)
+    frame = _create_zstd_compressor(level, threads=0).compressobj()
     yield from map(frame.compress, plain)
     yield frame.flush()
 
 
-def _create_zstd_compressor(level: int, threads: int) -> zstandard.ZstdCompressionObj:
+def _create_zstd_compressor(level: int, threads: int) -> zstandard.ZstdCompressor:
     return zstandard.ZstdCompressor(
         level=level,
         threads=threads,
         write_checksum=False,
         write_content_size=False,
         write_dict_id=False,
-    ).compressobj()
+    )
 
 
 def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterator[list[Record]]:

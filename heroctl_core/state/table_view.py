@@ -200,7 +200,9 @@ class TableView:
             pause: A function that is called between steps, so that other threads can run.
         """
         while self.parts:
+            has_rows = any(self.parts[-_PARTS_PER_SHARD:])
             del self.parts[-_PARTS_PER_SHARD:]
             if self.orders is not None:
                 del self.orders[-_PARTS_PER_SHARD:]
-            pause()
+            if has_rows:
+                pause()
