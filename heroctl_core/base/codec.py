@@ -236,7 +236,7 @@ def unpack(
         raise ValueError(f"not msgpack: {error}") from error
 
 
-def unpack_chunks(chunks: Iterable[bytes], *, max_bytes: int) -> Any:
+def unpack_chunks(chunks: Iterable[bytes | memoryview], *, max_bytes: int) -> Any:
     """Decode exactly one msgpack value from all of `chunks`, or raise ValueError.
 
     The chunks are never joined, so a large value is in memory only once. Arrays are decoded as
@@ -295,7 +295,7 @@ class RecordUnpacker:
         )
         self._fed_bytes = 0
 
-    def feed(self, chunk: bytes) -> list[tuple[str, bytes]]:
+    def feed(self, chunk: bytes | memoryview) -> list[tuple[str, bytes]]:
         """Add a chunk and return the records that it completes, or raise ValueError."""
         self._fed_bytes += len(chunk)
         try:

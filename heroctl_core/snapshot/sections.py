@@ -24,8 +24,10 @@ STEP_RECORDS: Final = 64  # A step takes 0.1 to 0.2 ms.
 _FRAME_HEAD_MAX: Final = 18
 _BLOCK_HEAD_BYTES: Final = 3
 _BLOCK_BYTES: Final = 128 * limits.KIB
-_STEP_BLOCKS: Final = 4  # With fewer, the second thread would mostly wait for the GIL.
-_STEP_BYTES: Final = _STEP_BLOCKS * _BLOCK_BYTES
+# Buffers of the same size reuse each other's memory. Smaller ones would leave gaps between large
+# rows, which then need up to a tenth more.
+_STEP_BYTES: Final = limits.ARCHIVE_CHUNK_BYTES
+_STEP_BLOCKS: Final = _STEP_BYTES // _BLOCK_BYTES
 _RAW, _RLE, _COMPRESSED = range(3)
 
 
@@ -52,7 +54,7 @@ class RecordEncoder:
             self.count += len(batch)
             yield from self._frame.compress(self._packer.pack(batch))
             pause()
-        yield from self._frame.finish()
+        yield from self._frame.finish()  # type: ignore[no-untyped-call]
 
 
 def _split_into_batches(records: Iterable[Record]) -> Iterator[list[Record]]:
@@ -120,7 +122,7 @@ def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterat
         raise _make_damaged_error(location, f"{decoded_count} records, the manifest says {count}")
 
 
-def inflate(chunks: Iterable[bytes], location: str) -> Iterator[bytes]:
+def inflate(chunks: Iterable[bytes], location: str) -> Iterator[memoryview]:
     """Decompress one zstd frame, yielding chunks of at most 128 KiB.
 
     The frame must have no dictionary and a window of at most 8 MiB.
@@ -136,7 +138,7 @@ def inflate(chunks: Iterable[bytes], location: str) -> Iterator[bytes]:
         for plain in map_ahead(frame.decompress, steps, inline_count=INLINE_BYTES // _STEP_BYTES):
             # The caller holds the GIL while it decodes a chunk, so chunks must be short.
             for start in range(0, len(plain), _BLOCK_BYTES):
-                yield plain[start : start + _BLOCK_BYTES]
+                yield memoryview(plain)[start : start + _BLOCK_BYTES]
     except (zstandard.ZstdError, ValueError) as error:
         raise _make_damaged_error(location, f"zstd: {error}") from error
     if not frame.eof or source.peek(1):
