@@ -25,7 +25,7 @@ CALL_BUDGETS: Final = {
     "pure": {"write": 1175, "follower": 1290, "read": 528},
 }
 SYSTEM_CALL_BUDGETS: Final = {"write": 41, "follower": 45, "read": 23}
-TURN_BUDGETS: Final = {"write": 5, "follower": 6, "read": 3}
+ITERATION_BUDGETS: Final = {"write": 5, "follower": 6, "read": 3}
 FRAME_BUDGETS: Final = {"write": 4, "follower": 6, "read": 2}
 
 Counts = dict[str, Any]
@@ -55,8 +55,8 @@ def check_budgets(counts: Counts, unit: str, budgets: dict[str, int]) -> None:
         assert count >= 0.9 * budget, f"{name}: lower the budget, if {count} {unit} is correct"
 
 
-def test_turns_and_frames_are_within_budget(counts: Counts) -> None:
-    check_budgets(counts, "turns", TURN_BUDGETS)
+def test_iterations_and_frames_are_within_budget(counts: Counts) -> None:
+    check_budgets(counts, "iterations", ITERATION_BUDGETS)
     check_budgets(counts, "frames", FRAME_BUDGETS)
 
 
