@@ -221,9 +221,11 @@ def test_foreign_archive_is_confirmed_by_cluster_id(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("online", "where"), [(True, "heroctl audit tail --rights"), (False, "generation 3")]
 )
+@pytest.mark.parametrize("epoch", [None, 1])
 def test_interrupt_warns_that_the_node_may_continue(
-    tmp_path: Path, online: bool, where: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, online: bool, where: str, epoch: int | None
 ) -> None:
+    monkeypatch.setattr(online_restore, "_fetch_epoch", lambda _: epoch)
 
     def upload(_: str, query: dict[str, Any], *__: object) -> Any:
         if query["dry_run"]:
