@@ -138,6 +138,10 @@ class World:
             kept_entries=self.rng.choice((0, 5, 50)),
         )
         host.node.divergence.every_s = COMPARE_INTERVAL_S
+        # A node assumes that no frame is older than itself, because the runtime connects only after
+        # it has opened the log. Here, peers already send while a slow disk is still opening it.
+        opening_s = (host.clock.now_s - self.now_s) * host.clock.rate
+        host.node.freshness_probe.trusted_until_s -= opening_s
         host.node.start_voting()
         host.wakes_s = self.now_s
         self.stats["boots"] += 1
