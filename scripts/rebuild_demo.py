@@ -37,11 +37,11 @@ from benchmarks.filled import job_name, job_spec, secret_name
 from heroctl_core import Client
 from heroctl_core.base.files import write_atomic
 from heroctl_core.errors import HeroctlError
+from tests.harness.machines.namespaces import HUB_IP, Namespaces
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server, s3_server
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 from tests.harness.stress.write_record import PREFIX
-from tests.system.namespaces import HUB_IP, Namespaces
 
 CATALOGUE: Final = Path(__file__).resolve().parents[1] / "examples" / "catalogue"
 HEROCTL: Final = Path(sys.executable).with_name("heroctl")
@@ -93,16 +93,16 @@ class RebuildDemo:
         print_heading("Timings")
         self.watch.print_table()
 
-    def create_site(self, name: str, machines: tuple[str, ...]) -> Site:
+    def create_site(self, name: str, machines: tuple[str, ...]) -> EmptySite:
         """Return three empty machines."""
         if self.network is None:
-            return Site(self.directory / name, find_loopback_addresses(*machines))
-        site = Site(self.directory / name, {m: self.network.addresses[m] for m in machines})
+            return EmptySite(self.directory / name, find_loopback_addresses(*machines))
+        site = EmptySite(self.directory / name, {m: self.network.addresses[m] for m in machines})
         for machine in site.machines:
             machine.command_prefix = self.network.inside(machine.name)
         return site
 
-    def set_up(self, site: Site) -> None:
+    def set_up(self, site: EmptySite) -> None:
         """Create a cluster with TLS and continuous backup, with one command per machine."""
         print_heading("Set up three machines with three commands")
         first = site.machines[0]
@@ -122,7 +122,7 @@ class RebuildDemo:
         if read_shared_settings(first)["backup"]["continuous"] is None:
             raise DemoFailed("continuous backup is off")
 
-    def join_others(self, site: Site) -> None:
+    def join_others(self, site: EmptySite) -> None:
         """Join the other machines to the first one, and wait for three voters."""
         first, *others = site.machines
         for machine in others:
@@ -135,7 +135,7 @@ class RebuildDemo:
         """Return --address if the machines share one host, and so need ports of their own."""
         return ("--address", machine.raft) if self.network is None else ()
 
-    def change_settings(self, site: Site) -> None:
+    def change_settings(self, site: EmptySite) -> None:
         """Change the backup schedule and interval of all nodes."""
         print_heading("Change the backup settings of all nodes")
         storage = yaml.safe_load(self.bucket.format_yaml_entry(DESTINATION, f"{CLUSTER}/"))
@@ -149,7 +149,7 @@ class RebuildDemo:
         write_atomic(file, yaml.safe_dump({"backup": backup}).encode())
         run_heroctl(site.machines[0], "config", "share", file)
 
-    def fill(self, site: Site, jobs: int) -> str:
+    def fill(self, site: EmptySite, jobs: int) -> str:
         """Load and back up a catalog, save the CA for a client, and return that client's token."""
         print_heading("Load a catalog, and give a client a token and the CA certificate")
         first = site.machines[0]
@@ -165,7 +165,7 @@ class RebuildDemo:
         run_heroctl(first, "backup", "run")
         return token
 
-    def destroy(self, site: Site) -> None:
+    def destroy(self, site: EmptySite) -> None:
         """Delete all files of the site, and its network if it has one."""
         print_heading("Site loss: every node, disk, key file and server.yaml is destroyed")
         print_command(f"rm -rf {site.directory}")
@@ -174,7 +174,7 @@ class RebuildDemo:
             for name in site.nodes:
                 self.network.remove(name)
 
-    def rebuild(self, site: Site) -> None:
+    def rebuild(self, site: EmptySite) -> None:
         """Follow the runbook on empty machines, starting with the command in the kit."""
         print_heading("Recover on three new machines with one command each")
         first = site.machines[0]
@@ -196,7 +196,7 @@ class RebuildDemo:
             self.join_others(site)
 
     def check_settings_and_trust(
-        self, site: Site, machine: Machine, settings: object, token: str
+        self, site: EmptySite, machine: Machine, settings: object, token: str
     ) -> None:
         """Raise an error unless a new node has the old settings, and accepts the old client."""
         # A node that has joined is ready before it has stored its copy of the settings.
@@ -229,7 +229,7 @@ def read_shared_settings(machine: Machine) -> dict[str, Any]:
     return {"backup": config["backup"] | {"encryption_key_file": None}, "alerts": config["alerts"]}
 
 
-def wait_for_backup(site: Site) -> None:
+def wait_for_backup(site: EmptySite) -> None:
     """Wait until a scheduled backup is in the bucket and has been verified."""
     with connect(site.machines[0]) as client:
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[1]
+from tests.harness.paths import ROOT
 
 # From the bottom up: a module may import from its own package and from those listed before it.
 # Modules directly in heroctl_core/ belong to the base layer, except for those in TOP.

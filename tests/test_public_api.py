@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import heroctl_core
+from tests.harness.paths import ROOT
 
 # Only the server, the CLI and the storage backends need these; an embedded node does not.
 HEAVY = ("boto3", "botocore", "click", "httptools", "prometheus_client", "pydantic", "yaml")
@@ -38,7 +39,7 @@ def test_importing_an_entry_point_does_not_load_the_state_machine(name: str) -> 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # The walk reads every alias.
 def test_every_reachable_name_was_published_deliberately() -> None:
-    script = runpy.run_path(str(Path(__file__).parents[1] / "scripts/public_surface.py"))
+    script = runpy.run_path(str(ROOT / "scripts/public_surface.py"))
     if unlisted := script["find_unlisted"](script["read_list"](), script["surface"]()):
         pytest.fail("\n".join([script["UNLISTED_ADVICE"], *unlisted]), pytrace=False)
 

@@ -21,8 +21,8 @@ import heroctl_core
 from heroctl_core import Client, ControlPlane, Extension, generate_key_file
 from heroctl_core.base.deprecation import DeprecatedAlias
 from heroctl_core.state.command_kinds import KINDS
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[1]
 # These classes exist for the server, so only their names need to be exported.
 SERVER_ONLY = {"BackupRepository", "DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
 # These types are only reached by inspecting the inputs of a restore plan.

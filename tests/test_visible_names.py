@@ -14,10 +14,10 @@ import pytest
 from heroctl_core import AsyncClient, Client, ControlPlane, Extension
 from heroctl_core.base.hidden_names import HiddenAlias, list_hidden_names
 from heroctl_core.base.service import Service
+from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[1]
 PROGRAM = """\
 from heroctl_core import AsyncClient, Client, ControlPlane
 def use(cp: ControlPlane, client: Client, async_client: AsyncClient):

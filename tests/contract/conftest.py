@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from s3_servers import S3_SERVERS, ceph_gateway
 
 from tests.harness.servers.minio_server import Minio, run_minio
 from tests.harness.servers.s3_server import S3Server, s3_server
+from tests.harness.servers.storage_servers import S3_SERVERS, ceph_gateway
 
 
 @pytest.fixture(scope="session")

@@ -18,7 +18,9 @@ import pysyncobj.syncobj
 import pytest
 from pysyncobj import SyncObj
 from pysyncobj.node import Node
-from stock_pysyncobj import (
+
+from heroctl_core.raft.consensus import pysyncobj_adapter
+from tests.harness.raft.stock_pysyncobj import (
     FAR_AWAY,
     FIRST,
     FOLLOWER,
@@ -31,8 +33,6 @@ from stock_pysyncobj import (
     command,
     patch,
 )
-
-from heroctl_core.raft.consensus import pysyncobj_adapter
 
 OVERRIDDEN = (
     "_SyncObj__applyLogEntries",

@@ -13,7 +13,8 @@ import pysyncobj.version
 import pytest
 from pysyncobj.config import FAIL_REASON
 from pysyncobj.node import Node
-from stock_pysyncobj import (
+
+from tests.harness.raft.stock_pysyncobj import (
     FIRST,
     NOOP,
     Bench,

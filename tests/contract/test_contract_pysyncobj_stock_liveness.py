@@ -21,7 +21,9 @@ import pytest
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.config import FAIL_REASON
 from pysyncobj.node import Node
-from stock_pysyncobj import (
+
+from heroctl_core.base.local_ports import find_free_ports
+from tests.harness.raft.stock_pysyncobj import (
     FIRST,
     MEMBERSHIP,
     Bench,
@@ -35,8 +37,6 @@ from stock_pysyncobj import (
     patch,
     snapshot_parts,
 )
-
-from heroctl_core.base.local_ports import find_free_ports
 
 DEADLINE_S = 20.0
 

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from s3_servers import MINIO, S3_SERVERS
 
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.backup.storage import s3_upload
@@ -23,6 +22,7 @@ from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.config import model
 from tests.harness.servers.s3_server import S3Server
+from tests.harness.servers.storage_servers import MINIO, S3_SERVERS
 
 pytestmark = pytest.mark.process
 

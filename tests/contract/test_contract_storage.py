@@ -12,7 +12,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from s3_servers import S3_SERVERS
 
 from heroctl_core.backup.storage.base import BackupStorage, ListedObject
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
@@ -20,6 +19,7 @@ from heroctl_core.config import model
 from heroctl_core.errors import FileFault, ObjectMissing, UsageError
 from tests.harness.in_memory.memory_storage import MemoryStorage
 from tests.harness.servers.s3_server import S3Server
+from tests.harness.servers.storage_servers import S3_SERVERS
 
 METADATA = {"cluster-id": "0123456789ab", "sha256": "ab" * 32}
 

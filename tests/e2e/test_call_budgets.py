@@ -14,8 +14,9 @@ from typing import Any, Final
 
 import pytest
 
-from tests.harness.checkouts import ROOT, run
+from tests.harness.checkouts import run
 from tests.harness.compiled_wheel import unpack_compiled_wheel
+from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the counting needs epoll")
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from test_cli_server import heroctl
-
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.errors import ReadOnly
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 
 JOB = "name: {}\nspec: {{image: web}}\n"

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_core import ControlPlane
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.snapshot.archive import outline
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.injectors.s3_faults import Fault, s3_faults
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server, s3_server

@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from test_cli_server import environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.cluster.local_dev import find_dev_command
+from tests.harness.cli.subprocesses import heroctl, make_environment
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.polling import wait
 
@@ -38,7 +38,11 @@ def test_suggested_commands_console_and_recovery_work(tmp_path: Path) -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     with subprocess.Popen(
-        command, stdout=subprocess.PIPE, text=True, env=environment(), preexec_fn=restore_sigint
+        command,
+        stdout=subprocess.PIPE,
+        text=True,
+        env=make_environment(),
+        preexec_fn=restore_sigint,
     ) as dev:
         assert dev.stdout is not None
         result = ""
@@ -53,7 +57,7 @@ def test_suggested_commands_console_and_recovery_work(tmp_path: Path) -> None:
             capture_output=True,
             text=True,
             check=False,
-            env=environment(),
+            env=make_environment(),
         )
         browser = ConsoleBrowser(result.partition("web console: ")[2].partition("\n")[0])
         browser.log_in()
@@ -64,7 +68,7 @@ def test_suggested_commands_console_and_recovery_work(tmp_path: Path) -> None:
             capture_output=True,
             text=True,
             check=False,
-            env=environment(),
+            env=make_environment(),
         )
         second = subprocess.run(command, capture_output=True, text=True, check=False)
         dev.send_signal(signal.SIGINT)
@@ -88,7 +92,7 @@ def test_edited_configuration_is_kept(tmp_path: Path) -> None:
 def run_until_ready(command: str) -> Iterator[None]:
     """Run a `heroctl dev` command line during the block."""
     words = [*HEROCTL.split(), *shlex.split(command, comments=True)[1:]]
-    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment()) as dev:
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=make_environment()) as dev:
         try:
             assert dev.stdout is not None
             assert any("heroctl status" in line for line in dev.stdout)
@@ -115,7 +119,9 @@ def test_next_steps_of_a_restore_work_as_printed(tmp_path: Path) -> None:
     start, resume = steps
     with run_until_ready(start):
         script = f". ./env; {resume.replace('heroctl', HEROCTL)}"
-        subprocess.run(["sh", "-c", script], cwd=cluster.directory, env=environment(), check=True)
+        subprocess.run(
+            ["sh", "-c", script], cwd=cluster.directory, env=make_environment(), check=True
+        )
         assert cluster.status("node-1")["fencing"] == "serving"
 
 

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from test_cli_server import environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from tests.harness.cli.subprocesses import heroctl, make_environment
 from tests.harness.forked import ForkedCluster
 
 JOB = "{name: web, spec: {n: 1}}"
@@ -104,7 +104,7 @@ def test_watch_fails_over_and_exits_130_on_interrupt(own_cluster: LocalCluster) 
 
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        env=environment(**more), preexec_fn=restore_sigint,
+        env=make_environment(**more), preexec_fn=restore_sigint,
     ) as watch:  # fmt: skip
         assert watch.stdout is not None and watch.stderr is not None
         assert watch.stdout.readline().startswith("put job web: ")

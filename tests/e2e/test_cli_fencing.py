@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_core import Client
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.stress.faulty_cluster import FaultyCluster
 
 pytestmark = pytest.mark.long

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from test_cli_server import WAIT_S, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.errors import NotApplied
+from tests.harness.cli.subprocesses import WAIT_S, heroctl
 from tests.harness.forked import ForkedCluster
 
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 
 SILENCE_S = 5  # Heartbeats arrive every second, unless the machine is busy.

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalNode
 from heroctl_core.crypto.pki import CA_CERTIFICATE, issue_certificate
 from heroctl_core.errors import Busy, CommandRejected, NoKey
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import pty
 import re
 import subprocess
 import sys
@@ -13,11 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import WAIT_S, environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.base.files import has_systemd_unit
 from heroctl_core.recovery.planning.preflight import STOP_INSTRUCTIONS
+from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
+from tests.harness.cli.terminal import run_on_terminal
 from tests.harness.forked import ForkedCluster
 
 CLUSTER = "local"
@@ -251,38 +250,6 @@ def test_restore_changes_nothing_without_confirmation(
     assert jobs(cluster, "node-1") == ["b", "c", "later"]
 
 
-def on_terminal(
-    *words: object, typed: str, meanwhile: Callable[[], object] = lambda: None, **more: str
-) -> tuple[int, str]:
-    """Run a command on a terminal, answer its prompt, and return the exit code and screen.
-
-    `meanwhile` is called while the prompt is waiting.
-    """
-    leader, follower = pty.openpty()
-    process = subprocess.Popen(
-        [sys.executable, "-m", "heroctl_cli", *map(str, words)],
-        stdin=follower, stdout=follower, stderr=follower, env=environment(**more),
-        start_new_session=True,
-    )  # fmt: skip
-    os.close(follower)
-    screen = b""
-    answered = False
-    while True:
-        try:
-            part = os.read(leader, 4096)
-        except OSError:  # A terminal raises this when the other side closes.
-            break
-        if not part:
-            break
-        screen += part
-        if not answered and b"to restore:" in screen:
-            meanwhile()
-            os.write(leader, typed.encode() + b"\n")
-            answered = True
-    os.close(leader)
-    return process.wait(WAIT_S), screen.decode().replace("\r\n", "\n")
-
-
 @one_node
 def test_terminal_shows_plan_and_prompts_for_cluster_name(
     cluster: LocalCluster, archive: Path
@@ -290,10 +257,10 @@ def test_terminal_shows_plan_and_prompts_for_cluster_name(
     cluster.stop()
     config = str(cluster.nodes["node-1"].config_file)
     words = ("snapshot", "restore", archive)
-    code, screen = on_terminal(*words, typed="wrong", HEROCTL_CONFIG=config)
+    code, screen = run_on_terminal(*words, typed="wrong", HEROCTL_CONFIG=config)
     assert code == 2 and "nothing was changed" in screen
     assert "restores     3 jobs" in screen and "jobs: 1 lost because not in the snapshot" in screen
-    code, screen = on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
+    code, screen = run_on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
     assert code == 0 and "restored: cluster local\n" in screen, screen
     assert screen.count("jobs: 1 lost because not in the snapshot") == 1
 
@@ -340,7 +307,7 @@ def test_new_machine_restores_from_pipe_with_only_the_key(
                 [sys.executable, "-m", "heroctl_cli", "snapshot", "restore", "-", "--yes",
                  "--confirm-cluster", CLUSTER],
                 stdin=pipe, capture_output=True, text=True, check=False, timeout=WAIT_S,
-                env=environment(HEROCTL_CONFIG=str(node.config_file)),
+                env=make_environment(HEROCTL_CONFIG=str(node.config_file)),
             )  # fmt: skip
         assert done.returncode == 0, done.stderr
         lone.start()

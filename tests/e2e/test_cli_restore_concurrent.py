@@ -6,9 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from test_cli_server import WAIT_S, environment, heroctl
-
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
 from tests.harness.forked import ForkedCluster
 
 CLUSTER = "local"
@@ -40,7 +39,7 @@ def test_one_concurrent_forced_bootstrap_wins_and_other_is_refused(tmp_path: Pat
         operators = {
             name: subprocess.Popen(
                 [sys.executable, "-m", "heroctl_cli", "snapshot", "restore", tmp_path / name, *yes],
-                env=environment(HEROCTL_CONFIG=config),
+                env=make_environment(HEROCTL_CONFIG=config),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 text=True,

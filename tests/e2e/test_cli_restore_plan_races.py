@@ -12,15 +12,17 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from test_cli_restore import CLUSTER, on_terminal
-from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.cli.subprocesses import heroctl
+from tests.harness.cli.terminal import run_on_terminal
 from tests.harness.forked import ForkedCluster
+
+CLUSTER = "local"
 
 
 @pytest.fixture
@@ -135,7 +137,7 @@ def test_write_during_confirmation_makes_restore_conflict(
                 if name is not None:
                     client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
 
-        return on_terminal(*words, typed=CLUSTER, meanwhile=meanwhile, HEROCTL_CONFIG=config)
+        return run_on_terminal(*words, typed=CLUSTER, meanwhile=meanwhile, HEROCTL_CONFIG=config)
 
     code, screen = ask("meanwhile")
     assert code == 14 and "jobs: 1 lost because not in the snapshot (later)" in screen, screen
@@ -155,7 +157,7 @@ def test_forced_bootstrap_uses_the_confirmed_restore_id(
     cluster.wait(lambda: cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
     config = str(cluster.nodes["node-1"].config_file)
     words = ("snapshot", "restore", archive, "--force-bootstrap", "--verbose")
-    code, screen = on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
+    code, screen = run_on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
     assert code == 0, screen
     (shown,) = re.findall(r"restore id +([0-9a-f]{16})", screen)
     assert cluster.status("node-1")["restore_id"] == shown

@@ -7,11 +7,12 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from test_cli_server import heroctl
 
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
+from tests.harness.paths import VECTORS
 
-RELEASES = Path(__file__).parents[1] / "vectors" / "releases"
+RELEASES = VECTORS / "releases"
 CLUSTER = "heroctl"
 
 

@@ -16,20 +16,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
-from tests.harness.forked import run_command
-
-WAIT_S = 120  # A busy machine may need this long.
-
-
-def environment(**more: str) -> dict[str, str]:
-    """Return a child environment that imports this source tree and lacks HEROCTL_*."""
-    kept = {k: v for k, v in os.environ.items() if not k.startswith("HEROCTL_")}
-    return {**kept, "PYTHONPATH": os.pathsep.join(filter(None, sys.path)), **more}
-
-
-def heroctl(*words: object, **more: str) -> subprocess.CompletedProcess[str]:
-    """Run one command to completion."""
-    return run_command(*words, env=environment(**more), timeout_s=WAIT_S)
+from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
 
 
 def run_failing_server(node: LocalNode, *words: str) -> subprocess.CompletedProcess[str]:
@@ -40,7 +27,7 @@ def run_failing_server(node: LocalNode, *words: str) -> subprocess.CompletedProc
         text=True,
         check=False,
         timeout=WAIT_S,
-        env=environment(),
+        env=make_environment(),
         stdin=subprocess.DEVNULL,
     )
 
@@ -182,7 +169,9 @@ def test_systemd_is_notified_of_ready_and_stopping(lone: LocalCluster, tmp_path:
         manager.settimeout(WAIT_S)
         process = subprocess.Popen(
             [sys.executable, "-m", "heroctl_cli", "server", "--bootstrap"],
-            env=environment(NOTIFY_SOCKET="@" + name[1:], HEROCTL_CONFIG=str(node.config_file)),
+            env=make_environment(
+                NOTIFY_SOCKET="@" + name[1:], HEROCTL_CONFIG=str(node.config_file)
+            ),
             stderr=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )

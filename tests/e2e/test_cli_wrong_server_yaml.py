@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 
 ELECTION_MS = 500

@@ -7,12 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from test_cli_server import environment
-
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.agent.health import run_check
+from tests.harness.cli.subprocesses import make_environment
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 HEROCTL = [sys.executable, "-m", "heroctl_cli"]
 # The tests do not require curl.
 CURL = """import sys, urllib.request as request
@@ -31,7 +30,7 @@ def test_quick_start_answers_and_the_service_stops_with_the_cluster(tmp_path: Pa
         f"curl() {{ {sys.executable} -c '{CURL}' \"$@\"; }}",
         *(command.removeprefix("$ ").replace("8080", str(port)) for command in commands),
     ]
-    env = environment() | {"HOME": str(tmp_path), "XDG_STATE_HOME": ""}
+    env = make_environment() | {"HOME": str(tmp_path), "XDG_STATE_HOME": ""}
     command = [*HEROCTL, "dev", "--agents", "--nodes", "1"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=env) as dev:
         try:

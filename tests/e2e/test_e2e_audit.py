@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, put
 
 from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.control_plane import ControlPlane
@@ -16,6 +15,7 @@ from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes, put
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_fixture import ThreeNodes
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client, ControlPlane
@@ -27,6 +26,7 @@ from heroctl_core.raft.interface import Mode
 from heroctl_core.raft.network.transport import Transport
 from tests.harness.injectors.skewed_clock import SkewedClocks
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes
 from tests.harness.tls import connect_strictly
 
 AUTO = Tls(auto=True)

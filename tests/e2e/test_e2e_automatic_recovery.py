@@ -24,24 +24,25 @@ from heroctl_core.node.workers.run_directory import RunDirectory
 from heroctl_core.raft.generations import lock_pause
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.state.extensions import Extension
+from tests.harness.paths import PROGRAMS
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.recovering_site import SIGN, Site, open_site, wait_for_warning
+from tests.harness.sites.recovering_site import SIGN, RecoveringSite, open_site, wait_for_warning
 
 FLAGS = Extension("flags", lambda _rows, payload, _stamp: {"dark": payload})
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RecoveringSite]:
     with open_site(tmp_path, monkeypatch) as site:
         yield site
 
 
-def test_three_processes_recover_after_losing_all_disks(site: Site) -> None:
+def test_three_processes_recover_after_losing_all_disks(site: RecoveringSite) -> None:
     with ExitStack() as stack:
         nodes = [stack.enter_context(site.open_member(f"old-{n}", n)) for n in range(3)]
         site.store_greeting(nodes[0])
         wait((site.bucket / SIGN).exists)
-    program = Path(__file__).with_name("recovering_service.py")
+    program = PROGRAMS / "recovering_service.py"
     with ExitStack() as stack:
         processes = []
         for address in site.addresses:
@@ -56,7 +57,7 @@ def test_three_processes_recover_after_losing_all_disks(site: Site) -> None:
 
 
 def test_standalone_node_recovers_claims_and_warns(
-    site: Site, caplog: pytest.LogCaptureFixture
+    site: RecoveringSite, caplog: pytest.LogCaptureFixture
 ) -> None:
     site.lose_standalone_node()
     with caplog.at_level(logging.WARNING):
@@ -72,7 +73,7 @@ def test_standalone_node_recovers_claims_and_warns(
 
 
 def test_node_of_connect_recovers_after_its_workers_have_failed(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.lose_standalone_node()
     monkeypatch.setattr(rules, "SILENCE_S", 1.0)
@@ -91,7 +92,7 @@ def test_node_of_connect_stops_waiting_for_a_recovery() -> None:
 
 
 def test_holding_node_refuses_every_read_with_the_reason(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.lose_standalone_node()
     monkeypatch.setattr(rules, "SILENCE_S", 2 * DEADLINE_S)
@@ -127,7 +128,7 @@ def test_holding_node_refuses_every_read_with_the_reason(
 
 
 def test_copy_stays_empty_until_it_has_its_own_destination(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sign_destination, "SIGN_INTERVAL_S", 0.05)
     monkeypatch.setattr(rules, "SILENCE_S", 2 * DEADLINE_S)
@@ -145,7 +146,7 @@ def test_copy_stays_empty_until_it_has_its_own_destination(
 
 
 def test_damaged_copy_marker_holds_the_node_until_it_is_deleted(
-    site: Site, caplog: pytest.LogCaptureFixture
+    site: RecoveringSite, caplog: pytest.LogCaptureFixture
 ) -> None:
     with site.open("new", backup=site.directory / "missing", wait_s=0):
         pass
@@ -158,7 +159,7 @@ def test_damaged_copy_marker_holds_the_node_until_it_is_deleted(
     assert caplog.text.count("is not valid JSON") == 1
 
 
-def test_follow_on_a_client_fails_with_the_reason_for_the_hold(site: Site) -> None:
+def test_follow_on_a_client_fails_with_the_reason_for_the_hold(site: RecoveringSite) -> None:
     node = site.open("new", backup=site.directory / "missing", wait_s=0)
     wait_for_warning(node, "cannot be read")
 
@@ -171,7 +172,7 @@ def test_follow_on_a_client_fails_with_the_reason_for_the_hold(site: Site) -> No
         wait(lambda: "cannot be read" in describe_failure())
 
 
-def test_member_rejoins_although_the_destination_is_gone(site: Site) -> None:
+def test_member_rejoins_although_the_destination_is_gone(site: RecoveringSite) -> None:
     nodes = [site.open_member(f"old-{n}", n) for n in range(3)]
     site.store_greeting(nodes[0])
     nodes[2].close()
@@ -181,7 +182,7 @@ def test_member_rejoins_although_the_destination_is_gone(site: Site) -> None:
 
 
 def test_failure_to_store_the_sign_is_in_the_status(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sign_destination, "SIGN_INTERVAL_S", 0.05)
     monkeypatch.setattr(sign_destination, "_RETRY_S", 0.05)
@@ -195,7 +196,7 @@ def test_failure_to_store_the_sign_is_in_the_status(
 
 
 def test_printed_commands_recover_members_with_new_addresses(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     site.lose_standalone_node()
     nodes = [site.open_member(f"new-{n}", n) for n in range(3)]
@@ -215,7 +216,7 @@ def test_printed_commands_recover_members_with_new_addresses(
 
 
 def test_stopped_node_is_restored_and_confirms_itself(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.lose_standalone_node()
     (site.bucket / SIGN).unlink()
@@ -230,7 +231,7 @@ def test_stopped_node_is_restored_and_confirms_itself(
 
 
 def test_open_blocks_until_a_manual_recovery_is_confirmed(
-    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(automatic_recovery, "_CONFIRMATION_GRACE_S", 0.0)
     site.lose_standalone_node()
@@ -248,7 +249,7 @@ def test_open_blocks_until_a_manual_recovery_is_confirmed(
 
 
 def test_turning_recover_on_keeps_a_restored_standalone_node_confirmed(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock_pause, "SAVE_EVERY_S", 0.0)
     archive = site.directory / "saved.tar.gz"
@@ -264,7 +265,7 @@ def test_turning_recover_on_keeps_a_restored_standalone_node_confirmed(
     "arguments", [{"recover": "no"}, {"recover": 1}, {"recover": None}, {"backup": None}]
 )
 def test_wrong_argument_changes_nothing(
-    site: Site, start: Callable[..., object], arguments: dict[str, object]
+    site: RecoveringSite, start: Callable[..., object], arguments: dict[str, object]
 ) -> None:
     defaults = {"key_file": site.key, "backup": site.bucket, "recover": True}
     with pytest.raises(ConfigError, match=r"^recover: "):
@@ -272,7 +273,7 @@ def test_wrong_argument_changes_nothing(
     assert not (site.directory / "state").exists()
 
 
-def test_configuration_has_its_own_key(site: Site) -> None:
+def test_configuration_has_its_own_key(site: RecoveringSite) -> None:
     config, _ = resolve_config(None, site.directory / "state", site.key)
     with pytest.raises(UsageError, match="recover"):
         ControlPlane.open(config, recover=True)

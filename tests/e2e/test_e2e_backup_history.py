@@ -8,10 +8,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster_fixture import copy_folder
-
 from heroctl_core.errors import Busy
 from tests.harness.forked import ForkedCluster
+from tests.harness.sites.three_nodes import copy_folder
 
 
 def test_rolled_back_disk_needs_accept_older_to_back_up(tmp_path: Path) -> None:

@@ -11,18 +11,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_e2e_backups import at
 
 from tests.harness.forked import ForkedCluster
 from tests.harness.injectors.s3_faults import Fault, s3_faults
-from tests.harness.servers.s3_server import s3_server
+from tests.harness.servers.s3_server import make_storage_settings, s3_server
 
 pytestmark = pytest.mark.long
 
 
 def test_next_leader_repeats_backup_for_waiting_command(tmp_path: Path) -> None:
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
-        storage = {"type": "s3", "name": "near", **at(proxy.server)}
+        storage = {"type": "s3", "name": "near", **make_storage_settings(proxy.server)}
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
         with ForkedCluster(tmp_path / "nodes", blocks={"backup": backup}) as cluster:
             cluster.start()

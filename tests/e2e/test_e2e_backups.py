@@ -28,11 +28,12 @@ from heroctl_core.snapshot.archive import outline
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.injectors.damage import overwrite
 from tests.harness.injectors.s3_faults import Fault, s3_faults
-from tests.harness.servers.s3_server import S3Server, s3_server
+from tests.harness.paths import ROOT
+from tests.harness.servers.s3_server import S3Server, make_storage_settings, s3_server
 
 # The schedule is half a day away, so that no run starts while the tests count runs.
 HOUR = (datetime.now(UTC).hour + 12) % 24
-PAGE = Path(__file__).parents[2] / "docs/how-to/backups.md"
+PAGE = ROOT / "docs/how-to/backups.md"
 
 
 def read_guide_config() -> dict[str, Any]:
@@ -44,7 +45,7 @@ def read_guide_config() -> dict[str, Any]:
 
 
 @dataclass(slots=True)
-class Site:
+class BackupSite:
     """A cluster, its bucket, and a directory destination that tests can take offline."""
 
     cluster: LocalCluster
@@ -74,37 +75,26 @@ class Site:
         return sorted((self.server.directory / "cluster-prod").glob("*.tar.gz"))
 
 
-def at(server: S3Server) -> dict[str, str]:
-    """Return the storage settings that reach `server`."""
-    return {
-        "bucket": server.bucket,
-        "access_key_id": server.access_key_id,
-        "secret_access_key": server.secret_access_key,
-        "endpoint_url": server.endpoint_url,
-        "ca_file": str(server.ca_file),
-    }
-
-
 @pytest.fixture
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BackupSite]:
     directory = tmp_path_factory.mktemp("backups")
     far = directory / "far"
     far.mkdir()
     with s3_server(directory) as server:
         block = read_guide_config()
         folder_away = {"type": "local", "name": "far", "path": str(far)}
-        block["storage"] = [block["storage"] | at(server), folder_away]
+        block["storage"] = [block["storage"] | make_storage_settings(server), folder_away]
         block["keep_at_least"] = 1
         block["schedule"] = f"0 {HOUR} * * *"
         with ForkedCluster(directory / "nodes", blocks={"backup": block}) as cluster:
             cluster.start()
             cluster.wait_for_all_voters()
-            site = Site(cluster, server, far)
+            site = BackupSite(cluster, server, far)
             _wait_for_first_run(site)  # A manual run would be refused while it is in progress.
             yield site
 
 
-def test_missed_scheduled_backup_runs_once(site: Site) -> None:
+def test_missed_scheduled_backup_runs_once(site: BackupSite) -> None:
     """A new cluster backs up immediately, which shows whether backups work."""
 
     run = _wait_for_first_run(site)
@@ -115,7 +105,7 @@ def test_missed_scheduled_backup_runs_once(site: Site) -> None:
     assert len(site.runs()) == 1
 
 
-def _wait_for_first_run(site: Site) -> dict[str, Any]:
+def _wait_for_first_run(site: BackupSite) -> dict[str, Any]:
     """Return a new cluster's first run, once all its copies are stored."""
 
     def done() -> dict[str, Any] | None:
@@ -130,7 +120,7 @@ def _is_fully_stored(run: dict[str, Any]) -> bool:
     return run["state"] == "done" and states == {"ok"}
 
 
-def test_manual_backup_waits_for_its_copies(site: Site) -> None:
+def test_manual_backup_waits_for_its_copies(site: BackupSite) -> None:
     done = site.backup()
     assert done.returncode == 0, done.stderr
     run = json.loads(done.stdout)
@@ -143,7 +133,7 @@ def test_manual_backup_waits_for_its_copies(site: Site) -> None:
     assert (plan["archive"], plan["refusals"]) == (name, [])
 
 
-def test_old_backups_are_pruned_after_next_good_one(site: Site) -> None:
+def test_old_backups_are_pruned_after_next_good_one(site: BackupSite) -> None:
     first = json.loads(site.backup().stdout)["archive"]
     store = DirectoryStorage("far", site.far)
     _wait_for_retention(site, "far")  # This run's pass would delete the old snapshot already.
@@ -162,7 +152,7 @@ def test_old_backups_are_pruned_after_next_good_one(site: Site) -> None:
     assert "retention" not in status.stderr
 
 
-def _wait_for_retention(site: Site, destination: str) -> None:
+def _wait_for_retention(site: BackupSite, destination: str) -> None:
     """Wait until retention has passed over `destination` after the newest run."""
 
     def has_passed() -> bool:
@@ -174,7 +164,7 @@ def _wait_for_retention(site: Site, destination: str) -> None:
     site.cluster.wait(has_passed, "retention has passed")
 
 
-def test_pending_copy_is_uploaded_after_node_and_destination_return(site: Site) -> None:
+def test_pending_copy_is_uploaded_after_node_and_destination_return(site: BackupSite) -> None:
     away = site.far.with_name("away")
     site.far.rename(away)
     done = site.backup()
@@ -196,7 +186,7 @@ def test_pending_copy_is_uploaded_after_node_and_destination_return(site: Site) 
     assert (site.far / run["archive"]).exists()
 
 
-def test_run_of_killed_leader_is_abandoned_and_repeated(site: Site) -> None:
+def test_run_of_killed_leader_is_abandoned_and_repeated(site: BackupSite) -> None:
     jobs = [{"action": "put", "kind": "job", "spec": {"text": "x" * 400}} for _ in range(500)]
     with site.client() as client:
         for part in range(20):
@@ -215,7 +205,7 @@ def test_run_of_killed_leader_is_abandoned_and_repeated(site: Site) -> None:
     site.cluster.wait_ready()
 
 
-def _kill_leader_during_run(site: Site) -> str:
+def _kill_leader_during_run(site: BackupSite) -> str:
     """Kill the leader during a backup run, and return the run's name.
 
     SIGSTOP comes first, so that the run cannot finish. A run that was too fast is repeated.
@@ -241,7 +231,7 @@ def _kill_leader_during_run(site: Site) -> str:
     raise AssertionError("every run was faster than we")
 
 
-def test_restore_test_detects_damaged_copy_which_is_then_repaired(site: Site) -> None:
+def test_restore_test_detects_damaged_copy_which_is_then_repaired(site: BackupSite) -> None:
     name = json.loads(site.backup().stdout)["archive"]
     (copy,) = (path for path in site.objects() if path.name == name)
     data = copy.read_bytes()
@@ -266,7 +256,7 @@ def test_restore_test_detects_damaged_copy_which_is_then_repaired(site: Site) ->
     assert history[1]["recovery_s"] > 0
 
 
-def test_reload_changes_schedule_and_warns_about_differing_nodes(site: Site) -> None:
+def test_reload_changes_schedule_and_warns_about_differing_nodes(site: BackupSite) -> None:
     name = site.cluster.wait_leader()
     node = site.cluster.nodes[name]
     config = node.read_config()
@@ -295,7 +285,7 @@ def test_stalled_upload_does_not_block_shutdown_and_resumes(tmp_path: Path) -> N
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
         # The pause precedes each sixteenth of the part.
         proxy.plan_fault("partNumber=2", Fault(pause_s=10))
-        storage = {"type": "s3", "name": "slow", **at(proxy.server)}
+        storage = {"type": "s3", "name": "slow", **make_storage_settings(proxy.server)}
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
         with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:
             cluster.start(bootstrap=True)

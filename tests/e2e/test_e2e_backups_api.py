@@ -17,6 +17,7 @@ from heroctl_core import AsyncClient, Client, ControlPlane, generate_key_file
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.errors import DrillNoVerdict, NodeFault, PartialCopy, UsageError
 from tests.harness.blocking_adapter import BlockingAdapter
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.worker_nodes import stop_node
 
@@ -93,7 +94,7 @@ def test_lost_destination_raises_partial_copy(tmp_path: Path) -> None:
 
 
 def test_manual_undoes_a_mistake_from_python(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs/how-to/restoring.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/how-to/restoring.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     [code] = [block for block in blocks if "def undo" in block]
     names: dict[str, Any] = {}

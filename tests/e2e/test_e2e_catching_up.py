@@ -7,12 +7,12 @@ import json
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, put
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.raft.consensus import core_callbacks
 from heroctl_core.server.http.api_server import ApiServer
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes, put
 
 WRITES = 200
 

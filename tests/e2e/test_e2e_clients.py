@@ -21,14 +21,14 @@ from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from tests.harness.forked import ForkedCluster
+from tests.harness.paths import PROGRAMS, ROOT
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
 PAGE = (ROOT / "docs/how-to/clients.md").read_text("utf-8")
-PROGRAMS = re.findall(r'^```python title="(.+?)"\n(.*?)^```', PAGE, re.DOTALL | re.MULTILINE)
+PAGE_PROGRAMS = re.findall(r'^```python title="(.+?)"\n(.*?)^```', PAGE, re.DOTALL | re.MULTILINE)
 DEADLINE_S = 60.0
 
 
@@ -102,7 +102,7 @@ def test_client_programs_see_no_error_during_rolling_restart(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     """The manual's programs also print exactly what the manual shows."""
-    for name, code in PROGRAMS:
+    for name, code in PAGE_PROGRAMS:
         (tmp_path / name).write_text(code)
         [shown] = re.findall(rf"^\$ python3 {name}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
         assert run_program(tmp_path / name) == shown
@@ -114,7 +114,7 @@ def test_client_programs_see_no_error_during_rolling_restart(
     gunicorn = run_service(tmp_path / "flask_settings", "gunicorn", "--bind", "{address}")
     uvicorn = run_service(tmp_path / "fastapi_client", "uvicorn", "app:app", "--port", "{1}")
     program = subprocess.Popen(
-        [sys.executable, Path(__file__).with_name("restarted_program.py")],
+        [sys.executable, PROGRAMS / "restarted_program.py"],
         **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
         text=True,
     )

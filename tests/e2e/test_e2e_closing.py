@@ -25,8 +25,8 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.base.threads import is_library_thread, join_threads
 from heroctl_core.client.threads import start_in_thread
 from heroctl_core.locks import shutdown
-from tests.harness.checkouts import ROOT
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.readme_program import replace_once
 from tests.harness.servers.s3_server import s3_server

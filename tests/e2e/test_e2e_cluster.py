@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, put
 
 from heroctl_core.config.model import Backup, Cluster
 from heroctl_core.control_plane import ControlPlane
@@ -17,6 +16,7 @@ from heroctl_core.raft.interface import Mode
 from heroctl_core.server.status import Status
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes, put
 
 
 @pytest.fixture

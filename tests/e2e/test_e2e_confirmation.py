@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import pty
 import shutil
-import subprocess
-import sys
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,8 +15,9 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import NotApplied, RecoveryError
 from heroctl_core.node.restores import confirmation
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.cli.terminal import answer_on_terminal
 from tests.harness.polling import wait
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
 CONFIRMED = ("--yes", "--confirm-cluster", "prod")
 DESTROYED = "--others-destroyed"
@@ -50,7 +46,7 @@ class Disaster:
 @pytest.fixture
 def disaster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Disaster:
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.2)
-    old, a, b = Site(tmp_path, find_loopback_addresses("old", "a", "b")).machines
+    old, a, b = EmptySite(tmp_path, find_loopback_addresses("old", "a", "b")).machines
     lost = Disaster(old, a, b, tmp_path / "backups")
     lost.backups.mkdir()
     options = ("--config", old.config_file, "--address", old.raft, "--backup", lost.backups)
@@ -66,31 +62,6 @@ def is_confirmed(plane: ControlPlane) -> bool:
 
 def wait_for_warning(plane: ControlPlane, text: str) -> str:
     return wait(lambda: next((w for w in plane.status().raft.warnings if text in w), None))
-
-
-def answer_on_terminal(command: list[str], answers: dict[str, str]) -> str:
-    """Run a command on a pseudo-terminal, answer each prompt once, and return the screen."""
-    leader, follower = pty.openpty()
-    streams = {"stdin": follower, "stdout": follower, "stderr": follower}
-    with subprocess.Popen([sys.executable, "-m", "heroctl_cli", *command], **streams) as process:
-        os.close(follower)
-        screen = ""
-        for part in read_terminal(leader):
-            screen += part
-            for prompt in [prompt for prompt in answers if prompt in screen]:
-                os.write(leader, f"{answers.pop(prompt)}\n".encode())
-    assert (process.returncode, answers) == (0, {}), screen
-    return screen
-
-
-def read_terminal(leader: int) -> Iterator[str]:
-    try:
-        while part := os.read(leader, 4096):
-            yield part.decode()
-    except OSError:  # A terminal raises this when the other side closes.
-        return
-    finally:
-        os.close(leader)
 
 
 def test_only_a_yes_at_the_terminal_lets_the_node_confirm(disaster: Disaster) -> None:

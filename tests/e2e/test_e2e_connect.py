@@ -28,10 +28,10 @@ from heroctl_core import (
 )
 from heroctl_core.node.keys.cache import read_key_cache
 from heroctl_core.node_process import decide_exit
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.worker_nodes import find_node_processes, list_started_nodes, stop_node
 
-ROOT = Path(__file__).parents[2]
 EXTENSION = """
 import logging
 from heroctl_core import Extension

@@ -15,9 +15,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.harness.paths import ROOT
 from tests.harness.worker_nodes import stop_node
 
-PAGE = (Path(__file__).parents[2] / "docs/how-to/coordination.md").read_text("utf-8")
+PAGE = (ROOT / "docs/how-to/coordination.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 # This imitates gunicorn: it forks workers, and each one calls the hook.
 ARBITER = """
@@ -71,7 +72,7 @@ def test_nightly_job_runs_manually_as_documented(tmp_path: Path) -> None:
 
 
 def test_one_gunicorn_worker_holds_the_task(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs/how-to/hosts.md").read_text("utf-8")
+    page = (ROOT / "docs/how-to/hosts.md").read_text("utf-8")
     for name, text in re.findall(r'^```python title="(\S+)"\n(.*?)^```', page, re.DOTALL | re.M):
         (tmp_path / name).write_text(text)
     with run_program(tmp_path, "-c", ARBITER) as process:

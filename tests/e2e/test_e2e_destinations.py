@@ -11,19 +11,18 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from test_e2e_backups import at
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
-from tests.harness.servers.s3_server import s3_server
+from tests.harness.servers.s3_server import make_storage_settings, s3_server
 
 DENIED = Fault(status=403, code="AccessDenied")
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class TwoDestinationSite:
     """A node with a directory and a bucket, which satisfy the 3-2-1 rule."""
 
     cluster: LocalCluster
@@ -49,18 +48,23 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[TwoDestinationSite]:
     near = tmp_path / "near"
     near.mkdir()
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
         directory = {"type": "local", "name": "near", "path": str(near)}
-        bucket = {"type": "s3", "name": "far", "offsite": True, **at(proxy.server)}
+        bucket = {
+            "type": "s3",
+            "name": "far",
+            "offsite": True,
+            **make_storage_settings(proxy.server),
+        }
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": [directory, bucket]}
         with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:
-            yield Site(cluster, cluster.nodes["node-1"], proxy)
+            yield TwoDestinationSite(cluster, cluster.nodes["node-1"], proxy)
 
 
-def test_write_only_credentials_are_sufficient(site: Site) -> None:
+def test_write_only_credentials_are_sufficient(site: TwoDestinationSite) -> None:
     """An upload that the store verified by digest counts as a copy, and raises no alert."""
     site.proxy.plan_fault("^(GET|HEAD|DELETE)", DENIED, times=10_000)
     site.begin()
@@ -87,7 +91,7 @@ def test_write_only_credentials_are_sufficient(site: Site) -> None:
     assert site.cluster.wait(fetch_retention_result, "retention has run")["warning"] is None
 
 
-def test_rewrapped_copies_still_count_as_backups(site: Site, tmp_path: Path) -> None:
+def test_rewrapped_copies_still_count_as_backups(site: TwoDestinationSite, tmp_path: Path) -> None:
     site.begin()
     holds = "there are backups everywhere"
     site.cluster.wait(lambda: site.heroctl("backup", "status").returncode == 0, holds)
@@ -106,7 +110,9 @@ def test_rewrapped_copies_still_count_as_backups(site: Site, tmp_path: Path) -> 
         assert f'heroctl_backup_copies{{dest="{place}",state="ok"}} 1' in metrics
 
 
-def test_manual_snapshot_is_uploaded_to_all_destinations(site: Site, tmp_path: Path) -> None:
+def test_manual_snapshot_is_uploaded_to_all_destinations(
+    site: TwoDestinationSite, tmp_path: Path
+) -> None:
     """If a destination is down, the file is still saved and the exit code is 10."""
     site.begin()
     done = site.heroctl("snapshot", "save", tmp_path / "a.tar.gz", "--upload", "-o", "json")

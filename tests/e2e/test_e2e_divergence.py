@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, put
 
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.health import divergence
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes, put
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_fixture import DEADLINE_S
 
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
@@ -30,9 +29,11 @@ from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.interface import Mode
 from heroctl_core.state.acl_commands import PutToken
 from heroctl_core.state.outcome import Applied
+from tests.harness.paths import PROGRAMS
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import DEADLINE_S
 
-WRITER = Path(__file__).with_name("embedded_writer.py")
+WRITER = PROGRAMS / "embedded_writer.py"
 
 
 @pytest.mark.parametrize("given", ["data_dir", "key_file"])

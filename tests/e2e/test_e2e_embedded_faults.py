@@ -8,7 +8,6 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from cluster_fixture import DEADLINE_S
 
 from heroctl_core.config.model import AlertChannel, Backup, Secret
 from heroctl_core.control_plane import ControlPlane
@@ -29,6 +28,7 @@ from heroctl_core.raft.log.disk import Disk
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import DEADLINE_S
 
 
 def test_wrong_key_fails_open_with_code_8(tmp_path: Path) -> None:

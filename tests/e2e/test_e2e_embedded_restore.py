@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, copy_folder
 
 from heroctl_core.config.model import Config
 from heroctl_core.control_plane import ControlPlane
@@ -28,6 +27,7 @@ from heroctl_core.recovery.planning.plan_json import RestoreReport
 from heroctl_core.state.extensions import CallStamp, Extension
 from heroctl_core.state.table_view import TableView
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes, copy_folder
 
 SAVED = (["kept"], b"on")
 PRESENT = (["kept", "later"], b"off")

@@ -11,7 +11,6 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from cluster_fixture import DEADLINE_S
 
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import (
@@ -23,6 +22,7 @@ from heroctl_core.raft.requests import calls
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.outcome import Applied, Outcome
+from tests.harness.sites.three_nodes import DEADLINE_S
 
 
 def put(name: str) -> PutJob:

@@ -22,11 +22,11 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.forked import run_command
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
 DEADLINE_S = 120.0
 

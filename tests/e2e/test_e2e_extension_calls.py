@@ -14,8 +14,6 @@ from threading import Event, current_thread
 from typing import Any
 
 import pytest
-from cluster_fixture import ThreeNodes
-from test_cli_server import heroctl
 
 from heroctl_core import (
     AsyncClient,
@@ -37,9 +35,11 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
 from heroctl_core.state.commands import StageChanges
 from heroctl_core.state.staged_changes import STAGED_CHANGES
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.releases import LATEST, RELEASES, install_release
+from tests.harness.sites.three_nodes import ThreeNodes
 
 # `STEP` stands for a change of the code. The script runs on every release since 0.6.0.
 SERVICE = """

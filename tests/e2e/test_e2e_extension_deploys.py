@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes
 
 from heroctl_core import NotApplied
 from tests.harness.deployed_service import TABLES, Receipt, compute_totals, define, visit
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from cluster_fixture import DEADLINE_S, ThreeNodes
 
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.control_plane import ControlPlane
@@ -18,6 +17,7 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.extensions import CallStamp, Extension
 from heroctl_core.state.table_view import TableView
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import DEADLINE_S, ThreeNodes
 
 
 def switch(_rows: TableView, payload: bytes, stamp: CallStamp) -> dict[str, bytes | None]:

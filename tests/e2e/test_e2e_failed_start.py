@@ -13,7 +13,7 @@ from heroctl_core.errors import NoKey, Unreachable, UsageError
 from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.identity import read_identity
 from tests.harness.polling import wait
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
 AS_PROD = ("--yes", "--confirm-cluster", "prod")
 
@@ -32,7 +32,7 @@ def set_up(machine: Machine, *words: object) -> None:
 
 
 def test_machines_can_be_set_up_after_a_failed_start(tmp_path: Path) -> None:
-    machines = Site(tmp_path, find_loopback_addresses("first", "joined", "recovered")).machines
+    machines = EmptySite(tmp_path, find_loopback_addresses("first", "joined", "recovered")).machines
     first, joined, recovered = machines
     for machine in machines:
         fail_to_start(machine)
@@ -69,7 +69,7 @@ def test_machines_can_be_set_up_after_a_failed_start(tmp_path: Path) -> None:
 def test_offline_commands_find_no_node_after_a_failed_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: list[str], code: int
 ) -> None:
-    (machine,) = Site(tmp_path, find_loopback_addresses("new")).machines
+    (machine,) = EmptySite(tmp_path, find_loopback_addresses("new")).machines
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(machine.data_dir))
     assert run(command) == code

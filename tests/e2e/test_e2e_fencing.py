@@ -8,87 +8,24 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ELECTION_MS, ThreeNodes, copy_folder, put
 
-from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.config.model import Api, Config, Node, Raft
+from heroctl_core.config.model import Api, Node
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import RecoveryError
-from heroctl_core.node.restores import offline
-from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.raft.interface import AdminOperation, Mode, RaftStatus
-from heroctl_core.recovery.facts import RestoreOptions
+from heroctl_core.raft.interface import AdminOperation, Mode
 from tests.harness.polling import wait
-
-
-class Fenced(ThreeNodes):
-    """Three nodes that support offline restores."""
-
-    def begin(self) -> Path:
-        """Start the cluster, write `kept`, save an archive, write `later`; return the archive."""
-        self.start()
-        self.wait_ready()
-        self.nodes["n0"].jobs.put("kept", {})
-        archive = self.folder / "snap.tar.gz"
-        self.nodes["n0"].snapshot.save(archive)
-        self.nodes["n0"].jobs.put("later", {})
-        return archive
-
-    def restore(self, name: str, archive: Path, config: Config | None = None) -> None:
-        """Restore offline, without a confirmation prompt."""
-        config = config or self.config(name)
-        keys = [load_key_file(self.key_file)]
-        local = offline.LocalSettings(
-            config.node.data_dir,
-            keys,
-            node_name=name,
-            cluster_name="test",
-            address=config.raft.listen,
-            peers=config.raft.peers,
-        )
-        probe = partial(
-            probe_peers, cluster_name="test", keys=keys, config=config, clock=SystemClock()
-        )
-        with offline.open_restore(archive, local, RestoreOptions(), probe=probe) as opened:
-            opened.execute()
-
-    def raft(self, name: str) -> RaftStatus:
-        return self.nodes[name].status().raft
-
-    def jobs(self) -> dict[str, list[str]]:
-        """Return the job names from a linearizable read on each node."""
-        return {n: [job.name for job in p.jobs.list()] for n, p in self.nodes.items()}
-
-    def wait_for_generation(self, number: int) -> None:
-        """Wait until all three nodes are voters of that generation."""
-        for plane in self.nodes.values():
-            wait(lambda plane=plane: plane.status().generation == number)
-        self.wait_ready()
-
-    def wait_fencing(self, name: str, state: str) -> RaftStatus:
-        return wait(lambda: self.raft(name) if self.raft(name).fencing == state else None)
-
-    def scratch(self) -> Config:
-        """Return the configuration of a fourth machine that has the three as peers."""
-        listen, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
-        raft = Raft(listen=listen, peers=self.addresses, election_timeout_ms=ELECTION_MS)
-        node = Node("scratch", self.folder / "scratch")
-        return replace(self.config("n0"), node=node, raft=raft, api=Api(listen=api))
-
-    def quarantined(self, name: str) -> list[str]:
-        return sorted(p.name.split("-")[0] for p in (self.folder / name / "quarantine").iterdir())
+from tests.harness.sites.restorable_nodes import RestorableNodes
+from tests.harness.sites.three_nodes import copy_folder, put
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[Fenced]:
-    cluster = Fenced(tmp_path)
+def three(tmp_path: Path) -> Iterator[RestorableNodes]:
+    cluster = RestorableNodes(tmp_path)
     try:
         yield cluster
     finally:
@@ -97,7 +34,7 @@ def three(tmp_path: Path) -> Iterator[Fenced]:
 
 @pytest.mark.parametrize("order", [*itertools.permutations(("restored", "old", "empty"))])
 def test_restored_old_and_empty_nodes_converge_in_any_order(
-    three: Fenced, order: tuple[str, ...]
+    three: RestorableNodes, order: tuple[str, ...]
 ) -> None:
     archive = three.begin()
     three.wipe("n2")
@@ -113,7 +50,7 @@ def test_restored_old_and_empty_nodes_converge_in_any_order(
         three.wait_fencing(name, "serving")
 
 
-def test_empty_nodes_started_first_wait_for_restored_node(three: Fenced) -> None:
+def test_empty_nodes_started_first_wait_for_restored_node(three: RestorableNodes) -> None:
     archive = three.begin()
     for name in ("n1", "n2"):
         three.wipe(name)
@@ -127,7 +64,7 @@ def test_empty_nodes_started_first_wait_for_restored_node(three: Fenced) -> None
     assert three.jobs() == {name: ["kept"] for name in three.addresses}
 
 
-def test_node_removed_before_restore_cannot_rejoin_with_old_data(three: Fenced) -> None:
+def test_node_removed_before_restore_cannot_rejoin_with_old_data(three: RestorableNodes) -> None:
     """It was down during its removal, so its old directory would follow the restore."""
     archive = three.begin()
     three.stop("n2")
@@ -153,7 +90,7 @@ def test_node_removed_before_restore_cannot_rejoin_with_old_data(three: Fenced) 
 
 
 def test_restore_is_contested_by_live_majority_until_it_yields(
-    three: Fenced, caplog: pytest.LogCaptureFixture
+    three: RestorableNodes, caplog: pytest.LogCaptureFixture
 ) -> None:
     archive = three.begin()
     three.close()
@@ -182,7 +119,7 @@ def test_restore_is_contested_by_live_majority_until_it_yields(
     assert three.quarantined("n0") == ["2"]
 
 
-def test_contested_restore_resumes_after_majority_stops(three: Fenced) -> None:
+def test_contested_restore_resumes_after_majority_stops(three: RestorableNodes) -> None:
     archive = three.begin()
     three.close()
     three.restore("n0", archive)
@@ -202,7 +139,7 @@ def test_contested_restore_resumes_after_majority_stops(three: Fenced) -> None:
 
 
 def test_scratch_restore_does_not_disturb_healthy_cluster(
-    three: Fenced, caplog: pytest.LogCaptureFixture
+    three: RestorableNodes, caplog: pytest.LogCaptureFixture
 ) -> None:
     archive = three.begin()
     config = three.scratch()
@@ -230,7 +167,7 @@ def test_scratch_restore_does_not_disturb_healthy_cluster(
     assert not any("this node is suspended" in record.message for record in caplog.records)
 
 
-def test_cluster_electing_a_leader_ignores_restored_node(three: Fenced) -> None:
+def test_cluster_electing_a_leader_ignores_restored_node(three: RestorableNodes) -> None:
     archive = three.begin()
     config = three.scratch()
     three.restore("scratch", archive, replace(config, raft=replace(config.raft, peers={})))
@@ -246,7 +183,7 @@ def test_cluster_electing_a_leader_ignores_restored_node(three: Fenced) -> None:
         scratch.close()
 
 
-def test_operator_chooses_between_two_concurrent_restores(three: Fenced) -> None:
+def test_operator_chooses_between_two_concurrent_restores(three: RestorableNodes) -> None:
     archive = three.begin()
     three.close()
     for name in ("n0", "n1"):
@@ -267,7 +204,7 @@ def test_operator_chooses_between_two_concurrent_restores(three: Fenced) -> None
     assert three.quarantined("n1") == ["2"]
 
 
-def test_restore_is_unconfirmed_until_lost_disks_are_declared(three: Fenced) -> None:
+def test_restore_is_unconfirmed_until_lost_disks_are_declared(three: RestorableNodes) -> None:
     archive = three.begin()
     for name in ("n1", "n2"):
         three.wipe(name)
@@ -292,7 +229,7 @@ def test_restore_is_unconfirmed_until_lost_disks_are_declared(three: Fenced) -> 
 
 
 def test_copied_directory_affects_only_its_own_member(
-    three: Fenced, monkeypatch: pytest.MonkeyPatch
+    three: RestorableNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Peers ignore both processes with the same member id until the copy stops."""
     three.begin()
@@ -333,7 +270,7 @@ STEPS = {
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_node_killed_while_leaving_generation_resumes(three: Fenced, step: str) -> None:
+def test_node_killed_while_leaving_generation_resumes(three: RestorableNodes, step: str) -> None:
     archive = three.begin()
     three.close()
     three.restore("n0", archive)

@@ -29,7 +29,7 @@ from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.snapshot.archive import open_archive
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 
 # The run lasts until its first row is uploaded, which only the start of the exit causes.

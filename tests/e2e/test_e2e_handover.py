@@ -23,7 +23,7 @@ from heroctl_core.node.restores import confirmation, sign_destination, sign_writ
 from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
 from heroctl_core.recovery.automatic import rules
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.recovering_site import SIGN, open_site, wait_for_warning
+from tests.harness.sites.recovering_site import SIGN, open_site, wait_for_warning
 from tests.harness.worker_nodes import stop_node
 
 ENDLESS_S = 10 * DEADLINE_S

@@ -21,6 +21,7 @@ from tests.harness.operators.operated_site import (
     corrupt,
     move_away,
 )
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.long
@@ -449,7 +450,7 @@ def test_file_restore_on_a_new_machine(
 ) -> None:
     node.must("snapshot", "save", "saved.tar.gz")
     node.kill()
-    sample = (Path(__file__).parents[2] / "examples/deploy/server.yaml").read_text()
+    sample = (ROOT / "examples/deploy/server.yaml").read_text()
     new.directory.mkdir()
     new.config_file.write_text(sample.replace("/etc/heroctl", str(new.directory)))
     shutil.copy(site.kit, new.key_file)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, copy_folder, put
 
 from heroctl_core import ControlPlane
 from heroctl_core.config.model import Node
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.three_nodes import ThreeNodes, copy_folder, put
 
 pytestmark = pytest.mark.process
 

@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 from readme_renderer import markdown
 
-from tests.harness.checkouts import ROOT, make_checkout, run
+from tests.harness.checkouts import make_checkout, run
+from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -25,7 +25,7 @@ from tests.harness.polling import wait
 
 
 @dataclass
-class Site:
+class JobSite:
     cluster: ForkedCluster
     client: Client
     agent: LocalAgent
@@ -57,7 +57,7 @@ def build_spec(script: str) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JobSite]:
     with ExitStack() as stack:
         cluster = stack.enter_context(ForkedCluster(tmp_path_factory.mktemp("logs") / "c", size=3))
         cluster.start(bootstrap=True)
@@ -69,10 +69,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         agent.enroll(client)
         stack.callback(agent.close)
         agent.start()
-        yield Site(cluster, client, agent, addresses)
+        yield JobSite(cluster, client, agent, addresses)
 
 
-def test_failed_version_stays_readable_with_write_on_the_job(site: Site) -> None:
+def test_failed_version_stays_readable_with_write_on_the_job(site: JobSite) -> None:
     site.deploy("web", "echo good; exec sleep 600")
     failed = site.deploy("web", r"printf 'no \033[2J%s <b>\n' $((6 * 7))-lib >&2; exit 1")
     line = "no \\u001b[2J42-lib <b>\n"
@@ -97,7 +97,7 @@ def test_failed_version_stays_readable_with_write_on_the_job(site: Site) -> None
     wait(lambda: not (site.agent.data_dir / "output" / "web").exists())
 
 
-def test_only_the_asked_machine_can_answer(site: Site) -> None:
+def test_only_the_asked_machine_can_answer(site: JobSite) -> None:
     token = site.make_token("other", Rule("node", "m2", ("run",)))
     body = {"job": "asked", "id": "0a" * 16, "offset": 0, "data": "eA=="}
     request = {"machine": "m1", "id": body["id"]}
@@ -112,7 +112,7 @@ def test_only_the_asked_machine_can_answer(site: Site) -> None:
     site.client.request("POST", "/v1/job-logs/asked", body=request | {"close": True})
 
 
-def test_machine_that_cannot_answer_is_not_reported_as_empty(site: Site) -> None:
+def test_machine_that_cannot_answer_is_not_reported_as_empty(site: JobSite) -> None:
     site.client.nodes.put("old", address="127.0.0.1")
     down = site.run("job", "logs", "web", "--machine=old")
     assert down.returncode and "is unknown: machine old is down" in down.stderr
@@ -122,7 +122,7 @@ def test_machine_that_cannot_answer_is_not_reported_as_empty(site: Site) -> None
     site.client.nodes.delete("old")
 
 
-def test_last_mib_arrives_whole_across_an_election(site: Site) -> None:
+def test_last_mib_arrives_whole_across_an_election(site: JobSite) -> None:
     site.deploy("big", "seq 300000; exec sleep 600")
     (log,) = site.agent.data_dir.glob("processes/*-big-*/output.log")
     wait(lambda: log.read_bytes().endswith(b"300000\n"))
@@ -134,7 +134,7 @@ def test_last_mib_arrives_whole_across_an_election(site: Site) -> None:
 
 
 def test_follow_continues_through_a_restart_that_apply_preserves(
-    site: Site, tmp_path: Path
+    site: JobSite, tmp_path: Path
 ) -> None:
     script = 'echo "at $HEROCTL_RESTARTED_AT."; exec sleep 600'
     site.deploy("worker", script)

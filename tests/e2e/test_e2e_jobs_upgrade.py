@@ -8,17 +8,16 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
-from test_e2e_package_upgrade import TIMEOUT_S, is_ready, start
 
 from heroctl_core import Client, HeroctlError
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import enroll_machine, read_job_status
 from heroctl_core.orchestration.drivers.processes import ProcessDriver
+from tests.harness.cli.installed import TIMEOUT_S, is_ready, start_installed
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.releases import RELEASES, install_release, terminate_main_thread
 from tests.harness.workloads import Journal
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def stop_jobs(directory: Path) -> None:
@@ -68,20 +67,22 @@ def test_upgrade_restarts_no_job(tmp_path: Path, release: str, order: tuple[str,
 
     with ExitStack() as stack:
         stack.callback(stop_jobs, tmp_path / "agent" / "processes")
-        processes["server"] = start(stack, old, "server", "--bootstrap", *commands["server"])
+        processes["server"] = start_installed(
+            stack, old, "server", "--bootstrap", *commands["server"]
+        )
         client = stack.enter_context(Client(f"unix:{tmp_path}/data/heroctl.sock"))
         wait(lambda: is_ready(client), TIMEOUT_S)
         token = enroll_machine(client, "m1", address="127.0.0.1")
         env = {"HEROCTL_ADDR": f"http://127.0.0.1:{api_port}", "HEROCTL_TOKEN": token}
         if release != "0.6.0":  # Its data directory keeps the agent's user without being told.
             env["HEROCTL_JOB_USER"] = str(os.geteuid())
-        processes["agent"] = start(stack, old, "agent", *commands["agent"], **env)
+        processes["agent"] = start_installed(stack, old, "agent", *commands["agent"], **env)
         deploy("web", "1")
         deploy("other", "1")
         for version, part in enumerate(order, 2):
             terminate_main_thread(processes[part].pid)
             assert processes[part].wait(TIMEOUT_S) == 0
-            start(stack, ROOT, part, *commands[part], **(env if part == "agent" else {}))
+            start_installed(stack, ROOT, part, *commands[part], **(env if part == "agent" else {}))
             wait(lambda: is_ready(client), TIMEOUT_S)
             deploy("other", str(version))
             deploy("web", "1")

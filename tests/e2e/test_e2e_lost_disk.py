@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
@@ -15,6 +14,7 @@ from heroctl_core.config.model import Cluster, Config, Raft, Tls
 from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import RecoveryError
+from tests.harness.sites.three_nodes import ThreeNodes
 
 
 class TlsNodes(ThreeNodes):

@@ -15,9 +15,11 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.harness.paths import ROOT
+
 pytestmark = pytest.mark.slow
 
-MAIN_JOB = Path(__file__).resolve().parents[2] / "scripts" / "main_job.py"
+MAIN_JOB = ROOT / "scripts" / "main_job.py"
 
 
 class DemoRun(NamedTuple):

@@ -14,10 +14,10 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from tests.harness.marked_service import Marked
+from tests.harness.paths import ROOT
 from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
 from tests.harness.worker_nodes import stop_node
 
-ROOT = Path(__file__).parents[2]
 SECRETS = ("value", "token", "cluster_key", "bucket_key", "webhook")
 
 

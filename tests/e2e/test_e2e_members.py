@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_fixture import DEADLINE_S, ELECTION_MS, ThreeNodes, put
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Cluster, Config, Raft
@@ -24,6 +23,7 @@ from heroctl_core.raft.requests.admin_operations import AdminExecutor
 from heroctl_core.state.envelope import SCHEMA
 from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import DEADLINE_S, ELECTION_MS, ThreeNodes, put
 
 
 class Growing(ThreeNodes):

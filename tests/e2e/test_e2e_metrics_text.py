@@ -12,9 +12,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from heroctl_core import Client, ControlPlane
 from heroctl_core.errors import UsageError
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
-PAGE = Path(__file__).parents[2] / "docs/how-to/monitoring.md"
+PAGE = ROOT / "docs/how-to/monitoring.md"
 
 
 def list_series(text: str) -> set[str]:

@@ -21,8 +21,8 @@ from heroctl_core.raft.generations import opening
 from heroctl_core.raft.requests import reads
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
-from tests.e2e.cluster_fixture import ThreeNodes
 from tests.harness.polling import wait
+from tests.harness.sites.three_nodes import ThreeNodes
 
 pytestmark = pytest.mark.process
 

@@ -17,15 +17,13 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.config.destinations import parse_destination
 from heroctl_core.config.load import load
 from heroctl_core.recovery.source import replay
-from tests.e2e.test_e2e_new_machine import Cli, heroctl
+from tests.harness.cli.results import CheckedCli
 from tests.harness.polling import wait
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server, s3_server
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
 pytestmark = pytest.mark.long
-
-__all__ = ["heroctl"]
 
 
 @dataclass(frozen=True)
@@ -73,7 +71,7 @@ def write_and_flush(plane: ControlPlane, name: str) -> int:
 @pytest.fixture(scope="module")
 def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Moved]:
     directory = tmp_path_factory.mktemp("moved")
-    old, new = Site(directory, find_loopback_addresses("old", "new")).machines
+    old, new = EmptySite(directory, find_loopback_addresses("old", "new")).machines
     first = directory / "first"
     second = directory / "second"
     file = directory / "shared.yaml"
@@ -102,7 +100,7 @@ def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Moved]:
         yield Moved(old, new, first, bucket, revisions)
 
 
-def test_recover_follows_a_chain_of_moves(moved: Moved, heroctl: Cli) -> None:
+def test_recover_follows_a_chain_of_moves(moved: Moved, heroctl: CheckedCli) -> None:
     text = heroctl(*moved.build_recover_command())
     assert read_revision(text) >= moved.revisions[-1] and "possible_loss" not in text
     for revision in moved.revisions:
@@ -119,7 +117,7 @@ def test_replayed_credentials_replace_those_that_are_refused(moved: Moved) -> No
 
 
 def test_every_reader_follows_the_moves(
-    moved: Moved, heroctl: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    moved: Moved, heroctl: CheckedCli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     old = moved.old
     last = moved.revisions[-1]
@@ -143,7 +141,7 @@ def test_every_reader_follows_the_moves(
 @pytest.mark.parametrize(("missing", "code"), [("", 5), ("prod", 9)], ids=["gone", "empty"])
 def test_newer_destination_is_given_up_only_on_request(
     moved: Moved,
-    heroctl: Cli,
+    heroctl: CheckedCli,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     missing: str,
@@ -167,8 +165,8 @@ def test_newer_destination_is_given_up_only_on_request(
 
 
 @pytest.mark.system
-def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: Cli) -> None:
-    old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
+def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: CheckedCli) -> None:
+    old, new = EmptySite(tmp_path, find_loopback_addresses("old", "new")).machines
     with run_minio(tmp_path) as minio:
         server = minio.create_bucket("kept", versions=True)
         keys = tmp_path / "s3.keys"
@@ -209,8 +207,10 @@ def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: C
             assert len(plane.settings.list()) == 3
 
 
-def test_move_without_continuous_backup_is_not_a_silent_loss(tmp_path: Path, heroctl: Cli) -> None:
-    old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
+def test_move_without_continuous_backup_is_not_a_silent_loss(
+    tmp_path: Path, heroctl: CheckedCli
+) -> None:
+    old, new = EmptySite(tmp_path, find_loopback_addresses("old", "new")).machines
     first = tmp_path / "first"
     second = tmp_path / "second"
     file = tmp_path / "shared.yaml"

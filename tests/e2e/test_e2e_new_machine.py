@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shlex
 import shutil
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,31 +12,34 @@ import pytest
 
 from heroctl_cli.console.copies import build_backup_table
 from heroctl_cli.console.restoring import build_restore_panel
-from heroctl_cli.main import run
 from heroctl_core import ControlPlane, outline
 from heroctl_core.config.load import load
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node.restores import confirmation
 from heroctl_core.raft.datadir.directory import DataDirectory
-from tests.e2e.test_e2e_confirmation import answer_on_terminal
+from tests.harness.cli.results import CheckedCli
+from tests.harness.cli.terminal import answer_on_terminal
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import (
+    AS_PROD,
+    DESTROYED,
+    EmptySite,
+    Machine,
+    find_loopback_addresses,
+)
 
-SAMPLE = Path(__file__).parents[2] / "examples/deploy/server.yaml"
-AS_PROD = ("--yes", "--confirm-cluster", "prod")
+SAMPLE = ROOT / "examples/deploy/server.yaml"
 AS_COPY = ("--yes", "--confirm-cluster", "heroctl")
-DESTROYED = "--others-destroyed"
 BACKUPS_OFF = "backups will be off"
-
-Cli = Callable[..., str]
 
 
 @dataclass(frozen=True)
 class Lost:
     """A stopped cluster named prod, whose backups have a later write than its saved `file`."""
 
-    site: Site
+    site: EmptySite
     old: Machine
     new: Machine
     backups: Path
@@ -45,24 +47,10 @@ class Lost:
 
 
 @pytest.fixture
-def heroctl(capsys: pytest.CaptureFixture[str]) -> Cli:
-    """Return a function that runs a command, checks its exit code and returns all its output."""
-
-    def call(*words: object, code: int = 0) -> str:
-        capsys.readouterr()
-        result = run([str(word) for word in words])
-        text = "".join(capsys.readouterr())
-        assert result == code, text
-        return text
-
-    return call
-
-
-@pytest.fixture
-def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, heroctl: Cli) -> Lost:
+def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, heroctl: CheckedCli) -> Lost:
     """Lose the cluster, and select a machine that has the installer's files and the key."""
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.2)
-    site = Site(tmp_path, find_loopback_addresses("old", "new"))
+    site = EmptySite(tmp_path, find_loopback_addresses("old", "new"))
     old, new = site.machines
     backups = tmp_path / "backups"
     file = tmp_path / "saved.tar.gz"
@@ -85,7 +73,7 @@ def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, heroctl: Cli) -> Lost:
 
 @pytest.mark.parametrize("more", [(), ("--force-bootstrap",)])
 def test_file_restore_sets_up_a_freshly_installed_machine(
-    lost: Lost, heroctl: Cli, more: tuple[str, ...]
+    lost: Lost, heroctl: CheckedCli, more: tuple[str, ...]
 ) -> None:
     new = lost.new
     sample = lost.new.config_file.read_text()
@@ -103,7 +91,7 @@ def test_file_restore_sets_up_a_freshly_installed_machine(
         wait(lambda: [*lost.backups.glob("*prod-*-g[23]-*.tar.gz")])
 
 
-def test_file_restore_sets_up_a_machine_that_has_booted(lost: Lost, heroctl: Cli) -> None:
+def test_file_restore_sets_up_a_machine_that_has_booted(lost: Lost, heroctl: CheckedCli) -> None:
     """The enabled unit has started a server with the installer's names, which then failed."""
     new = lost.new
     DataDirectory.open(new.data_dir, node_name="node-1", cluster_name="heroctl").close()
@@ -120,7 +108,9 @@ def test_question_at_the_terminal_comes_before_the_plan(lost: Lost) -> None:
     assert load(lost.new.config_file).cluster.name == "prod"
 
 
-def test_other_restores_set_up_nothing_and_warn_about_backups(lost: Lost, heroctl: Cli) -> None:
+def test_other_restores_set_up_nothing_and_warn_about_backups(
+    lost: Lost, heroctl: CheckedCli
+) -> None:
     new = lost.new
     sample = lost.new.config_file.read_text()
 
@@ -141,7 +131,9 @@ def test_other_restores_set_up_nothing_and_warn_about_backups(lost: Lost, heroct
     check_is_copy(DESTROYED, "--key-file", lost.old.kit_file)
 
 
-def test_online_restore_into_a_new_cluster_warns_about_backups(lost: Lost, heroctl: Cli) -> None:
+def test_online_restore_into_a_new_cluster_warns_about_backups(
+    lost: Lost, heroctl: CheckedCli
+) -> None:
     heroctl("init", "--cluster", "prod", "--address", lost.new.raft)
     confirm = ("--confirm-cluster", outline(lost.file).manifest.header.cluster_id)
     with ControlPlane.open(lost.new.config_file, socket=True) as plane:
@@ -151,7 +143,7 @@ def test_online_restore_into_a_new_cluster_warns_about_backups(lost: Lost, heroc
 
 
 def test_url_of_a_snapshot_sets_up_the_machine_too(
-    lost: Lost, heroctl: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    lost: Lost, heroctl: CheckedCli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with s3_server(tmp_path) as server:
         shutil.copy(lost.file, server.directory)
@@ -164,7 +156,9 @@ def test_url_of_a_snapshot_sets_up_the_machine_too(
     assert load(lost.new.config_file).cluster.name == "prod"
 
 
-def test_only_the_nodes_own_key_opens_the_archives_destinations(lost: Lost, heroctl: Cli) -> None:
+def test_only_the_nodes_own_key_opens_the_archives_destinations(
+    lost: Lost, heroctl: CheckedCli
+) -> None:
     new = lost.new
     key = lost.new.directory / "backup.key"
     new.write_config(
@@ -183,7 +177,7 @@ def test_only_the_nodes_own_key_opens_the_archives_destinations(lost: Lost, hero
     assert "has a newer state" not in text and BACKUPS_OFF in text
 
 
-def test_restarting_production_never_joins_its_clone(lost: Lost, heroctl: Cli) -> None:
+def test_restarting_production_never_joins_its_clone(lost: Lost, heroctl: CheckedCli) -> None:
     old = lost.old
     clone = lost.new
     # Production is down for a moment, so no probe can find it.
@@ -208,7 +202,7 @@ def test_restarting_production_never_joins_its_clone(lost: Lost, heroctl: Cli) -
 
 @pytest.mark.parametrize("edit", ["", "log: {level: info}\n"], ids=["unchanged", "edited"])
 def test_hint_recovers_a_node_whose_data_directory_was_deleted(
-    lost: Lost, heroctl: Cli, monkeypatch: pytest.MonkeyPatch, edit: str
+    lost: Lost, heroctl: CheckedCli, monkeypatch: pytest.MonkeyPatch, edit: str
 ) -> None:
     old = lost.old
     old.config_file.write_text(config := old.config_file.read_text() + edit)
@@ -237,14 +231,14 @@ def test_hint_recovers_a_node_whose_data_directory_was_deleted(
         wait(lambda: [*lost.backups.glob("*-g2-*.tar.gz")])
 
 
-def test_hints_on_a_new_machine_name_recover(lost: Lost, heroctl: Cli) -> None:
+def test_hints_on_a_new_machine_name_recover(lost: Lost, heroctl: CheckedCli) -> None:
     stored = f"local-1/{next(lost.backups.glob('*.tar.gz')).name}"
     for source in ("--latest", stored, "s3://bucket/prod/"):
         assert "heroctl recover URL" in heroctl("snapshot", "restore", source, code=2)
     assert "heroctl recover URL" in heroctl("backup", "timeline", code=2)
 
 
-def test_disaster_command_of_the_console_works(lost: Lost, heroctl: Cli) -> None:
+def test_disaster_command_of_the_console_works(lost: Lost, heroctl: CheckedCli) -> None:
     with ControlPlane.open(lost.old.config_file) as plane:
         wait(lambda: plane.stored.overview().snapshots)
         status = plane.stored.overview().to_json()

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_server import WAIT_S, environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.backup.runs.save import write_view
@@ -21,6 +20,7 @@ from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.machine import StateMachine
+from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
 from tests.harness.forked import ForkedCluster
 
 ROWS = 60_000  # Sending these takes a second, long enough to lose a node.
@@ -63,7 +63,7 @@ def start_restore(cluster: LocalCluster, name: str, archive: Path) -> subprocess
     arguments = ("snapshot", "restore", str(archive), "--online", "--yes")
     process = subprocess.Popen(
         [sys.executable, "-m", "heroctl_cli", *arguments, "--confirm-cluster", CLUSTER_ID],
-        env=environment(HEROCTL_CONFIG=str(cluster.nodes[name].config_file)),
+        env=make_environment(HEROCTL_CONFIG=str(cluster.nodes[name].config_file)),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

@@ -20,10 +20,11 @@ from heroctl_core.node.opening import resolve_config
 from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.interface import Mode
 from tests.harness.forked import run_command
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
 
-PAGE = Path(__file__).parents[2] / "docs/how-to/embedding.md"
+PAGE = ROOT / "docs/how-to/embedding.md"
 
 
 @pytest.fixture

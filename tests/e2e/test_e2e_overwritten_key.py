@@ -14,7 +14,7 @@ from heroctl_core.crypto.keys import format_key_file, generate_key
 from heroctl_core.errors import WrongKey
 from heroctl_core.node.keys.files import KeyFileMonitor
 from tests.harness.polling import wait
-from tests.harness.site import find_loopback_addresses
+from tests.harness.sites.empty_site import find_loopback_addresses
 
 INSTALL = ["key", "install", "recovery-kit.txt"]
 OTHER_KEY = format_key_file(generate_key())

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
-import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import heroctl_cli
@@ -14,11 +12,9 @@ import heroctl_core
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.errors import Unreachable
 from heroctl_core.orchestration import enroll_machine
+from tests.harness.cli.installed import TIMEOUT_S, is_ready, start_installed
 from tests.harness.polling import wait
-
-TIMEOUT_S = 60
 
 
 def copy_package(site: Path) -> None:
@@ -33,20 +29,6 @@ def upgrade_package(site: Path) -> None:
     shutil.rmtree(site / "heroctl_core/recovery")
 
 
-def start(stack: ExitStack, site: Path, *arguments: object, **env: str) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-m", "heroctl_cli", *map(str, arguments)]
-    process = subprocess.Popen(command, cwd=site, env=os.environ | env)
-    stack.callback(process.wait)
-    stack.callback(process.kill)
-    return process
-
-
-def is_ready(client: Client) -> bool:
-    with suppress(Unreachable):
-        return client.get("/v1/status").body["is_ready"]
-    return False
-
-
 def test_server_and_agent_keep_working_after_their_package_is_replaced(tmp_path: Path) -> None:
     site = tmp_path / "site"
     output = tmp_path / "output"
@@ -59,10 +41,12 @@ def test_server_and_agent_keep_working_after_their_package_is_replaced(tmp_path:
         f"backup: {{encryption_key_file: {tmp_path}/key}}\n"
     )
     with ExitStack() as stack:
-        server = start(stack, site, "server", "--bootstrap", "--config", tmp_path / "server.yaml")
+        server = start_installed(
+            stack, site, "server", "--bootstrap", "--config", tmp_path / "server.yaml"
+        )
         client = stack.enter_context(Client(f"unix:{tmp_path}/data/heroctl.sock"))
         wait(lambda: is_ready(client), TIMEOUT_S)
-        agent = start(
+        agent = start_installed(
             *(stack, site, "agent", "--machine", "m1", "--driver", "process"),
             *("--data-dir", tmp_path / "agent", "--ports", f"{job_port}-{job_port}"),
             HEROCTL_JOB_USER=str(os.geteuid()),

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from test_cli_server import heroctl
-
 from heroctl_core.backup.naming.names import parse_segment_name
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 
 

@@ -15,12 +15,16 @@ from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.shared_config import apply_stored_shared_config
-from tests.e2e.test_e2e_new_machine import AS_PROD, DESTROYED, Cli, heroctl
+from tests.harness.cli.results import CheckedCli
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
-from tests.harness.site import Machine, Site, find_loopback_addresses
-
-__all__ = ["heroctl"]
+from tests.harness.sites.empty_site import (
+    AS_PROD,
+    DESTROYED,
+    EmptySite,
+    Machine,
+    find_loopback_addresses,
+)
 
 KEEP = "--keep-s3-credentials"
 
@@ -30,10 +34,10 @@ def read_destinations(machine: Machine) -> tuple[Storage, ...]:
 
 
 def test_backups_use_the_given_key_only_on_request(
-    tmp_path: Path, heroctl: Cli, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, heroctl: CheckedCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.2)
-    old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
+    old, new = EmptySite(tmp_path, find_loopback_addresses("old", "new")).machines
     near = tmp_path / "near"
     near.mkdir()
     heroctl("init", "--cluster", "prod", "--config", old.config_file, "--address", old.raft)
@@ -87,12 +91,12 @@ def test_backups_use_the_given_key_only_on_request(
 
 @pytest.mark.parametrize("words", [("backups",), ("s3://backups/prod/", "--rehearsal")])
 def test_option_is_refused_where_it_would_have_no_effect(
-    heroctl: Cli, tmp_path: Path, words: tuple[str, ...]
+    heroctl: CheckedCli, tmp_path: Path, words: tuple[str, ...]
 ) -> None:
     assert KEEP in heroctl("recover", *words, KEEP, "--config", tmp_path / "server.yaml", code=2)
 
 
-def test_given_destination_is_called_by_its_url(heroctl: Cli, tmp_path: Path) -> None:
+def test_given_destination_is_called_by_its_url(heroctl: CheckedCli, tmp_path: Path) -> None:
     generate_key_file(tmp_path / "key")
     second = tmp_path / "second"
     options = ("--key-file", tmp_path / "key", "--config", tmp_path / "server.yaml")

@@ -19,7 +19,7 @@ from heroctl_core.node.restores.sign_writer import SignWriter
 from heroctl_core.raft.generations.rules import Hold
 from heroctl_core.values.alerts import Alert
 from tests.harness.polling import wait
-from tests.harness.recovering_site import Site, open_site
+from tests.harness.sites.recovering_site import RecoveringSite, open_site
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ def test_ordinary_recovery_raises_no_alert() -> None:
 
 
 def test_empty_node_alerts_until_it_has_recovered(
-    site: Site, inbox: Inbox, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.lose_standalone_node()
     unmounted = site.bucket.rename(site.directory / "unmounted")
@@ -81,7 +81,7 @@ def test_empty_node_alerts_until_it_has_recovered(
 
 
 def test_restored_node_alerts_while_it_cannot_confirm(
-    site: Site, inbox: Inbox, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise StorageDenied("the disk is mounted read-only")
@@ -96,7 +96,7 @@ def test_restored_node_alerts_while_it_cannot_confirm(
     inbox.wait_for(Event.ENDED)
 
 
-def test_obstacle_of_the_sign_alerts_without_a_wait(site: Site, inbox: Inbox) -> None:
+def test_obstacle_of_the_sign_alerts_without_a_wait(site: RecoveringSite, inbox: Inbox) -> None:
     site.open("node", alerts=[inbox.receive])
     obstacle = Hold("the sign of life cannot be stored", "unlock claims/")
     with pytest.MonkeyPatch.context() as patch:

@@ -17,7 +17,7 @@ from heroctl_core.node.backups.doctor import examine_backup_setup
 from heroctl_core.recovery.source.claims import build_claim_name
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.polling import wait
-from tests.harness.recovering_site import SIGN, Site, open_site, wait_for_warning
+from tests.harness.sites.recovering_site import SIGN, RecoveringSite, open_site, wait_for_warning
 
 RECOVERS = "ok: an empty node would recover revision"
 
@@ -34,7 +34,7 @@ def site(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def node(site: Site) -> ControlPlane:
+def node(site: RecoveringSite) -> ControlPlane:
     opened = site.open("node")
     site.store_greeting(opened)
     wait((site.bucket / SIGN).exists)
@@ -66,7 +66,7 @@ def is_stored(storage: DirectoryStorage, name: str) -> bool:
     return any(listed.name == name for listed in storage.list())
 
 
-def test_every_member_of_a_healthy_cluster_would_recover(site: Site) -> None:
+def test_every_member_of_a_healthy_cluster_would_recover(site: RecoveringSite) -> None:
     nodes = [site.open_member(f"node-{number}", number) for number in range(3)]
     site.store_greeting(nodes[0])
     wait((site.bucket / SIGN).exists)
@@ -78,7 +78,9 @@ def test_every_member_of_a_healthy_cluster_would_recover(site: Site) -> None:
     assert "would recover" in examine_backup_setup(nodes[0].config)[-1].text
 
 
-def test_own_copy_does_not_hide_a_damaged_snapshot(site: Site, node: ControlPlane) -> None:
+def test_own_copy_does_not_hide_a_damaged_snapshot(
+    site: RecoveringSite, node: ControlPlane
+) -> None:
     node.close()  # It would repair the damage.
     for snapshot in site.bucket.glob("*.tar.gz"):
         snapshot.write_bytes(snapshot.read_bytes()[:-100] + bytes(100))
@@ -86,7 +88,9 @@ def test_own_copy_does_not_hide_a_damaged_snapshot(site: Site, node: ControlPlan
     assert finding.level == "fail" and "would not recover" in finding.text
 
 
-def test_loss_of_the_newest_segment_is_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loss_of_the_newest_segment_is_named(
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("heroctl_core.backup.repair.service.SelfRepair.run_due", lambda _: None)
     node = site.open("node")
     site.store_greeting(node)
@@ -97,7 +101,7 @@ def test_loss_of_the_newest_segment_is_named(site: Site, monkeypatch: pytest.Mon
     assert examine(node)[0].startswith(RECOVERS)
 
 
-def test_replaced_node_is_not_called_recoverable(site: Site, node: ControlPlane) -> None:
+def test_replaced_node_is_not_called_recoverable(site: RecoveringSite, node: ControlPlane) -> None:
     node.close()
     site.open("successor").close()
     node = site.open("node")
@@ -106,7 +110,9 @@ def test_replaced_node_is_not_called_recoverable(site: Site, node: ControlPlane)
     assert finding.startswith("fail") and "another node has recovered this cluster" in finding
 
 
-def test_open_claim_is_named_without_the_advice_to_restore(site: Site, node: ControlPlane) -> None:
+def test_open_claim_is_named_without_the_advice_to_restore(
+    site: RecoveringSite, node: ControlPlane
+) -> None:
     timeline = format_timeline_id(node.status().raft.cluster_id, 2, "a" * 16)
     claim = site.bucket / "claims" / build_claim_name("heroctl", timeline)
     claim.touch()
@@ -127,7 +133,7 @@ def test_lock_is_found_before_the_second_sign(
 
 
 def test_lock_is_a_warning_beside_an_unlocked_destination(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (second := site.directory / "second").mkdir()
     node = site.open("node", backup={"storage": [str(site.bucket), str(second)]})
@@ -136,14 +142,16 @@ def test_lock_is_a_warning_beside_an_unlocked_destination(
     assert {finding.partition(":")[0] for finding in examine(node)} == {"ok", "warn"}
 
 
-def test_failed_upload_of_the_sign_is_reported(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_upload_of_the_sign_is_reported(
+    site: RecoveringSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     deny_uploads(monkeypatch, lambda _, name: name.endswith(".alive"))
     node = site.open("node", wait_s=0)
     wait_for_warning(node, "the sign of life cannot be stored")
     assert examine(node)[-1].startswith("fail: the sign of life cannot be stored")
 
 
-def test_holding_node_names_its_own_obstacle(site: Site) -> None:
+def test_holding_node_names_its_own_obstacle(site: RecoveringSite) -> None:
     site.lose_standalone_node()
     node = site.open_member("new", 0)
     wait_for_warning(node, "other machines")
@@ -151,7 +159,7 @@ def test_holding_node_names_its_own_obstacle(site: Site) -> None:
     assert finding.startswith("fail: this node is waiting: the backups are of other machines")
 
 
-def test_peer_that_is_not_a_member_is_named(node: ControlPlane, site: Site) -> None:
+def test_peer_that_is_not_a_member_is_named(node: ControlPlane, site: RecoveringSite) -> None:
     raft = replace(node.config.raft, peers={"gone": site.addresses[0]})
     context = recovery_doctor.observe_recovery(node._parts, None)
     findings = examine_backup_setup(

@@ -16,7 +16,7 @@ from heroctl_core.errors import NotApplied
 from heroctl_core.raft.generations.lock_pause import LOCK_PAUSE_S
 from tests.harness.clock import AdjustableClock
 from tests.harness.polling import wait
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
 CONFIRMED = ("--yes", "--confirm-cluster", "prod")
 
@@ -36,7 +36,7 @@ def list_alerting_members(plane: ControlPlane, size: int) -> list[str]:
 def test_only_a_member_beyond_the_former_size_raises_an_alert(
     tmp_path: Path, machines: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a, b, c, d, extra = Site(tmp_path, find_loopback_addresses(*"abcd", "extra")).machines
+    a, b, c, d, extra = EmptySite(tmp_path, find_loopback_addresses(*"abcd", "extra")).machines
     store = tmp_path / "store"
     key = ("--key-file", a.kit_file)
     store.mkdir()
@@ -72,7 +72,7 @@ def test_only_a_member_beyond_the_former_size_raises_an_alert(
 
 
 def test_locks_pause_once_for_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    a, b = Site(tmp_path, find_loopback_addresses("a", "b")).machines
+    a, b = EmptySite(tmp_path, find_loopback_addresses("a", "b")).machines
     store = tmp_path / "store"
     store.mkdir()
     set_up(a, "init", "--cluster", "prod", "--backup", store)

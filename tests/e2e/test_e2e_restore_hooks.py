@@ -13,6 +13,7 @@ import pytest
 
 from heroctl_core import ControlPlane, Extension, generate_key_file, restore
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.worker_nodes import stop_node
 
@@ -85,7 +86,7 @@ def test_upgrade_does_not_repeat_the_hook_of_an_old_restore() -> None:
 def test_hook_reaches_the_callers_of_connect_and_their_forks(tmp_path: Path) -> None:
     Path("tables.py").write_text(TABLES)
     try:
-        subprocess.run([sys.executable, "-c", WORKERS, Path(__file__).parents[2]], check=True)
+        subprocess.run([sys.executable, "-c", WORKERS, ROOT], check=True)
     finally:
         stop_node(tmp_path / "state")
 

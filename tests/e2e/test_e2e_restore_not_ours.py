@@ -10,12 +10,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from test_e2e_shared_config import Site
 
 import heroctl_core
 from heroctl_core.errors import RecoveryError, UsageError, WrongKey
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.network import probe
+from tests.harness.sites.shared_config_nodes import SharedConfigNode
 
 
 @pytest.fixture
@@ -27,8 +27,8 @@ def unrelated_address() -> Iterator[str]:
         server.shutdown()
 
 
-def make_site_with_peer(folder: Path, key_file: Path, address: str) -> Site:
-    site = Site(folder, key_file)
+def make_site_with_peer(folder: Path, key_file: Path, address: str) -> SharedConfigNode:
+    site = SharedConfigNode(folder, key_file)
     site.write(raft=site.blocks["raft"] | {"peers": {"n2": address}})
     return site
 
@@ -36,7 +36,7 @@ def make_site_with_peer(folder: Path, key_file: Path, address: str) -> Site:
 def test_restore_is_refused_until_the_address_is_declared_foreign(
     tmp_path: Path, unrelated_address: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    old = Site(tmp_path / "old")
+    old = SharedConfigNode(tmp_path / "old")
     archive = tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
@@ -55,7 +55,7 @@ def test_restore_is_refused_until_the_address_is_declared_foreign(
 def test_forced_bootstrap_of_a_running_node_is_refused_too(
     tmp_path: Path, unrelated_address: str
 ) -> None:
-    old = Site(tmp_path / "old")
+    old = SharedConfigNode(tmp_path / "old")
     archive = tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
@@ -74,8 +74,8 @@ def test_forced_bootstrap_of_a_running_node_is_refused_too(
 
 
 def test_not_ours_overrides_an_unknown_key_but_never_a_quorum(tmp_path: Path) -> None:
-    old = Site(tmp_path / "old")
-    other = Site(tmp_path / "other")
+    old = SharedConfigNode(tmp_path / "old")
+    other = SharedConfigNode(tmp_path / "other")
     archive = tmp_path / "old.tar.gz"
     ours = old.blocks["raft"]["listen"]
     theirs = other.blocks["raft"]["listen"]
@@ -99,7 +99,7 @@ def test_silent_address_needs_not_ours_or_a_forced_bootstrap(
 ) -> None:
     """A stalled node accepts connections, and serves again as soon as it continues."""
     monkeypatch.setattr(probe, "_TIMEOUT_S", 0.1)
-    old = Site(tmp_path / "old")
+    old = SharedConfigNode(tmp_path / "old")
     archive = tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
@@ -119,10 +119,10 @@ def test_silent_address_needs_not_ours_or_a_forced_bootstrap(
 
 def test_directory_that_takes_the_shared_configuration_asks_its_members(tmp_path: Path) -> None:
     """Like the node that `heroctl init` set up, this one has no peers in its server.yaml."""
-    old = Site(tmp_path / "old")
+    old = SharedConfigNode(tmp_path / "old")
     archive = tmp_path / "old.tar.gz"
-    new = Site(tmp_path / "new", old.key_file)
-    unshared = Site(tmp_path / "copy", old.key_file)
+    new = SharedConfigNode(tmp_path / "new", old.key_file)
+    unshared = SharedConfigNode(tmp_path / "copy", old.key_file)
     unshared.write(cluster={"name": "prod"})
     restore = ("snapshot", "restore", archive, "--yes", "--confirm-cluster", "prod")
     with old.open() as plane:
@@ -133,7 +133,7 @@ def test_directory_that_takes_the_shared_configuration_asks_its_members(tmp_path
         assert new.run(*restore) == 9
         # These copies never use the cluster's destinations, so they may run beside it.
         assert new.run(*restore, "--rehearsal") == unshared.run(*restore) == 0
-        bare = Site(tmp_path / "bare", old.key_file)
+        bare = SharedConfigNode(tmp_path / "bare", old.key_file)
         assert bare.run(*restore, "--without", "ext-heroctl-cluster") == 0
         assert not (bare.data_dir / "shared.json").exists()
-        assert Site(tmp_path / "key").run(*restore, "--key-file", old.key_file) == 0
+        assert SharedConfigNode(tmp_path / "key").run(*restore, "--key-file", old.key_file) == 0

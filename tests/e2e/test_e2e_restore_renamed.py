@@ -5,9 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from cluster_fixture import put
-from test_e2e_fencing import Fenced
-
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Node
 from heroctl_core.control_plane import ControlPlane
@@ -15,6 +12,8 @@ from heroctl_core.raft.datadir.checks import read_header
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from tests.harness.polling import wait
+from tests.harness.sites.restorable_nodes import RestorableNodes
+from tests.harness.sites.three_nodes import put
 
 
 def read_member_id(folder: Path) -> str:
@@ -25,7 +24,7 @@ def read_member_id(folder: Path) -> str:
 
 
 def test_old_node_with_new_name_and_address_joins_as_new_member(tmp_path: Path) -> None:
-    three = Fenced(tmp_path)
+    three = RestorableNodes(tmp_path)
     try:
         archive = three.begin()
         three.close()

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_fixture import ThreeNodes
 
 from heroctl_core.config.model import Drill, Limits
 from heroctl_core.errors import Busy, NodeFault
@@ -16,6 +15,7 @@ from heroctl_core.node.restores import restore_test_host
 from heroctl_core.node.restores.lifecycle import Lifecycle
 from tests.harness.polling import wait
 from tests.harness.samples.prepared_backups import KEY, build_small_state, write_prepared_backup
+from tests.harness.sites.three_nodes import ThreeNodes
 
 
 @pytest.fixture

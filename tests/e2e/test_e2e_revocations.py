@@ -15,7 +15,7 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.base.files import write_atomic
 from heroctl_core.state.secrets import read_data_key_id
 from tests.harness.polling import wait
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
 pytestmark = pytest.mark.process
 CONFIRM = ("--yes", "--confirm-cluster", "prod")
@@ -32,7 +32,7 @@ def read_alert_url(machine: Machine) -> str:
 def test_leaked_credentials_stay_out(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old, new, other = Site(tmp_path, find_loopback_addresses("old", "new", "other")).machines
+    old, new, other = EmptySite(tmp_path, find_loopback_addresses("old", "new", "other")).machines
     monkeypatch.setenv("HEROCTL_CONFIG", str(old.config_file))
     backups = tmp_path / "backups"
     backups.mkdir()

@@ -9,10 +9,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes, put
 
 from heroctl_core import Client, ControlPlane, Denied, NotApplied, ReadOnly
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.three_nodes import ThreeNodes, put
 
 pytestmark = pytest.mark.process
 

@@ -8,9 +8,9 @@ import shutil
 from pathlib import Path
 
 import pytest
-from cluster_fixture import copy_folder
 
 from tests.harness.forked import ForkedCluster, run_command
+from tests.harness.sites.three_nodes import copy_folder
 
 YES = "--yes --confirm-cluster local"
 

@@ -11,7 +11,6 @@ from subprocess import CompletedProcess
 from typing import Any
 
 import pytest
-from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
@@ -21,6 +20,7 @@ from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NotApplied, OutcomeUnknown, Unreachable
 from heroctl_core.recovery.planning.content import read_content
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 

@@ -11,13 +11,13 @@ import pytest
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from tests.harness.polling import wait
-from tests.harness.site import Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
 
 def test_writes_at_the_other_destination_are_recovered_or_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old, new = Site(tmp_path, find_loopback_addresses("old", "new")).machines
+    old, new = EmptySite(tmp_path, find_loopback_addresses("old", "new")).machines
     near = tmp_path / "near"
     far = tmp_path / "far"
     away = tmp_path / "away"

@@ -9,20 +9,16 @@ import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
-from cluster_fixture import ELECTION_MS, ThreeNodes
 
 import heroctl_core
-from heroctl_cli.main import run
 from heroctl_core import ControlPlane
-from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.records.declarations import CONFIG_DIGESTS
 from heroctl_core.config.load import load
-from heroctl_core.config.model import Backup, Cluster, Config, Storage
+from heroctl_core.config.model import Backup, Config, Storage
 from heroctl_core.config.shared import SharedConfig
 from heroctl_core.config.values import merge_reloadable
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
@@ -38,59 +34,13 @@ from heroctl_core.snapshot.archive import open_archive
 from tests.harness.injectors.s3_faults import S3Faults, s3_faults
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
+from tests.harness.sites.shared_config_nodes import SharedConfigNode, SharedNodes, find_warnings
 
 HOOK = {"type": "webhook", "name": "chat", "url": "http://127.0.0.1:9/hook-secret"}
 
 
-class Site:
-    """The server.yaml, key and data directory of a single node with `cluster.shared`."""
-
-    def __init__(self, folder: Path, key_file: Path | None = None, cluster: str = "prod") -> None:
-        folder.mkdir()
-        self.folder = folder
-        self.file = folder / "server.yaml"
-        self.data_dir = folder / "data"
-        self.key_file = key_file or folder / "backup.key"
-        if key_file is None:
-            generate_key_file(self.key_file)
-        raft_port, api_port = find_free_ports(2)
-        self.blocks: dict[str, Any] = {
-            "cluster": {"name": cluster, "shared": True},
-            "node": {"name": "n1", "data_dir": str(self.data_dir)},
-            "raft": {"listen": f"127.0.0.1:{raft_port}", "election_timeout_ms": ELECTION_MS},
-            "api": {"listen": f"127.0.0.1:{api_port}"},
-            "backup": {"encryption_key_file": str(self.key_file)},
-        }
-        self.write()
-
-    def write(self, **blocks: Any) -> Config:
-        """Replace blocks of server.yaml, and return the resulting configuration."""
-        self.blocks |= blocks
-        self.file.write_text(yaml.safe_dump(self.blocks))
-        return load(self.file)
-
-    def open(self) -> ControlPlane:
-        return ControlPlane.open(self.file, bootstrap=True, socket=True)
-
-    def run(self, *arguments: object) -> int:
-        """Run a command on this site's machine, and return its exit code."""
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("HEROCTL_CONFIG", str(self.file))
-            return run([str(argument) for argument in arguments])
-
-    def back_up_to(self, name: str, **settings: Any) -> dict[str, Any]:
-        """Return shared blocks that enable backups to a new directory called `name`."""
-        (self.folder / name).mkdir()
-        storage = {"type": "local", "name": name, "path": str(self.folder / name)}
-        return {"backup": {"enabled": True, "storage": [storage], **settings}}
-
-
 def list_destinations(config: Config) -> list[str]:
     return [storage.name for storage in config.backup.storage]
-
-
-def find_warnings(plane: ControlPlane) -> list[str]:
-    return [text for text in plane.status().warnings if "shared configuration" in text]
 
 
 def wait_for_backup(plane: ControlPlane, destination: Path, revision: int = 0) -> Path:
@@ -108,13 +58,8 @@ def wait_for_backup(plane: ControlPlane, destination: Path, revision: int = 0) -
     return wait(find_stored)
 
 
-class SharedNodes(ThreeNodes):
-    def config(self, name: str, **fields: Any) -> Config:
-        return super().config(name, cluster=Cluster("test", shared=True), **fields)
-
-
 def test_verify_interval_is_shared_once_all_members_know_it(tmp_path: Path) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     blocks = site.back_up_to("near", enabled=False)
     with site.open() as plane:
         replicator = plane._shared_replica._replicator
@@ -182,7 +127,7 @@ def test_member_that_is_down_during_a_change_is_not_said_to_differ(tmp_path: Pat
 
 
 def test_local_block_overrides_it_until_it_is_removed(tmp_path: Path) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     keys = site.blocks["backup"]
     with site.open() as plane:
         wait(lambda: "no shared configuration yet" in str(find_warnings(plane)))
@@ -208,7 +153,7 @@ def test_local_block_overrides_it_until_it_is_removed(tmp_path: Path) -> None:
 def test_partial_block_is_merged_on_reload_offline_and_at_startup(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     keys = site.blocks["backup"]
     with site.open() as plane:
         plane.shared_config.share(site.back_up_to("far", retention_days=9, continuous={}))
@@ -230,7 +175,7 @@ def test_partial_block_is_merged_on_reload_offline_and_at_startup(
 def test_initial_configuration_is_in_the_first_backup_and_serves_offline_commands(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     far = tmp_path / "far"
     far.mkdir()
     key = load_key_file(site.key_file)
@@ -270,14 +215,14 @@ def test_file_that_cannot_be_shared_is_refused(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], text: str, message: str
 ) -> None:
     (tmp_path / "shared.yaml").write_text(text)
-    assert Site(tmp_path / "site").run("config", "share", tmp_path / "shared.yaml") == 2
+    assert SharedConfigNode(tmp_path / "site").run("config", "share", tmp_path / "shared.yaml") == 2
     assert message in capfd.readouterr().err
 
 
 def test_file_that_omits_a_shared_setting_is_refused(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     file = tmp_path / "shared.yaml"
     with site.open() as plane:
         before = plane.shared_config.share(site.back_up_to("far") | {"alerts": [HOOK]})
@@ -291,7 +236,7 @@ def test_file_that_omits_a_shared_setting_is_refused(
 
 
 def test_file_that_omits_the_default_restore_tests_keeps_them(tmp_path: Path) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     file = tmp_path / "shared.yaml"
     with site.open() as plane:
         backup = site.back_up_to("far")["backup"]
@@ -307,7 +252,7 @@ def test_file_that_omits_the_default_restore_tests_keeps_them(tmp_path: Path) ->
 def test_sharing_a_missing_backup_directory_warns(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     file = tmp_path / "shared.yaml"
     file.write_text(yaml.safe_dump(site.back_up_to("far", enabled=False)))
     warning = f"far: directory {site.folder / 'far'} does not exist"
@@ -320,11 +265,11 @@ def test_sharing_a_missing_backup_directory_warns(
 
 
 def test_unusable_destination_is_refused_and_the_working_one_stays(tmp_path: Path) -> None:
-    lost = Site(tmp_path / "lost")
+    lost = SharedConfigNode(tmp_path / "lost")
     with lost.open() as plane:
         plane.shared_config.share(taken := lost.back_up_to("taken"))
         wait_for_backup(plane, lost.folder / "taken")
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     site.write(tls={"auto": True})
     with site.open() as plane:
         before = plane.shared_config.share(site.back_up_to("far"))
@@ -338,7 +283,7 @@ def test_unusable_destination_is_refused_and_the_working_one_stays(tmp_path: Pat
 
 
 def test_status_warns_while_a_destination_is_unusable(tmp_path: Path) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     with site.open() as plane:
         plane.shared_config.share(site.back_up_to("far", continuous={"every_s": 1}))
         wait_for_backup(plane, site.folder / "far")
@@ -352,7 +297,7 @@ def test_status_warns_while_a_destination_is_unusable(tmp_path: Path) -> None:
 def test_only_a_changed_destination_outdates_the_kit(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     file = tmp_path / "shared.yaml"
     blocks = site.back_up_to("far", enabled=False)
     with site.open():
@@ -366,7 +311,7 @@ def test_only_a_changed_destination_outdates_the_kit(
 def test_shown_configuration_can_be_edited_and_shared(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     file = tmp_path / "shared.yaml"
     with site.open() as plane:
         plane.shared_config.share(site.back_up_to("far", schedule="0 4 * * *"))
@@ -380,7 +325,7 @@ def test_shown_configuration_can_be_edited_and_shared(
 
 
 def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     archive = tmp_path / "old.tar.gz"
     with site.open() as plane:
         plane.shared_config.share({"backup": {"retention_days": 1}})
@@ -399,7 +344,7 @@ def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
     with site.open() as plane:
         assert plane.shared_config.get().backup.retention_days == 2
     for name, rehearsal, days in (("empty", False, 1), ("rehearsal", True, 30)):
-        other = Site(tmp_path / name, site.key_file)
+        other = SharedConfigNode(tmp_path / name, site.key_file)
         heroctl_core.restore(archive, other.file, confirm_cluster="prod", rehearsal=rehearsal)
         assert apply_stored_shared_config(load(other.file)).backup.retention_days == days
 
@@ -414,7 +359,7 @@ def test_replacement_that_waits_for_a_quorum_takes_the_archived_configuration(
         three.start()
         three.wait_ready()
         survivor, replaced = three.followers()
-        blocks = Site(tmp_path / "site").back_up_to("far", retention_days=9)
+        blocks = SharedConfigNode(tmp_path / "site").back_up_to("far", retention_days=9)
         three.nodes[survivor].shared_config.share(blocks)
         three.nodes[survivor].snapshot.save(archive)
         for name in set(three.nodes) - {survivor}:
@@ -448,7 +393,7 @@ def bucket(tmp_path: Path) -> Iterator[S3Faults]:
         yield proxy
 
 
-def share_bucket(site: Site, bucket: S3Faults) -> None:
+def share_bucket(site: SharedConfigNode, bucket: S3Faults) -> None:
     file = site.folder / "shared.yaml"
     file.touch(0o600)
     entry = bucket.server.format_yaml_entry()
@@ -460,7 +405,7 @@ def test_production_archive_in_staging_never_reaches_its_bucket(
     tmp_path: Path, bucket: S3Faults
 ) -> None:
     earlier_threads = set(threading.enumerate())
-    production = Site(tmp_path / "production")
+    production = SharedConfigNode(tmp_path / "production")
     with production.open() as plane:
         share_bucket(production, bucket)
         archive = wait_for_backup(plane, bucket.server.directory)
@@ -471,7 +416,7 @@ def test_production_archive_in_staging_never_reaches_its_bucket(
     bucket.requests.clear()
 
     # This staging cluster even has production's key and name.
-    staging = Site(tmp_path / "staging", production.key_file)
+    staging = SharedConfigNode(tmp_path / "staging", production.key_file)
     with staging.open() as plane:
         plane.shared_config.share(staging.back_up_to("own", continuous={"every_s": 1}))
         wait_for_backup(plane, staging.folder / "own")
@@ -486,8 +431,8 @@ def test_production_archive_in_staging_never_reaches_its_bucket(
         assert (list_destinations(plane.config), find_warnings(plane)) == (["own"], [])
 
     # Only an empty directory with production's name takes the row, which needs production's key.
-    other_key = Site(tmp_path / "key")
-    other_name = Site(tmp_path / "name", production.key_file, "b")
+    other_key = SharedConfigNode(tmp_path / "key")
+    other_name = SharedConfigNode(tmp_path / "name", production.key_file, "b")
     for site, reason in ((other_key, "is sealed by key"), (other_name, "no shared configuration")):
         arguments = ("--key-file", production.key_file, "--yes", "--confirm-cluster", cluster_id)
         assert site.run("snapshot", "restore", archive, *arguments) == 0
@@ -508,7 +453,7 @@ def test_secrets_stay_hidden_and_survive_a_key_change(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     caplog.set_level(logging.DEBUG, "heroctl")
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     new_key = tmp_path / "new.key"
     with site.open() as plane:
         share_bucket(site, bucket)
@@ -537,8 +482,8 @@ def test_secrets_stay_hidden_and_survive_a_key_change(
 
 
 def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: Path) -> None:
-    old = Site(tmp_path / "old")
-    new = Site(tmp_path / "new", old.key_file)
+    old = SharedConfigNode(tmp_path / "old")
+    new = SharedConfigNode(tmp_path / "new", old.key_file)
     with old.open() as survivor:
         survivor.shared_config.share(old.back_up_to("far", continuous={"every_s": 1}))
         archive = wait_for_backup(survivor, old.folder / "far")
@@ -560,8 +505,8 @@ def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: 
 def test_resume_reports_a_destination_that_it_could_not_check(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    old = Site(tmp_path / "old")
-    new = Site(tmp_path / "new", old.key_file)
+    old = SharedConfigNode(tmp_path / "old")
+    new = SharedConfigNode(tmp_path / "new", old.key_file)
     with old.open() as plane:
         plane.shared_config.share(old.back_up_to("far"))
         archive = wait_for_backup(plane, old.folder / "far")

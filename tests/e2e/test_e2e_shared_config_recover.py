@@ -6,13 +6,14 @@ from pathlib import Path
 
 import pytest
 import yaml
-from test_e2e_shared_config import Site, find_warnings
+
+from tests.harness.sites.shared_config_nodes import SharedConfigNode, find_warnings
 
 
 def test_status_does_not_advise_moving_the_block_that_recover_needs(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    site = Site(tmp_path / "site")
+    site = SharedConfigNode(tmp_path / "site")
     backup = site.back_up_to("near", continuous={})["backup"]
     with site.open() as plane:
         plane.shared_config.share({"backup": backup})

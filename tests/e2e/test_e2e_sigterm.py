@@ -12,7 +12,7 @@ import pytest
 from heroctl_core import Client, ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import enroll_machine
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S
 
 # A second thread takes the signal once the main thread has stayed at one instruction for a while.

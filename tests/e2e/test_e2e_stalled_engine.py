@@ -7,13 +7,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster_fixture import ThreeNodes
 
 from heroctl_core import ControlPlane
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.raft import runtime
 from heroctl_core.raft.network.transport import Transport
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.three_nodes import ThreeNodes
 
 ELECTION_MS = 400
 

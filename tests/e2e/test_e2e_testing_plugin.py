@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.paths import ROOT
+
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
 EXAMPLES = sorted(path.parent.name for path in ROOT.glob("examples/*/test_*.py"))
 
 

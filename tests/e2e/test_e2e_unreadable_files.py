@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_e2e_shared_config import SharedNodes
 
 from heroctl_core import Client, ControlPlane
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
@@ -16,6 +15,7 @@ from heroctl_core.catalogue.records.declarations import FILE_REPORTS
 from heroctl_core.config.model import AlertChannel, Config
 from heroctl_core.node.monitoring import unreadable_files
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.shared_config_nodes import SharedNodes
 
 
 @pytest.fixture

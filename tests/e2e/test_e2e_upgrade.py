@@ -39,11 +39,10 @@ from heroctl_core.server.routes import ROUTES
 from heroctl_core.snapshot.archive import Outline, open_archive, outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.forked import ForkedCluster
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.releases import LATEST, RELEASES, install_release
 from tests.harness.servers.s3_server import s3_server
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def run(*command: object, env: dict[str, str] | None = None) -> str:

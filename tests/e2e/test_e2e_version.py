@@ -12,7 +12,8 @@ import pytest
 from packaging.version import Version
 
 from heroctl_core.version import RELEASE
-from tests.harness.checkouts import ROOT, commit, install_pure, make_checkout, run
+from tests.harness.checkouts import commit, install_pure, make_checkout, run
+from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from .checkouts import ROOT, run
+from .checkouts import run
+from .paths import ROOT
 
 
 def unpack_compiled_wheel(directory: Path, *variables: str) -> Path:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from .checkouts import ROOT
+from .paths import ROOT
 from .servers.s3_server import S3Server
 
 

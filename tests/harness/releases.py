@@ -14,7 +14,8 @@ import sys
 import tarfile
 from pathlib import Path
 
-from tests.harness.checkouts import ROOT, install_pure, run
+from tests.harness.checkouts import install_pure, run
+from tests.harness.paths import ROOT
 
 _ARCHIVES = ROOT / "tests" / "e2e"
 RELEASES = {

@@ -6,12 +6,11 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 from benchmarks import etcd
+from tests.harness.paths import ROOT
 from tests.harness.releases import RELEASES
 
-ROOT = Path(__file__).resolve().parents[2]
 OPERATIONS = ("start", "follower", "snapshot", "test", "online", "offline")
 
 

@@ -21,8 +21,8 @@ import pytest
 from heroctl_core import Client, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness import deployed_service
-from tests.harness.checkouts import ROOT
 from tests.harness.deployed_service import TABLES, Receipt, compute_totals, define, visit
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 
 pytestmark = pytest.mark.long

@@ -8,17 +8,17 @@ import pytest
 
 from heroctl_core.crypto.keys import combine_keys, format_key_file, generate_key, load_key_file
 from heroctl_core.errors import NotApplied
-from tests.e2e.test_e2e_key_change import Change
+from tests.harness.operators.key_change import KeyChange
 from tests.harness.releases import RELEASES, install_release
-from tests.harness.site import Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
 pytestmark = pytest.mark.long
 
 
 def test_only_a_large_kit_needs_upgraded_members(tmp_path: Path) -> None:
     release = install_release(RELEASES["0.7.0"], tmp_path / "release")
-    with Site(tmp_path, find_loopback_addresses("a", "b")) as site:
-        change = Change(site)
+    with EmptySite(tmp_path, find_loopback_addresses("a", "b")) as site:
+        change = KeyChange(site)
         change.create_cluster()
         change.join("b", change.old_kit)
         site.nodes["b"].env["PYTHONPATH"] = str(release)

@@ -17,8 +17,10 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.harness.machines.machine import Machine
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
-from tests.long.life_site import (
+from tests.harness.sites.life_site import (
     BUCKET,
     BUCKET_CA,
     POLL_S,
@@ -27,9 +29,8 @@ from tests.long.life_site import (
     LifeSite,
     open_life_site,
 )
-from tests.system.machine import Machine
 
-MANUAL = Path(__file__).parents[2] / "docs/how-to"
+MANUAL = ROOT / "docs/how-to"
 KIT = "recovery-kit.txt"
 BACKUP_DIRECTORY = "/mnt/backups/heroctl"
 MOUNT = "sudo mount --bind /share /mnt/backups"

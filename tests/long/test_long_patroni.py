@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.polling import wait
-from tests.system.patroni_site import (
+from tests.harness.sites.patroni_site import (
     MODES,
     POLL_S,
     TTL_S,

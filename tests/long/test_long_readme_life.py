@@ -18,11 +18,11 @@ from typing import Any
 import pytest
 
 from heroctl_core import HeroctlError
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.readme_site import POLL_S, Machine, ReadmeSite, read_rows
 from tests.harness.servers.minio_server import Minio, run_minio
 from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
+from tests.harness.sites.readme_site import POLL_S, Machine, ReadmeSite, read_rows
 
 PAGE = (ROOT / "docs/how-to/embedding.md").read_text(encoding="utf-8")
 CONFIRMATION = "--yes --confirm-cluster heroctl"  # At a terminal, the owner types the name.

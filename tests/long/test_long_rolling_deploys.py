@@ -14,7 +14,7 @@ import pytest
 from heroctl_core import Client
 from tests.harness.polling import wait
 from tests.harness.readme_program import replace_once
-from tests.harness.readme_site import Machine, ReadmeSite, open_readme_site
+from tests.harness.sites.readme_site import Machine, ReadmeSite, open_readme_site
 
 pytestmark = pytest.mark.long
 

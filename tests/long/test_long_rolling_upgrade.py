@@ -19,12 +19,12 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import read_job_status
 from heroctl_core.state.compatibility import SCHEMA
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.programs.rolling_programs import CALL, PUT, PUT_UNDER_LOCK
+from tests.harness.programs.upgrade_programs import LEDGER, STAMPED, TOTAL, Tally
 from tests.harness.releases import LATEST, install_release, read_schema, terminate_main_thread
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server
-from tests.harness.workloads import Journal
-from tests.long.rolling_programs import CALL, PUT, PUT_UNDER_LOCK
-from tests.long.rolling_site import (
+from tests.harness.sites.rolling_site import (
     NEW,
     POLL_S,
     EmbeddedSite,
@@ -33,7 +33,7 @@ from tests.long.rolling_site import (
     ServerSite,
     select_release,
 )
-from tests.system.upgrade_programs import LEDGER, STAMPED, TOTAL, Tally
+from tests.harness.workloads import Journal
 
 pytestmark = pytest.mark.timeout(1800)
 

@@ -11,9 +11,10 @@ import pytest
 
 from heroctl_core import Client
 from tests.harness.forked import ForkedCluster
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 
-APP = [sys.executable, str(Path(__file__).parents[2] / "examples/schedules/app.py")]
+APP = [sys.executable, str(ROOT / "examples/schedules/app.py")]
 COUNT = 5000
 DUE = {"cron": "0 3 29 2 *", "zone": "Europe/Berlin", "due": 1000}
 

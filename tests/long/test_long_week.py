@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.polling import DEADLINE_S, wait
-from tests.long.shop_site import (
+from tests.harness.sites.shop_site import (
     REDIS_MACHINE,
     WORKER_CONCURRENCY,
     WORKER_COUNT,
@@ -20,7 +20,7 @@ from tests.long.shop_site import (
     find_printed_command,
     run_site,
 )
-from tests.long.shop_traffic import HOST
+from tests.harness.sites.shop_traffic import HOST
 
 TIMEOUT = f"--timeout={2 * DEADLINE_S:g}"
 # For each of its processes, a worker runs one task and reserves another.

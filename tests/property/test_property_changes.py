@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import pytest
-from command_strategies import commands
 from hypothesis import given
 from hypothesis import strategies as st
-from test_state_properties import machine_with_notes
 
 from heroctl_core.state.events import TABLES_NOT_JOURNALED
 from heroctl_core.state.journal import Journal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 from heroctl_core.state.tables import STAGED
+from tests.harness.samples.command_strategies import commands
+from tests.harness.samples.notes_extension import make_machine_with_notes
 
 histories = st.lists(st.lists(commands(), max_size=12), min_size=2, max_size=5)
 
@@ -32,7 +32,7 @@ def test_older_state_plus_changes_equals_newer_state(
     history: list[list[tuple[bytes, Stamp]]],
 ) -> None:
     """This covers key rotations, transactions and extensions. A restore resets the journal."""
-    machine = machine_with_notes()
+    machine = make_machine_with_notes()
     machine.journal = Journal(0)
     rows: dict[tuple[str, str], bytes] = {}
     revision = 0

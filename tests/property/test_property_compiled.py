@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_strategies import BODIES, NOW_MS, commands, junk, packable
-from compiled_machine import replay_log
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.outcome import Stamp
-from tests.harness.checkouts import ROOT
 from tests.harness.compiled_wheel import unpack_compiled_wheel
+from tests.harness.paths import PROGRAMS, ROOT
+from tests.harness.programs.compiled_machine import replay_log
+from tests.harness.samples.command_strategies import BODIES, NOW_MS, commands, junk, packable
 
 pytestmark = pytest.mark.process
 
@@ -44,7 +44,7 @@ def wheel(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.fixture(scope="module")
 def compiled(wheel: Path) -> Iterator[Callable[[Log], list[str]]]:
     """Yield a function that runs `replay_log` in the compiled build."""
-    requested = [sys.executable, "-P", str(Path(__file__).with_name("compiled_machine.py"))]
+    requested = [sys.executable, "-P", str(PROGRAMS / "compiled_machine.py")]
     with subprocess.Popen(
         requested, env={"PYTHONPATH": str(wheel)}, text=True, stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

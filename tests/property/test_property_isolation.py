@@ -7,10 +7,8 @@ from contextlib import contextmanager
 from functools import partial
 
 import pytest
-from command_strategies import commands
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from test_state_properties import machine_with_notes
 
 from heroctl_core.state.commands import Transaction
 from heroctl_core.state.machine import StateMachine
@@ -18,6 +16,8 @@ from heroctl_core.state.outcome import Stamp
 from heroctl_core.state.tables import STAGED, Table
 from tests.harness.example_counts import scale_examples
 from tests.harness.isolation import Address, list_addresses, read_as_another_thread
+from tests.harness.samples.command_strategies import commands
+from tests.harness.samples.notes_extension import make_machine_with_notes
 
 
 @contextmanager
@@ -52,8 +52,8 @@ def check_reads_are_unchanged(
 @settings(max_examples=scale_examples(50))
 @given(st.lists(commands() | commands(kinds=(Transaction.kind,)), min_size=10, max_size=40))
 def test_reads_show_no_unfinished_command(history: list[tuple[bytes, Stamp]]) -> None:
-    machine = machine_with_notes()
-    previous = machine_with_notes()  # It applies each command only afterwards.
+    machine = make_machine_with_notes()
+    previous = make_machine_with_notes()  # It applies each command only afterwards.
     for command, stamp in history:
         addresses = list_addresses(previous)
         check = partial(check_reads_are_unchanged, machine, previous, addresses)

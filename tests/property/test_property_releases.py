@@ -9,14 +9,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from command_strategies import NOW_MS, commands
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
+from tests.harness.paths import PROGRAMS
 from tests.harness.releases import RELEASES
+from tests.harness.samples.command_strategies import NOW_MS, commands
 
 pytestmark = pytest.mark.process
 
@@ -85,7 +86,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Histo
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
         sources.extractall(directory)
     reword_rejections(directory)
-    requested = [sys.executable, "-P", str(Path(__file__).with_name("older_machine.py"))]
+    requested = [sys.executable, "-P", str(PROGRAMS / "older_machine.py")]
     with subprocess.Popen(
         requested, env={"PYTHONPATH": str(directory)}, text=True, stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

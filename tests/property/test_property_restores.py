@@ -6,10 +6,8 @@ import os
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from command_strategies import BODIES, NOW_MS, commands
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from test_state_properties import machine_with_notes
 
 from heroctl_core.backup.runs.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import unpack
@@ -26,6 +24,8 @@ from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.outcome import Applied, Stamp
 from heroctl_core.state.rows import NOT_ARCHIVED
 from tests.harness.example_counts import scale_examples
+from tests.harness.samples.command_strategies import BODIES, NOW_MS, commands
+from tests.harness.samples.notes_extension import make_machine_with_notes
 
 KEY = BackupKey(bytes(32))
 # Exclude commands that would write secrets that no keyring can open.
@@ -67,7 +67,7 @@ def restore_into_empty(archive: Path, data_dir: Path) -> View:
 def test_any_state_survives_save_and_restore(
     history: list[tuple[bytes, Stamp]], values: dict[str, bytes]
 ) -> None:
-    machine = machine_with_notes()
+    machine = make_machine_with_notes()
     keyring = Keyring.create()
     write(machine, PutKeyring(keyring.wrap(KEY), None))
     for name, value in values.items():

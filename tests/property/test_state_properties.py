@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from command_strategies import BODIES, NOW_MS, commands, junk, packable
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -13,7 +12,6 @@ from heroctl_core.recovery.applying.online_target import build_staging_commands
 from heroctl_core.state.cluster_commands import AbortRestore, CommitRestore, StageRows
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS, Command
 from heroctl_core.state.envelope import VERSION, Envelope, decode, encode
-from heroctl_core.state.extensions import CallStamp, Extension, Refusal
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.metrics import decode_block_samples
@@ -26,25 +24,12 @@ from heroctl_core.state.points import (
 )
 from heroctl_core.state.points import decode_samples as decode_points
 from heroctl_core.state.rows import KINDS as SECTIONS
-from heroctl_core.state.table_view import TableView
 from heroctl_core.state.tables import FINGERPRINT_MASK, STAGED, row_digest
 from tests.harness.example_counts import scale_examples
+from tests.harness.samples.command_strategies import BODIES, NOW_MS, commands, junk, packable
+from tests.harness.samples.notes_extension import make_machine_with_notes
 
 histories = st.lists(commands(), max_size=40)
-
-
-def note(rows: TableView, payload: bytes, stamp: CallStamp) -> dict[str, bytes | None] | Refusal:
-    """Write, delete or refuse, depending on the existing rows."""
-    if not payload:
-        return Refusal("invalid", "an empty note")
-    key = f"{payload[0] % 4}"
-    return {key: None if rows.get(key) else payload, "newest": b"%d" % stamp.revision}
-
-
-def machine_with_notes() -> StateMachine:
-    machine = StateMachine()
-    machine.register([Extension("notes", note)])
-    return machine
 
 
 def run(machine: StateMachine, history: list[tuple[bytes, Stamp]]) -> list[Outcome]:
@@ -67,8 +52,8 @@ def test_every_kind_has_a_strategy() -> None:
 @given(histories)
 def test_equal_commands_give_equal_machines(history: list[tuple[bytes, Stamp]]) -> None:
     """Two machines that apply the same list have equal outcomes, rows and fingerprints."""
-    one = machine_with_notes()
-    two = machine_with_notes()
+    one = make_machine_with_notes()
+    two = make_machine_with_notes()
     assert run(one, history) == run(two, history)
     assert read_contents(one) == read_contents(two)
     assert one.dump().serialize_requests() == two.dump().serialize_requests()
@@ -77,7 +62,7 @@ def test_equal_commands_give_equal_machines(history: list[tuple[bytes, Stamp]]) 
 
 @given(histories)
 def test_every_reachable_state_satisfies_invariants(history: list[tuple[bytes, Stamp]]) -> None:
-    machine = machine_with_notes()
+    machine = make_machine_with_notes()
     run(machine, history)
     view = machine.view()
     assert find_violations(view) == []
@@ -92,7 +77,7 @@ def test_every_reachable_state_satisfies_invariants(history: list[tuple[bytes, S
 def test_rejected_transaction_changes_nothing(
     history: list[tuple[bytes, Stamp]], transaction: tuple[bytes, Stamp]
 ) -> None:
-    machine = machine_with_notes()
+    machine = make_machine_with_notes()
     run(machine, history)
     before = read_contents(machine)
     events = machine.history.read_after(0, 10**6)
@@ -100,7 +85,7 @@ def test_rejected_transaction_changes_nothing(
         assert read_contents(machine)[3:] == before[3:]
         assert machine.revision == before[0]
         assert machine.history.read_after(0, 10**6) == events
-        loaded = machine_with_notes()
+        loaded = make_machine_with_notes()
         loaded.load(machine.view().rows(), revision=0, epoch=1, time_ms=0)
         assert machine._rows.row_count == loaded._rows.row_count
         assert machine.size_bytes == loaded.size_bytes
@@ -118,8 +103,8 @@ def test_rejected_transaction_changes_nothing(
 def test_loading_rows_reproduces_the_machine(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    source = machine_with_notes()
-    target = machine_with_notes()
+    source = make_machine_with_notes()
+    target = make_machine_with_notes()
     run(source, before)
     view = source.view()
     source.load(list(view.rows()), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
@@ -133,8 +118,8 @@ def test_loading_rows_reproduces_the_machine(
 def test_online_restore_replaces_rows_and_references(
     archived: list[tuple[bytes, Stamp]], running: list[tuple[bytes, Stamp]]
 ) -> None:
-    source = machine_with_notes()
-    target = machine_with_notes()
+    source = make_machine_with_notes()
+    target = make_machine_with_notes()
     run(source, archived)
     run(target, running)
     view = source.view()
@@ -151,7 +136,7 @@ def test_online_restore_replaces_rows_and_references(
     for kind in {*SECTIONS, "ext-notes"} - {"keyring"}:
         assert target.fingerprint(kind) == view.fingerprint(kind)
     assert find_violations(target.view()) == []
-    loaded = machine_with_notes()
+    loaded = make_machine_with_notes()
     loaded.load(
         target.view().rows(), revision=target.revision, epoch=target.epoch, time_ms=target.time_ms
     )
@@ -175,8 +160,8 @@ def apply_now(machine: StateMachine, command: Command) -> None:
 def test_raft_snapshot_carries_the_whole_state(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    source = machine_with_notes()
-    target = machine_with_notes()
+    source = make_machine_with_notes()
+    target = make_machine_with_notes()
     run(source, before)
     dump = source.dump()
     target.load_dump(
@@ -198,8 +183,8 @@ def test_raft_snapshot_carries_the_whole_state(
 def test_view_is_unaffected_by_later_commands(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    machine = machine_with_notes()
-    undisturbed = machine_with_notes()
+    machine = make_machine_with_notes()
+    undisturbed = make_machine_with_notes()
     run(machine, before)
     view = machine.view()
     rows = list(view.rows())
@@ -219,7 +204,7 @@ def test_view_is_unaffected_by_later_commands(
 )
 def test_malformed_bodies_are_rejected_without_effect(kind: int, body: Any, version: int) -> None:
     """Extension calls are excluded, because a missing extension raises."""
-    machine = machine_with_notes()
+    machine = make_machine_with_notes()
     parts = [kind, version, bytes(16), NOW_MS, "operator", "test", body]
     if not packable(parts):
         return
@@ -233,7 +218,7 @@ def test_malformed_bodies_are_rejected_without_effect(kind: int, body: Any, vers
 
 @given(st.binary(max_size=60))
 def test_arbitrary_bytes_are_rejected_as_invalid(data: bytes) -> None:
-    outcome = machine_with_notes().apply(data, Stamp(1, NOW_MS))
+    outcome = make_machine_with_notes().apply(data, Stamp(1, NOW_MS))
     assert isinstance(outcome, Rejected)
     assert outcome.reason == "invalid"
     try:
@@ -271,7 +256,7 @@ def test_decimals_have_a_scale(number: int, scale: int) -> None:
 def test_unordered_samples_keep_last_value_per_time(
     batches: list[list[tuple[int, int]]],
 ) -> None:
-    machine = machine_with_notes()
+    machine = make_machine_with_notes()
     expected = {}
     start_ms = NOW_MS - NOW_MS % 21_600_000
     for i, batch in enumerate(batches):

@@ -12,12 +12,12 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from engine_site import SERVE_VERSION, EngineSite, run_engine_site
 
 from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.toolkit.jobs import PROXIES_PREFIX
 from tests.harness.polling import wait
+from tests.harness.sites.engine_site import SERVE_VERSION, EngineSite, run_engine_site
 
 pytestmark = pytest.mark.system
 

@@ -13,7 +13,6 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from agent_site import Site, run_site
 
 from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core import Client, Denied
@@ -21,6 +20,7 @@ from heroctl_core.orchestration.drivers.interface import LOG_LIMIT_BYTES
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
 from tests.harness.servers.proxies import wait_for_nginx_reload
+from tests.harness.sites.agent_site import AgentSite, run_site
 
 pytestmark = pytest.mark.system
 
@@ -34,9 +34,9 @@ class SharedSite:
     def __init__(self, directories: pytest.TempPathFactory) -> None:
         self._directories = directories
         self._resources = ExitStack()
-        self._site: Site | None = None
+        self._site: AgentSite | None = None
 
-    def get(self) -> Site:
+    def get(self) -> AgentSite:
         if self._site is None:
             directory = self._directories.mktemp("site")
             self._site = site = self._resources.enter_context(run_site(directory))
@@ -59,7 +59,7 @@ def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedSite
 
 
 @pytest.fixture
-def site(shared_site: SharedSite) -> Site:
+def site(shared_site: SharedSite) -> AgentSite:
     return shared_site.get()
 
 
@@ -69,22 +69,24 @@ def _discard_site(shared_site: SharedSite) -> Iterator[None]:
     shared_site.close()
 
 
-def put_web(site: Site, version: str) -> None:
+def put_web(site: AgentSite, version: str) -> None:
     site.put("web", version, "m1", "m2", update=WEB_UPDATE)
 
 
-def find_web_version(site: Site) -> str:
+def find_web_version(site: AgentSite) -> str:
     return site.journal.list_running("web")[0].split()[1]
 
 
-def run_cli(site: Site, *words: object) -> str:
+def run_cli(site: AgentSite, *words: object) -> str:
     config = site.cluster.nodes["node-1"].config_file
     result = run_command(*words, env=os.environ | {"HEROCTL_CONFIG": str(config)})
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout
 
 
-def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(site: Site) -> None:
+def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(
+    site: AgentSite,
+) -> None:
     old = find_web_version(site)
     mark = len(site.journal.read())
     holder = site.client.locks.get("controller/scheduler").holder
@@ -105,7 +107,7 @@ def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(si
     site.cluster.wait_for_all_voters()
 
 
-def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: Site) -> None:
+def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: AgentSite) -> None:
     old = find_web_version(site)
     mark = len(site.journal.read())
     containers = {item["Id"] for item in site.inspect("-web-").values()}
@@ -120,7 +122,7 @@ def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: 
     assert {item["Id"] for item in site.inspect("-web-").values()} == containers
 
 
-def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
+def test_logs_of_a_container_can_be_followed_and_outlive_it(site: AgentSite) -> None:
     def count_containers() -> int:
         return len(site.engine.must("podman", "ps", "-aq", "--filter=name=-talker-").split())
 
@@ -155,7 +157,7 @@ def test_logs_of_a_container_can_be_followed_and_outlive_it(site: Site) -> None:
     wait(lambda: count_containers() == 0, every_s=0.5)
 
 
-def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: Site) -> None:
+def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: AgentSite) -> None:
     site.agents["m1"].enroll(site.client)
     site.put("db", "1", "m1", volumes=VOLUMES)
     site.wait_for("db", "m1 1")
@@ -166,7 +168,7 @@ def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: Site) -
 
 
 def test_secrets_reach_only_their_container_and_are_deleted_with_it(
-    site: Site, tmp_path: Path
+    site: AgentSite, tmp_path: Path
 ) -> None:
     socket = f"unix://{tmp_path}/absent.sock"
     site.client.secrets.put("docker-host", socket, metadata={"jobs": "vault"})
@@ -203,7 +205,7 @@ def test_secrets_reach_only_their_container_and_are_deleted_with_it(
     assert Path(volume["Source"], "file").read_text() == "kept"
 
 
-def test_imported_compose_service_runs(site: Site, tmp_path: Path) -> None:
+def test_imported_compose_service_runs(site: AgentSite, tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(
         "services:\n"
         "  blog:\n"
@@ -223,7 +225,7 @@ def test_imported_compose_service_runs(site: Site, tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("_discard_site")
 def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
-    site: Site, tmp_path: Path
+    site: AgentSite, tmp_path: Path
 ) -> None:
     client = site.client
     cluster = site.cluster

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from commands import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
+from tests.harness.cli.node_commands import heroctl
 from tests.harness.injectors.skewed_clock import SkewedClocks
 
 pytestmark = pytest.mark.system

@@ -6,9 +6,9 @@ import json
 from pathlib import Path
 
 import pytest
-from compose import resolve_project
 
 from heroctl_cli.main import run
+from tests.harness.machines.compose import resolve_project
 from tests.harness.samples import compose_project
 
 pytestmark = pytest.mark.system

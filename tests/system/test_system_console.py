@@ -22,11 +22,12 @@ from heroctl_core import Client
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
 from tests.harness.in_memory.memory_node import serve
 from tests.harness.injectors.skewed_clock import SkewedClocks
+from tests.harness.paths import ROOT
 from tests.harness.samples.backup_history import seed_backups
 
 pytestmark = pytest.mark.system
 
-CATALOGUE = Path(__file__).parents[2] / "examples/catalogue"
+CATALOGUE = ROOT / "examples/catalogue"
 LABELS = {"team": "payments"}
 QUARTER_HOUR_S = 900
 DAYS_S = 3 * 86_400.0

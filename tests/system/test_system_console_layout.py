@@ -19,12 +19,13 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.backup_records import CopyState
 from tests.harness.browser import find_overflows, launch_chromium, open_page
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.paths import ROOT
 from tests.harness.samples.backup_history import seed_backups, seed_metrics, seed_restore_tests
 from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
 
 pytestmark = pytest.mark.system
 
-CATALOGUE: Final = Path(__file__).parents[2] / "examples/catalogue"
+CATALOGUE: Final = ROOT / "examples/catalogue"
 WIDTHS: Final = (390, 1024, 1280, 1336, 1366)
 HOST: Final = "ip-10-0-0-3.eu-central-1.compute.internal"
 NODES: Final = ("10.0.0.1-7101", "10.0.0.2-7101", f"{HOST}-7101")

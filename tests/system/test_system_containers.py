@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 import yaml
-from compose import resolve_project
-from containers import Containers, build_image, containers
-from install_page import prepare_deployment
-from namespaces import Namespaces
 
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.checkouts import make_checkout
+from tests.harness.machines.compose import resolve_project
+from tests.harness.machines.containers import Containers, build_image, containers
+from tests.harness.machines.install_page import prepare_deployment
+from tests.harness.machines.namespaces import Namespaces
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 COMPOSE = yaml.safe_load((ROOT / "examples" / "deploy" / "compose.yaml").read_text("utf-8"))
 MOST_BYTES = 150_000_000
 DEADLINE_S = 120

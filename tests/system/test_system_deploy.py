@@ -14,16 +14,17 @@ from typing import Any
 import jsonschema_rs
 import pytest
 import yaml
-from compose import resolve_project
-from install_page import prepare_deployment
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.values import flatten_config
 from heroctl_core.node.keys.loading import read_credentials
+from tests.harness.machines.compose import resolve_project
+from tests.harness.machines.install_page import prepare_deployment
+from tests.harness.paths import ROOT
 from tests.harness.tls import connect_strictly
 
-DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
+DEPLOY = ROOT / "examples" / "deploy"
 KUBERNETES = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text(encoding="utf-8"))]
 EMBEDDED = [*yaml.safe_load_all((DEPLOY.parent / "statefulset/kubernetes.yaml").read_bytes())]
 RUNBOOKS = (DEPLOY.parents[1] / "docs/how-to/runbooks.md").read_text(encoding="utf-8")

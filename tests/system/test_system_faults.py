@@ -8,9 +8,9 @@ import time
 from pathlib import Path
 
 import pytest
-from namespaces import cluster_in_namespaces
 
 from tests.harness.injectors.skewed_clock import SkewedClocks
+from tests.harness.machines.namespaces import cluster_in_namespaces
 from tests.harness.stress.faults import FaultRun
 from tests.harness.stress.faulty_cluster import FaultyCluster
 

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from commands import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from tests.harness.cli.node_commands import heroctl
 from tests.harness.injectors.small_disk import SmallDisk
 
 pytestmark = pytest.mark.system

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+
+from tests.harness.paths import ROOT
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -21,9 +22,7 @@ def test_parsers_survive_a_minute_of_fuzzing() -> None:
         "--seconds=60",
         "--seed=1",
     ]
-    result = subprocess.run(
-        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
-    )
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
     counts = json.loads(result.stdout)
     assert counts["status 2xx"] > 0 and counts["documents"] > 0

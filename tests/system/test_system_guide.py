@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from guide_site import (
+
+from tests.harness.machines.machine import Machine
+from tests.harness.sites.guide_site import (
     CONFIG,
     ENCRYPTION,
     GENERATE_KEY,
@@ -22,7 +24,6 @@ from guide_site import (
     wait_for_status,
     write_private,
 )
-from machine import Machine
 
 RELOAD = "sudo systemctl reload heroctl-server"
 SNAPSHOT = "/backups/snap-2026-04-26.tar.gz"

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.polling import wait
-from tests.system.host_site import COMMANDS, PAGE, UWSGI_WITHOUT_HOOKS, WORKERS, Host
+from tests.harness.sites.host_site import COMMANDS, PAGE, UWSGI_WITHOUT_HOOKS, WORKERS, Host
 
 pytestmark = pytest.mark.system
 

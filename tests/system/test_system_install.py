@@ -9,7 +9,8 @@ import re
 from pathlib import Path
 
 import pytest
-from machine import Machine, booted
+
+from tests.harness.machines.machine import Machine, booted
 
 EXPOSURE = 1.5  # Out of 10. The remaining exposure is the network and a few files in /proc.
 METRICS = (

@@ -10,7 +10,8 @@ import json
 from pathlib import Path
 
 import pytest
-from machine import Machine, booted
+
+from tests.harness.machines.machine import Machine, booted
 
 pytestmark = pytest.mark.system
 

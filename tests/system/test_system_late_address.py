@@ -10,11 +10,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from commands import heroctl
-from namespaces import Namespaces, run
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.base.files import lock_dir
+from tests.harness.cli.node_commands import heroctl
+from tests.harness.machines.namespaces import Namespaces, run
 from tests.harness.polling import DEADLINE_S, wait
 
 LATE_IP = "10.93.0.77"

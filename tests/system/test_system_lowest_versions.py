@@ -14,7 +14,8 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from tests.harness.checkouts import ROOT, run
+from tests.harness.checkouts import run
+from tests.harness.paths import ROOT
 
 UV = Path(sys.executable).with_name("uv")
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))

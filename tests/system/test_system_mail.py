@@ -7,13 +7,13 @@ import ssl
 from contextlib import closing
 
 import pytest
-from exim_server import run_exim
 
 from heroctl_core.alerts.notifier import Evaluation, Notifier
 from heroctl_core.config.model import AlertChannel
 from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.polling import wait
+from tests.harness.servers.exim_server import run_exim
 
 NOW_MS = 1_790_000_000_000
 

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.paths import ROOT
+
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-MAIN_JOB = Path(__file__).resolve().parents[2] / "scripts" / "main_job.py"
+MAIN_JOB = ROOT / "scripts" / "main_job.py"
 
 
 def test_recovery_demo_needs_only_loopback(tmp_path: Path) -> None:

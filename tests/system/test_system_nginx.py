@@ -20,9 +20,10 @@ from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, U
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import create_ca, issue_certificate
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
-EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "deploy" / "nginx.conf"
+EXAMPLE = ROOT / "examples" / "deploy" / "nginx.conf"
 NGINX = shutil.which("nginx") or "/usr/sbin/nginx"
 NODE_HOST = "node-1.example.org"  # as in the example; it is only compared, never resolved
 

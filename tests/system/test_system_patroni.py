@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from heroctl_core import OutcomeUnknown
-from tests.system.patroni_site import (
+from tests.harness.sites.patroni_site import (
     EXAMPLE,
     MODES,
     kill_primary,

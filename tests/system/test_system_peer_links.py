@@ -18,8 +18,8 @@ from tests.harness.injectors.emulated_cluster import RAFT_PORT, EmulatedCluster
 from tests.harness.injectors.emulated_network import links_between
 from tests.harness.other_systems import build_environment
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.programs.tcp_proxy import TcpProxy
 from tests.harness.releases import LATEST, install_release
-from tests.system.tcp_proxy import TcpProxy
 
 pytestmark = pytest.mark.system
 

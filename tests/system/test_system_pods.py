@@ -18,7 +18,7 @@ import yaml
 
 from heroctl_core import Client, ControlPlane, NoLeader, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT
 from tests.harness.pods import Pod
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.servers.s3_server import S3Server, s3_server

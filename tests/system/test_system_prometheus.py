@@ -23,10 +23,11 @@ from heroctl_core.catalogue.records.backup_records import (
     list_active_locations,
 )
 from heroctl_core.server.metrics import collect_backup_metrics
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
-DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
+DEPLOY = ROOT / "examples" / "deploy"
 DAY_MS = 86_400_000
 DAYS = 10
 A_DAY = 24 * 12  # Five-minute samples.
@@ -167,7 +168,7 @@ def test_rules_are_silent_on_the_real_metrics_of_a_new_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Its first restore test is not due yet, and a member has just joined."""
-    with Site(tmp_path, find_loopback_addresses("n1", "n2")) as site:
+    with EmptySite(tmp_path, find_loopback_addresses("n1", "n2")) as site:
         first, second = site.machines
         monkeypatch.setenv("HEROCTL_CONFIG", str(first.config_file))
         (tmp_path / "store").mkdir()

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.system
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
+pytestmark = pytest.mark.system
 
 
 def test_programs_pass_strict_pyright(tmp_path: Path) -> None:

@@ -19,9 +19,9 @@ import pytest
 from heroctl_core import Client, ControlPlane, Task
 from tests.harness.polling import wait
 from tests.harness.readme_program import replace_once
-from tests.harness.readme_site import open_readme_site
+from tests.harness.sites.host_site import COMMANDS, Host
+from tests.harness.sites.readme_site import open_readme_site
 from tests.harness.worker_nodes import find_node_processes
-from tests.system.host_site import COMMANDS, Host
 
 pytestmark = pytest.mark.system
 

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from namespaces import PORT, Namespaces
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.crypto.pki import CA_CERTIFICATE
+from tests.harness.machines.namespaces import PORT, Namespaces
 
 pytestmark = pytest.mark.system
 

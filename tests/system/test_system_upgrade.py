@@ -10,16 +10,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from upgrade_programs import LEDGER, STAMPED, TOTAL, CountBookings, Tally
-from upgrade_site import Acknowledgment, UpgradeSite
 
 from heroctl_core import Cluster, ControlPlane, __version__
 from heroctl_core.base.local_ports import find_free_ports
-from tests.harness.checkouts import ROOT as NEW
 from tests.harness.forked import run_command
+from tests.harness.paths import ROOT as NEW
 from tests.harness.polling import wait
+from tests.harness.programs.upgrade_programs import LEDGER, STAMPED, TOTAL, CountBookings, Tally
 from tests.harness.releases import LATEST, install_release
 from tests.harness.servers.proxies import WRITER_RULES
+from tests.harness.sites.upgrade_site import Acknowledgment, UpgradeSite
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200), pytest.mark.long]
 

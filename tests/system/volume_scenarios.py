@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from engine_site import run_engine
 
 from heroctl_core.orchestration.drivers.containers import ContainerDriver
 from heroctl_core.orchestration.drivers.engine import ContainerEngine
@@ -20,6 +19,7 @@ from heroctl_core.orchestration.drivers.interface import DriverError, InstanceCo
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.released_drivers import start_with_0_7_0
+from tests.harness.sites.engine_site import run_engine
 
 pytestmark = pytest.mark.system
 

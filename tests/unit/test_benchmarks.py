@@ -6,11 +6,11 @@ import argparse
 import inspect
 import sys
 from importlib import import_module
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.harness.paths import ROOT
+
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("bench_*.py"))
 REQUIRED = {
     *("bench_commits", "bench_etcd", "bench_failover", "bench_growth", "bench_pause"),

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.harness.paths import ROOT
+
 EMBEDDED = """
 import sys
 from heroctl_core import ControlPlane

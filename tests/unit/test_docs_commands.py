@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.operators import printed_commands
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = [
     path
     for pattern in ("*.md", "docs/**/*.md", "benchmarks/*.md", "examples/**/*.md")

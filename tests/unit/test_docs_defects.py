@@ -6,7 +6,8 @@ import ast
 import re
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.harness.paths import ROOT
+
 TEXT = (ROOT / "docs/explanation/pysyncobj.md").read_text("utf-8")
 DEFECTS, TESTS = TEXT.split("## Two tests for each row")
 ROWS = [*range(14), *range(21, 31)]

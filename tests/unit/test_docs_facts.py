@@ -16,8 +16,8 @@ from heroctl_core.config.keys import KEYS
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.values import merge_reloadable
 from heroctl_core.raft.consensus import pysyncobj_adapter
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "heroctl_core"
 PAGES = [
     ROOT / "README.md",

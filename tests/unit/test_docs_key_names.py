@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT
 
 OTHER_NAME = re.compile(
     r"(?i:\b(?:backup|secrets|cluster's|master|recovery)\s+keys?\b|\bbackup\s+kit\b)|key \w+ COPY"

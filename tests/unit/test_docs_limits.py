@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import importlib
 import re
-from pathlib import Path
 
 import pytest
 
 from heroctl_core import limits
+from tests.harness.paths import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
+PAGE = ROOT / "docs/reference/limits.md"
 ROW = re.compile(
     r"^\| `([A-Za-z_.]+)` \| ([0-9 ]+?) ?(B|KiB|MiB|ms|s|min|h|days)? \|", re.MULTILINE
 )

@@ -15,8 +15,8 @@ from heroctl_core.config.documents import read_documents
 from heroctl_core.config.keys import KEYS, build_json_schema
 from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.model import Config
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 SAMPLE = (ROOT / "examples" / "deploy" / "server.yaml").read_text(encoding="utf-8")
 
 

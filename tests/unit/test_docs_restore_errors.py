@@ -9,14 +9,13 @@ import ast
 import re
 from collections.abc import Iterator
 from functools import cache
-from pathlib import Path
 
 import pytest
 
 from heroctl_core import errors
 from heroctl_core.errors import HeroctlError
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 CORE = ROOT / "heroctl_core"
 CLI = ROOT / "heroctl_cli"
 SAVING = {"writer.py"}

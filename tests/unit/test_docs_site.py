@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.paths import ROOT
+
 pytestmark = pytest.mark.process
 
-SCRIPT = Path(__file__).parents[2] / "scripts/lib/site.py"
+SCRIPT = ROOT / "scripts/lib/site.py"
 
 
 def test_untracked_key_is_not_published(tmp_path: Path) -> None:

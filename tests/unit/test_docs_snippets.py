@@ -14,10 +14,10 @@ import pytest
 from heroctl_core import Extension
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
+from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 # A ```python run block may be followed directly by a ```text block with its output.
 SNIPPET = re.compile(

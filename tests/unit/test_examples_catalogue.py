@@ -17,8 +17,8 @@ import pytest
 
 from heroctl_core.config.documents import parse_values
 from tests.harness.in_memory.memory_node import serve
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 MAKE_METRICS = ROOT / "scripts" / "make_metrics.py"
 END = "2026-04-26T03:00:00Z"
 

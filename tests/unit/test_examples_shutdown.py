@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.harness.paths import ROOT
+
 EXAMPLES = ROOT / "examples"
 HANDLER = "signal.signal(signal.SIGTERM, lambda *_: sys.exit())"
 SERVER_HOOKS = ("lifespan=", "cleanup_ctx", "def worker_exit")

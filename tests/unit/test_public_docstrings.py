@@ -5,13 +5,14 @@ from __future__ import annotations
 import inspect
 import runpy
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
+from tests.harness.paths import ROOT
+
 pytestmark = pytest.mark.process
 
-SCRIPTS = Path(__file__).parents[2] / "scripts"
+SCRIPTS = ROOT / "scripts"
 
 
 def find_missing_sections(function: Callable[..., object]) -> Iterator[str]:

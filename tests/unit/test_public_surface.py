@@ -15,8 +15,9 @@ import pytest
 from heroctl_core import OPERATOR, ControlPlane
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
+from tests.harness.paths import ROOT
 
-SCRIPT = Path(__file__).parents[2] / "scripts" / "public_surface.py"
+SCRIPT = ROOT / "scripts" / "public_surface.py"
 SURFACE = runpy.run_path(str(SCRIPT))
 lost = SURFACE["lost"]
 PUT = "python put(name, spec, *, labels=, expect=)"

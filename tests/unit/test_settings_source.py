@@ -15,8 +15,9 @@ from heroctl_core import Invalid, NotApplied, NotFound, UsageError
 from heroctl_core.client.wire import build_call
 from heroctl_core.settings_source import HeroctlSettingsSource
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.paths import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs/how-to/secrets-and-settings.md"
+PAGE = ROOT / "docs/how-to/secrets-and-settings.md"
 
 
 class Database(BaseModel):

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from vector_parts import (
+from heroctl_core.crypto.recipients import Recipient
+from tests.vectors.vector_parts import (
     HEADER,
     KEY,
     OTHER_KEY,
@@ -30,8 +31,6 @@ from vector_parts import (
     with_section,
     wrap_in_gzip,
 )
-
-from heroctl_core.crypto.recipients import Recipient
 
 
 def flip_bit(data: bytes, offset: int, bit: int = 0) -> bytes:

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from corruptions import (
+from tests.vectors.corruptions import (
     DICTIONARY_FRAME,
     JOBS,
     LARGE_WINDOW_FRAME,
@@ -47,7 +47,7 @@ from corruptions import (
     short_block,
     swap_sections,
 )
-from vector_parts import (
+from tests.vectors.vector_parts import (
     KEY,
     OTHER_FILE_KEY,
     OTHER_KEY,

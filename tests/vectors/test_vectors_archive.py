@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from make import BAD, DAMAGED, FOLDER, GOOD, STAGES, Case
-from vector_parts import HEADER, KEY, KEYRING, rows_of
 
 from heroctl_core import errors
 from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import open_archive, outline
+from tests.vectors.make import BAD, DAMAGED, FOLDER, GOOD, STAGES, Case
+from tests.vectors.vector_parts import HEADER, KEY, KEYRING, rows_of
 
 OUTSIDE = STAGES[: STAGES.index("chunk")]  # These stages run before anything is decoded.
 

@@ -12,7 +12,19 @@ from contextlib import contextmanager
 from tempfile import TemporaryFile
 
 import pytest
-from vector_parts import (
+
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import (
+    ArchiveError,
+    Damaged,
+    NotAnArchive,
+    Truncated,
+    UnsupportedVersion,
+    WrongKey,
+)
+from heroctl_core.snapshot.archive import open_archive
+from tests.harness.example_counts import sample_cases
+from tests.vectors.vector_parts import (
     FILE_KEY,
     KEY,
     OTHER_KEY,
@@ -27,18 +39,6 @@ from vector_parts import (
     with_section,
     wrap_in_gzip,
 )
-
-from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import (
-    ArchiveError,
-    Damaged,
-    NotAnArchive,
-    Truncated,
-    UnsupportedVersion,
-    WrongKey,
-)
-from heroctl_core.snapshot.archive import open_archive
-from tests.harness.example_counts import sample_cases
 
 ROWS = rows_of()
 GOOD = archive(rows=ROWS)

@@ -12,21 +12,6 @@ from shutil import copytree
 from typing import Any
 
 import pytest
-from corruptions import flip_bit
-from make import BAD, DAMAGED
-from vector_parts import (
-    HEADER,
-    KEY,
-    OTHER_FILE_KEY,
-    RELEASES,
-    SAVED,
-    archive,
-    encode_tar,
-    members_of,
-    place,
-    sign_members,
-    wrap_in_gzip,
-)
 
 from heroctl_core.backup.runs.save import unwrap_keyring
 from heroctl_core.base.codec import unpack
@@ -39,6 +24,21 @@ from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import View
+from tests.vectors.corruptions import flip_bit
+from tests.vectors.make import BAD, DAMAGED
+from tests.vectors.vector_parts import (
+    HEADER,
+    KEY,
+    OTHER_FILE_KEY,
+    RELEASES,
+    SAVED,
+    archive,
+    encode_tar,
+    members_of,
+    place,
+    sign_members,
+    wrap_in_gzip,
+)
 
 GOOD = archive()
 MEMBERS = members_of(GOOD)

@@ -6,7 +6,6 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from save_unchecked import HUGE, open_plane
 
 from heroctl_core import ControlPlane
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
@@ -17,6 +16,7 @@ from heroctl_core.recovery.selftest.checks import (
     verify_restored_state,
 )
 from heroctl_core.state.invariants import find_violations
+from tests.vectors.save_unchecked import HUGE, open_plane
 
 pytestmark = pytest.mark.process
 

@@ -19,8 +19,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, Self
 
-from tests.harness.checkouts import ROOT
 from tests.harness.injectors.packet_router import MTU_BYTES, LinkConditions, Route, RouterUpdate
+from tests.harness.paths import ROOT
 
 _SUBNET: Final = "10.77.0"
 # Use the congestion control of most distributions, whatever the host uses.

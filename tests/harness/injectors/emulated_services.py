@@ -11,8 +11,8 @@ from typing import Final
 
 from heroctl_cli.cluster.local_cluster import LocalNode, build_exit_with_parent_command
 from heroctl_core import ControlPlane, HeroctlError
-from tests.harness.checkouts import ROOT
 from tests.harness.injectors.emulated_cluster import EmulatedCluster
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
 LOCK_HELD: Final = "service: the lock is held"

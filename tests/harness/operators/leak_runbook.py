@@ -12,9 +12,9 @@ from typing import Final
 
 from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.errors import Busy, CommandRejected
-from tests.harness.checkouts import ROOT
 from tests.harness.forked import run_command
 from tests.harness.operators.operated_site import CLUSTER, OperatedSite, SiteMachine
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
 _SIZE: Final = 3

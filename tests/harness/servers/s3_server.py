@@ -98,3 +98,14 @@ def s3_server(directory: Path, *, now: datetime | None = None) -> Iterator[S3Ser
             yield S3Server(match[0], directory / "ca.crt", objects)
         finally:
             process.kill()
+
+
+def make_storage_settings(server: S3Server) -> dict[str, str]:
+    """Return the storage settings that reach `server`."""
+    return {
+        "bucket": server.bucket,
+        "access_key_id": server.access_key_id,
+        "secret_access_key": server.secret_access_key,
+        "endpoint_url": server.endpoint_url,
+        "ca_file": str(server.ca_file),
+    }

@@ -33,9 +33,9 @@ from heroctl_core.recovery.planning.revisions import choose_unused_revision
 from ..in_memory.bucket import Bucket
 from .backup_writer import (
     DAY_MS,
+    BackupEnvironment,
     BackupWriter,
     Release,
-    Site,
     StoredObject,
     TrueState,
 )
@@ -71,7 +71,9 @@ class BackupHistory:
 
     def __init__(self, random: Random, directory: Path) -> None:
         self.random = random
-        self.site = Site(directory, [Bucket(directory, "near"), Bucket(directory, "far")])
+        self.site = BackupEnvironment(
+            directory, [Bucket(directory, "near"), Bucket(directory, "far")]
+        )
         self.has_wrong_clocks = random.random() < 0.3
         self.doubts = set[str]()
         self.had_rival = False

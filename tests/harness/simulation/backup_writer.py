@@ -79,7 +79,7 @@ class StoredObject:
 
 
 @dataclass(slots=True)
-class Site:
+class BackupEnvironment:
     """What all clusters of one run share: true time, destinations and backup keys."""
 
     directory: Path
@@ -107,7 +107,12 @@ class BackupWriter:
     """One running cluster. `skew_ms` is how far its wall clock is ahead of true time."""
 
     def __init__(
-        self, site: Site, cluster_id: str, lineage: Lineage, release: Release, skew_ms: int
+        self,
+        site: BackupEnvironment,
+        cluster_id: str,
+        lineage: Lineage,
+        release: Release,
+        skew_ms: int,
     ) -> None:
         self.site = site
         self.cluster_id = cluster_id

@@ -14,7 +14,7 @@ from heroctl_cli.cluster.local_cluster import LocalNode, is_settled
 from heroctl_core.errors import HeroctlError
 from heroctl_core.responses.cluster import StatusJson
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.site import Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
 from .bucket import MeteredBucket
 from .clock import AgingClock
@@ -31,7 +31,7 @@ class SoakFailure(Exception):
     """The cluster did not behave. Each argument describes one problem."""
 
 
-class AgingSite(Site):
+class AgingSite(EmptySite):
     """The machines n1, n2 and so on. Leaving its context kills all of its processes.
 
     Attributes:

@@ -25,11 +25,11 @@ from heroctl_core.errors import HeroctlError, NodeFault
 from heroctl_core.raft.log.entry_log import SEGMENT_BYTES
 from tests.harness.forked import ForkedCluster
 
-from ..checkouts import ROOT
 from ..injectors.link_proxy import LinkProxy, Pids
 from ..injectors.skewed_clock import SkewedClocks
 from ..injectors.slow_disk import SlowDisks
 from ..injectors.small_disk import SmallDisk
+from ..paths import ROOT
 
 CLIENTS: Final = "clients"  # The name of this process in `api_network`.
 _DISK_MB: Final = 256

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 import pytest
-from receivers import Mailbox, mailbox
 
 from heroctl_core.alerts.batches import REFUSALS_MAX
 from heroctl_core.alerts.notifier import SKIPPED_MAX, Evaluation, Notifier
 from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.values.alerts import Alert, Severity
+from tests.harness.servers.smtp_receiver import Mailbox, mailbox
 from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
 
 NOW_MS = 1_790_000_000_000

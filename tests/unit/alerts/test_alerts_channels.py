@@ -12,7 +12,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from receivers import Mailbox, mailbox, private
 
 from heroctl_core.alerts import channels, message
 from heroctl_core.alerts.message import REMIND_MS, AlertMessage, Event, Notice, NotificationChannel
@@ -23,6 +22,7 @@ from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import ChannelError
 from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.values.alerts import Alert, Severity
+from tests.harness.servers.smtp_receiver import Mailbox, mailbox, private
 from tests.harness.servers.webhook_receiver import run_webhook_receiver
 
 OVERDUE = Alert(

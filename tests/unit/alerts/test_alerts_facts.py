@@ -8,11 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.alerts.facts import HOUR_MS, AlertFacts
-from heroctl_core.alerts.observer import Observer
+from heroctl_core.alerts.facts import HOUR_MS
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
@@ -27,82 +25,28 @@ from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.catalogue.records.declarations import MEMBERS, RESTORE_TESTS, RETENTION
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
-from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.raft.interface import Member, Mode, RaftStatus
 from heroctl_core.state.backups import REHEARSAL
 from heroctl_core.values.job_status import JobStatus
-from tests.harness.clock import ManualClock
-from tests.harness.in_memory.replicator import InMemoryReplicator
-
-NOW_MS = 1_790_000_000_000
-PLAN = Backup(
-    enabled=True,
-    encryption_key_file=(Path("/etc/heroctl/backup.key"),),
-    storage=(Storage("local", "far"),),
-    test_restore=Monthly(enabled=True),
-)
-
-
-class Watched:
-    """An in-memory node with its observer."""
-
-    def __init__(self, folder: Path) -> None:
-        self.clock = ManualClock(time_ms=NOW_MS)
-        self.replicator = InMemoryReplicator(self.clock)
-        keyring = Keyring.create()
-        self.catalogue = Catalogue(self.replicator, lambda: keyring)
-        self.backups, self.tasks = self.catalogue.backups, self.catalogue.tasks
-        self.plan = PLAN
-        self.began_ms: int | None = NOW_MS
-        self.observer = Observer(
-            node="n1",
-            data_dir=folder,
-            replicator=self.replicator,
-            since_ms=lambda: self.began_ms,
-            certificates=lambda: {"n1.crt": NOW_MS + 1000 * DAY_MS},
-            plan=lambda: self.plan,
-            records=self.backups,
-            uncopied_key=lambda: None,
-            uptime_s=self.clock.monotonic_s,
-            lag_s=lambda: {"far": 7.5},
-            scheduled=self.tasks,
-            job_statuses=self.catalogue.jobs.list_managed_statuses,
-            count_refusals=lambda: 0,
-            key_problem=lambda: None,
-            key_file_problem=lambda: None,
-            agent_warnings=lambda _now_ms: {},
-            renewals=dict,
-            tokens=tuple,
-            token_time_ms=lambda: 0,
-            usage=tuple,
-            recovery=lambda: None,
-            is_from_arguments=False,
-        )
-
-    def facts(self) -> AlertFacts:
-        found = self.observer.gather_facts({})
-        assert found is not None
-        return replace(found, disk=(1, 1))
-
-    def names_after(self, milliseconds: int) -> set[str]:
-        """Advance the clock and return the names of the active alerts."""
-        self.clock.advance(milliseconds / 1000)
-        return {alert.name for alert in evaluate_rules(self.facts())}
+from tests.harness.in_memory.observed_node import PLAN, ObservedNode
+from tests.harness.samples.alert_facts import NOW_MS
 
 
 @pytest.fixture
-def watched(tmp_path: Path) -> Watched:
+def watched(tmp_path: Path) -> ObservedNode:
     """Return a healthy node with daily backups and monthly restore tests."""
-    return Watched(tmp_path)
+    return ObservedNode(tmp_path)
 
 
-def test_overdue_after_two_schedule_intervals(watched: Watched) -> None:
+def test_overdue_after_two_schedule_intervals(watched: ObservedNode) -> None:
     assert watched.names_after(2 * DAY_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
     assert watched.names_after(60 * DAY_MS) == {"backup_overdue", "restore_test_overdue"}
 
 
-def test_missing_replicas_are_reported_after_two_minutes_without_recovery(watched: Watched) -> None:
+def test_missing_replicas_are_reported_after_two_minutes_without_recovery(
+    watched: ObservedNode,
+) -> None:
     jobs = watched.catalogue.jobs
     revision = jobs.put("web", {"run_by": "heroctl", "image": "web", "replicas": 2}).revision
     assert watched.names_after(0) == watched.names_after(119_000) == set()
@@ -112,7 +56,7 @@ def test_missing_replicas_are_reported_after_two_minutes_without_recovery(watche
         assert watched.names_after(1000) == set()
 
 
-def test_join_alert_of_a_removed_member_advises_only_the_key_change(watched: Watched) -> None:
+def test_join_alert_of_a_removed_member_advises_only_the_key_change(watched: ObservedNode) -> None:
     [member] = watched.replicator.status().members
     MEMBERS.write(watched.backups, {"ids": [], "joined_ms": {member.name: NOW_MS, "x": NOW_MS}})
     alerts = {alert.subject: alert for alert in evaluate_rules(watched.facts())}
@@ -125,7 +69,7 @@ def test_join_alert_of_a_removed_member_advises_only_the_key_change(watched: Wat
     ("leader_id", "advice"), [("other", "wait"), (None, "start the missing nodes")]
 )
 def test_member_that_is_catching_up_does_not_report_missing_nodes(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch, leader_id: str | None, advice: str
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch, leader_id: str | None, advice: str
 ) -> None:
     watched.began_ms = NOW_MS - HOUR_MS
     status = replace(watched.replicator.status(), role="follower", leader_id=leader_id)
@@ -136,7 +80,7 @@ def test_member_that_is_catching_up_does_not_report_missing_nodes(
 
 
 def test_no_facts_until_the_status_has_the_new_generation(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     status = replace(watched.replicator.status(), lineage=())
     monkeypatch.setattr(watched.replicator, "status", lambda: status)
@@ -144,7 +88,7 @@ def test_no_facts_until_the_status_has_the_new_generation(
 
 
 def test_wait_for_a_recovery_does_not_count_as_read_only(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     status = replace(watched.replicator.status(), role="learner", members=())
     status = replace(status, mode=Mode.STARTING, mode_since_ms=NOW_MS - 95_000)
@@ -155,7 +99,7 @@ def test_wait_for_a_recovery_does_not_count_as_read_only(
 
 @pytest.mark.parametrize("mode", [Mode.STARTING, Mode.READ_ONLY])
 def test_records_count_as_missing_only_once_the_node_has_started(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch, mode: Mode
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch, mode: Mode
 ) -> None:
     watched.observer = replace(watched.observer, uncopied_key=lambda: "ab")
     status = replace(watched.replicator.status(), mode=mode, mode_since_ms=NOW_MS)
@@ -166,7 +110,7 @@ def test_records_count_as_missing_only_once_the_node_has_started(
     assert watched.names_after(100 * DAY_MS) == expected
 
 
-def test_repeated_dst_hour_does_not_make_a_backup_overdue(watched: Watched) -> None:
+def test_repeated_dst_hour_does_not_make_a_backup_overdue(watched: ObservedNode) -> None:
     last_ms = 1_792_889_100_000  # 2026-10-25T00:45:00Z, the last quarter before the change
     watched.clock.set_time_ms(last_ms)
     watched.plan = replace(PLAN, schedule="*/15 * * * *", timezone="Europe/Berlin")
@@ -177,13 +121,13 @@ def test_repeated_dst_hour_does_not_make_a_backup_overdue(watched: Watched) -> N
     assert "backup_overdue" in watched.names_after(1000)
 
 
-def test_jitter_does_not_make_a_backup_overdue(watched: Watched) -> None:
+def test_jitter_does_not_make_a_backup_overdue(watched: ObservedNode) -> None:
     watched.plan = replace(PLAN, schedule="0 * * * *", jitter_s=7200)
     assert watched.names_after(4 * HOUR_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
 
 
-def test_changed_max_ages_apply_immediately(watched: Watched) -> None:
+def test_changed_max_ages_apply_immediately(watched: ObservedNode) -> None:
     tests = replace(PLAN.test_restore, max_age_days=1)
     watched.plan = replace(PLAN, max_age_hours=26, test_restore=tests)
     assert watched.names_after(26 * HOUR_MS) == {"restore_test_overdue"}
@@ -192,7 +136,7 @@ def test_changed_max_ages_apply_immediately(watched: Watched) -> None:
     assert watched.names_after(1000) == set()
 
 
-def test_disabled_backups_become_overdue_if_any_exist(watched: Watched) -> None:
+def test_disabled_backups_become_overdue_if_any_exist(watched: ObservedNode) -> None:
     watched.plan = Backup()
     assert watched.names_after(9 * DAY_MS) == set()
     copy = Copy(CopyState.OK, NOW_MS)
@@ -207,7 +151,7 @@ def test_disabled_backups_become_overdue_if_any_exist(watched: Watched) -> None:
     assert watched.names_after(1000) == set()
 
 
-def test_ages_use_the_wall_clock_rather_than_state_time(watched: Watched) -> None:
+def test_ages_use_the_wall_clock_rather_than_state_time(watched: ObservedNode) -> None:
     watched.clock.advance(365 * 24 * 3600)
     watched.backups.change(f"{RETENTION.prefix}far", lambda _: Pruned(NOW_MS, 0))
     watched.clock.set_time_ms(NOW_MS)
@@ -217,7 +161,7 @@ def test_ages_use_the_wall_clock_rather_than_state_time(watched: Watched) -> Non
 
 
 def test_facts_include_clock_and_state_time_skew(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     watched.clock.advance(3600)
     watched.backups.change(f"{RETENTION.prefix}far", lambda _: Pruned(NOW_MS, 0))
@@ -232,13 +176,13 @@ def test_facts_include_clock_and_state_time_skew(
     assert watched.facts().clocks == {"n2": -90.0}
 
 
-def test_start_time_in_the_future_falls_back_to_process_start(watched: Watched) -> None:
+def test_start_time_in_the_future_falls_back_to_process_start(watched: ObservedNode) -> None:
     watched.began_ms = NOW_MS + 365 * DAY_MS
     assert watched.names_after(2 * DAY_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
 
 
-def test_recorded_problems_alert_without_a_quorum(watched: Watched) -> None:
+def test_recorded_problems_alert_without_a_quorum(watched: ObservedNode) -> None:
     copies = {"far": Copy(CopyState.FAILED, NOW_MS, error="denied")}
     archive = Archive("a", "c", 1, 1, NOW_MS, 1, "0", copies=copies)
     failed = RestoreTest(NOW_MS, NOW_MS, Verdict.FAILED, error="3 jobs are missing")
@@ -256,7 +200,7 @@ def test_recorded_problems_alert_without_a_quorum(watched: Watched) -> None:
 
 
 def test_inconclusive_restore_test_alert_names_the_retry_time(
-    watched: Watched,
+    watched: ObservedNode,
 ) -> None:
     undecided = RestoreTest(NOW_MS, NOW_MS, Verdict.ERROR, error="staging: no answer")
     for verdict, expected in (
@@ -269,7 +213,7 @@ def test_inconclusive_restore_test_alert_names_the_retry_time(
         assert expected in alert.text
 
 
-def test_removed_destination_raises_no_alert(watched: Watched) -> None:
+def test_removed_destination_raises_no_alert(watched: ObservedNode) -> None:
     """Nothing checks it any more, so its last problem would never clear."""
     near = Copy(CopyState.OK, NOW_MS)
     copies = {"far": near, "old": replace(near, state=CopyState.MISSING), "local@gone": near}
@@ -289,7 +233,7 @@ def _member(name: str, heard_s: float | None, *, connected: bool, voter: bool = 
 
 
 def test_only_disconnected_voters_count_as_silent(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     raft_status = watched.replicator.status()
     seen: Callable[[], RaftStatus] = lambda: replace(  # noqa: E731
@@ -307,12 +251,12 @@ def test_only_disconnected_voters_count_as_silent(
     assert watched.facts().silent == {"n2": 400.0, "n3": 7.0}
 
 
-def test_node_without_a_cluster_has_no_facts(watched: Watched) -> None:
+def test_node_without_a_cluster_has_no_facts(watched: ObservedNode) -> None:
     watched.began_ms = None
     assert watched.observer.gather_facts({}) is None
 
 
-def test_collision_alerts_only_in_its_own_epoch(watched: Watched) -> None:
+def test_collision_alerts_only_in_its_own_epoch(watched: ObservedNode) -> None:
     restore_id = watched.observer.replicator.status().lineage[-1].restore_id
     collision = Collision("far", "it is ahead", 1)
     record_collision(watched.backups, collision, restore_id, epoch=0)
@@ -321,7 +265,7 @@ def test_collision_alerts_only_in_its_own_epoch(watched: Watched) -> None:
     assert "changes_wrong" in watched.names_after(0)
 
 
-def test_recorded_damage_alerts_until_it_is_cleared(watched: Watched) -> None:
+def test_recorded_damage_alerts_until_it_is_cleared(watched: ObservedNode) -> None:
     finding = DamageFinding("segment", None, 1, 5, 9, 1, "verification")
     change_damage(watched.backups, "far", lambda damage: damage.add([finding]))
     assert "backup_damaged" in watched.names_after(0)
@@ -330,7 +274,9 @@ def test_recorded_damage_alerts_until_it_is_cleared(watched: Watched) -> None:
 
 
 @pytest.mark.parametrize(("lost_until", "alerts"), [(None, False), (6, False), (12, True)])
-def test_lost_revisions_alert(watched: Watched, lost_until: int | None, *, alerts: bool) -> None:
+def test_lost_revisions_alert(
+    watched: ObservedNode, lost_until: int | None, *, alerts: bool
+) -> None:
     finding = DamageFinding("snapshot", None, 1, 5, 6, 1, "verification", lost_until=lost_until)
     change_damage(watched.backups, "far", lambda damage: damage.add([finding]))
     assert ("revisions_lost" in watched.names_after(0)) == alerts
@@ -340,7 +286,7 @@ def test_lost_revisions_alert(watched: Watched, lost_until: int | None, *, alert
 def test_failed_restore_test_alerts_until_that_destination_passes(
     tmp_path: Path, *, is_scheduled: bool
 ) -> None:
-    node = Watched(tmp_path)
+    node = ObservedNode(tmp_path)
     storage = (Storage("local", "far"), Storage("local", "near"))
     node.plan = replace(PLAN, storage=storage, test_restore=Monthly(enabled=is_scheduled))
 
@@ -360,7 +306,7 @@ def test_failed_restore_test_alerts_until_that_destination_passes(
 
 
 def test_unconfirmed_generation_alerts_after_five_minutes(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: ObservedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The time counts from the node's start, since the restore itself may be much older."""
     status = watched.replicator.status()
@@ -380,6 +326,6 @@ def test_unconfirmed_generation_alerts_after_five_minutes(
     assert watched.names_after(0) == set()
 
 
-def test_rehearsal_has_no_backup_alerts(watched: Watched) -> None:
+def test_rehearsal_has_no_backup_alerts(watched: ObservedNode) -> None:
     watched.backups.change(REHEARSAL, lambda _: {})
     assert watched.names_after(100 * DAY_MS) == set()

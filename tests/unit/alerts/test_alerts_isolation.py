@@ -6,8 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_alerts_facts import Watched
-from test_alerts_rules import CALM
 
 from heroctl_core.alerts import rules
 from heroctl_core.alerts.facts import AlertFacts
@@ -16,11 +14,13 @@ from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import ProblemsBySubject
+from tests.harness.in_memory.observed_node import ObservedNode
+from tests.harness.samples.alert_facts import CALM
 from tests.harness.samples.old_rows import store
 
 
 def test_unreadable_rows_raise_alerts_of_their_own(tmp_path: Path) -> None:
-    watched = Watched(tmp_path)
+    watched = ObservedNode(tmp_path)
     task = PutTask("t", TaskRecord("0 3 * * *", "New/City", 0, 0).to_bytes(), None)
     store(watched, task, PutBackupRecord("run/1", b"\xc1", 0))
     found = watched.names_after(3 * DAY_MS)
@@ -30,7 +30,7 @@ def test_unreadable_rows_raise_alerts_of_their_own(tmp_path: Path) -> None:
 def test_a_failing_fact_keeps_its_last_value(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    watched = Watched(tmp_path)
+    watched = ObservedNode(tmp_path)
     assert watched.names_after(0) == set()
     tmp_path.rmdir()
     monkeypatch.setattr(watched.backups, "runs", lambda: 1 / 0)

@@ -5,51 +5,33 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from heroctl_core.alerts.alerts import LEADERLESS_S, Alerts, choose_notification_sender
 from heroctl_core.alerts.facts import AlertFacts
-from heroctl_core.alerts.message import QUIET_MS, AlertMessage
+from heroctl_core.alerts.message import QUIET_MS
 from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Notifier
-from heroctl_core.errors import ChannelError
 from heroctl_core.raft.interface import Member, RaftStatus
 from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.clock import ManualClock
-from tests.harness.in_memory.alerts import make_acknowledgements
+from tests.harness.in_memory.alerts import RecordingChannel, make_acknowledgements
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.samples.alert_facts import NOW_MS
 
-NOW_MS = 1_790_000_000_000
 SHARED = Alert("backup_overdue", "", Severity.CRITICAL, "no backup", "make one")
 LOCAL = Alert("disk_nearly_full", "n1", Severity.WARNING, "1 GB left", "make room", is_local=True)
 
 
-@dataclass
-class Channel:
-    """A channel that records notices, or fails with `problem`."""
-
-    name: str = "chat"
-    problem: str | None = None
-    retry_after_s: int = 0
-    heard: list[str] = field(default_factory=list)
-
-    def send(self, message: AlertMessage) -> None:
-        if self.problem is not None:
-            error = ChannelError(self.problem)
-            error.retry_after_s = self.retry_after_s
-            raise error
-        self.heard += [f"{n.event} {n.alert.name}" for n in message.notices]
-
-
-def make_notifier(channel: Channel, path: Path | None = None) -> Notifier:
+def make_notifier(channel: RecordingChannel, path: Path | None = None) -> Notifier:
     return Notifier(channel, "prod", "n1", path)
 
 
 def test_sender_notifies_shared_alerts_and_others_only_local_ones() -> None:
-    leader = Channel()
-    follower = Channel()
+    leader = RecordingChannel()
+    follower = RecordingChannel()
     make_notifier(leader).notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     make_notifier(follower).notify(Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n2"))
     assert (leader.heard, follower.heard) == (
@@ -60,7 +42,7 @@ def test_sender_notifies_shared_alerts_and_others_only_local_ones() -> None:
 
 @pytest.mark.parametrize(("age_ms", "is_sent"), [(HAND_OVER_MS - 1, True), (HAND_OVER_MS, False)])
 def test_new_sender_repeats_only_recent_alerts(age_ms: int, is_sent: bool) -> None:
-    channel = Channel()
+    channel = RecordingChannel()
     follower = make_notifier(channel)
     follower.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n2"))
     follower.notify(Evaluation(NOW_MS + age_ms, (SHARED,), "n1", "n2"))
@@ -69,7 +51,7 @@ def test_new_sender_repeats_only_recent_alerts(age_ms: int, is_sent: bool) -> No
 
 
 def test_restart_repeats_nothing_and_still_notifies_the_end(tmp_path: Path) -> None:
-    channel = Channel()
+    channel = RecordingChannel()
     path = tmp_path / "alerts" / "chat.json"
     snapshot = Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n1")
     make_notifier(channel, path).notify(snapshot)
@@ -88,7 +70,7 @@ def test_restart_repeats_nothing_and_still_notifies_the_end(tmp_path: Path) -> N
 def test_closed_notifier_writes_nothing(tmp_path: Path) -> None:
     """Another process may own the directory by then."""
     path = tmp_path / "alerts" / "chat.json"
-    closed = make_notifier(Channel(), path)
+    closed = make_notifier(RecordingChannel(), path)
     closed.close()
     closed.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     assert not path.exists()
@@ -98,7 +80,7 @@ def test_failed_delivery_is_logged_once_and_retried_with_backoff(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO, "heroctl.alerts")
-    channel = Channel(problem="the answer was 500")
+    channel = RecordingChannel(problem="the answer was 500")
     failing = make_notifier(channel)
     for number in range(200):
         failing.notify(Evaluation(NOW_MS + number, (SHARED,), "n1", "n1"))
@@ -142,7 +124,7 @@ def test_sender_is_the_leader_or_the_first_responsive_member(
 
 
 def test_retry_after_is_honored() -> None:
-    channel = Channel(problem="the answer was 429", retry_after_s=90)
+    channel = RecordingChannel(problem="the answer was 429", retry_after_s=90)
     notifier = make_notifier(channel)
     notifier.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     channel.problem = None
@@ -155,7 +137,7 @@ def test_retry_after_is_honored() -> None:
 
 
 def test_clock_set_back_does_not_extend_retry_after() -> None:
-    channel = Channel(problem="the answer was 429", retry_after_s=90)
+    channel = RecordingChannel(problem="the answer was 429", retry_after_s=90)
     notifier = make_notifier(channel)
     notifier.notify(Evaluation(NOW_MS + 86_400_000, (SHARED,), "n1", "n1"))
     channel.problem = None
@@ -176,8 +158,8 @@ def test_clock_set_back_does_not_extend_retry_after() -> None:
 def test_end_is_notified_by_the_original_sender_or_the_leader(
     own: str, others: set[str], is_sent: bool
 ) -> None:
-    channel = Channel()
-    known = Channel()
+    channel = RecordingChannel()
+    known = RecordingChannel()
     node = Notifier(known, "prod", own)
     sender_name = "notifier"
     for now_ms in (NOW_MS, NOW_MS + HAND_OVER_MS):
@@ -197,7 +179,7 @@ class Cluster:
         self.leader: str | None = "a"
         self.living = ["a", "b", "c"]
         self.diverged: str | None = None
-        self.channels = {name: Channel() for name in self.living}
+        self.channels = {name: RecordingChannel() for name in self.living}
         self.nodes = {name: self._node(name, folder / name) for name in self.living}
 
     def heard(self) -> dict[str, list[str]]:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from heroctl_core.alerts.backup_rules import LAG_LIMIT_S
-from heroctl_core.alerts.facts import HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
+from heroctl_core.alerts.facts import HOUR_MS, BackupFacts, RestoreTestFacts
 from heroctl_core.alerts.rules import RULES, evaluate_rules
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.records.backup_records import (
@@ -24,12 +23,11 @@ from heroctl_core.catalogue.records.backup_records import (
 from heroctl_core.catalogue.records.collisions import Collision
 from heroctl_core.limits import BACKUP_RECORDS
 from heroctl_core.values.alerts import Severity
+from tests.harness.paths import ROOT
+from tests.harness.samples.alert_facts import CALM, NOW_MS, list_problems
 
-NOW_MS = 1_790_000_000_000
-LONG_AGO_MS = NOW_MS - 400 * DAY_MS
 MAX_AGE_MS = 48 * HOUR_MS
 OK = CopyState.OK
-CALM = AlertFacts(now_ms=NOW_MS, since_ms=LONG_AGO_MS, node="n1", disk=(50 * 10**9, 100 * 10**9))
 
 
 def archive(age_ms: int, **states: CopyState) -> Archive:
@@ -47,14 +45,10 @@ def run(age_ms: int, state: RunState) -> Run:
     return Run(started_ms, started_ms, "n2", "m2", state=state, error="no space")
 
 
-def names(facts: AlertFacts) -> set[tuple[str, str]]:
-    return {alert.key for alert in evaluate_rules(facts)}
-
-
 def test_healthy_node_has_no_alerts() -> None:
     good = archive(HOUR_MS, near=CopyState.OK)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(good,))
-    assert names(CALM) == names(replace(CALM, backups=backups)) == set()
+    assert list_problems(CALM) == list_problems(replace(CALM, backups=backups)) == set()
 
 
 @pytest.mark.parametrize(("late_ms", "is_overdue"), [(-1, False), (0, False), (1, True)])
@@ -66,7 +60,7 @@ def test_no_verified_snapshot_for_too_long_is_overdue(late_ms: int, is_overdue: 
     )
     runs = (run(HOUR_MS, RunState.DONE),)
     facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, archives=archives, runs=runs))
-    assert (("backup_overdue", "") in names(facts)) is is_overdue
+    assert (("backup_overdue", "") in list_problems(facts)) is is_overdue
 
 
 @pytest.mark.parametrize(("more_s", "is_late"), [(-1, False), (0, True)])
@@ -109,23 +103,23 @@ def test_future_dated_success_does_not_count(ahead_ms: int) -> None:
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(old, ahead))
     passed = RestoreTest(NOW_MS + ahead_ms, NOW_MS + ahead_ms, Verdict.PASSED)
     tests = RestoreTestFacts(max_age_ms=MAX_AGE_MS, ended=(passed,))
-    found = names(replace(CALM, backups=backups, tests=tests))
+    found = list_problems(replace(CALM, backups=backups, tests=tests))
     assert found == {("backup_overdue", ""), ("copy_failed", "near"), ("restore_test_overdue", "")}
 
 
 def test_local_copy_suffices_only_without_destinations() -> None:
     here = replace(archive(HOUR_MS), copies={"local@n1": Copy(CopyState.OK, NOW_MS)})
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, archives=(here,))
-    assert names(replace(CALM, backups=backups)) == set()
+    assert list_problems(replace(CALM, backups=backups)) == set()
     elsewhere = replace(backups, destinations=("far",))
-    found = names(replace(CALM, backups=elsewhere))
+    found = list_problems(replace(CALM, backups=elsewhere))
     assert found == {("backup_overdue", "")}
 
 
 @pytest.mark.parametrize(("age_ms", "is_overdue"), [(MAX_AGE_MS, False), (MAX_AGE_MS + 1, True)])
 def test_new_cluster_has_time_for_its_first_snapshot(age_ms: int, is_overdue: bool) -> None:
     facts = replace(CALM, since_ms=NOW_MS - age_ms, backups=BackupFacts(max_age_ms=MAX_AGE_MS))
-    assert names(facts) == ({("backup_overdue", "")} if is_overdue else set())
+    assert list_problems(facts) == ({("backup_overdue", "")} if is_overdue else set())
 
 
 def test_failed_backup_alerts_until_the_next_success() -> None:
@@ -136,8 +130,8 @@ def test_failed_backup_alerts_until_the_next_success() -> None:
     (alert,) = evaluate_rules(replace(CALM, backups=backups))
     assert alert.name == "backup_failed" and "on n2 failed: no space" in alert.text
     running = replace(failed, started_ms=NOW_MS, state=RunState.RUNNING)
-    assert names(replace(CALM, backups=replace(backups, runs=(running, failed))))
-    assert not names(replace(CALM, backups=replace(backups, runs=(done, failed))))
+    assert list_problems(replace(CALM, backups=replace(backups, runs=(running, failed))))
+    assert not list_problems(replace(CALM, backups=replace(backups, runs=(done, failed))))
 
 
 def test_secret_omitted_from_the_last_backup_is_an_alert() -> None:
@@ -160,7 +154,7 @@ def test_each_destination_is_checked_independently() -> None:
         max_age_ms=MAX_AGE_MS, destinations=("near", "far", "new"), archives=archives
     )
     facts = replace(CALM, backups=backups)
-    assert names(facts) == {
+    assert list_problems(facts) == {
         ("copy_failed", "far"),
         ("copy_failed", "new"),
         ("copy_missing", "near"),
@@ -174,14 +168,14 @@ def test_each_destination_is_checked_independently() -> None:
 def test_lost_local_copy_matters_only_without_a_remote_one(remote: CopyState) -> None:
     archives = (archive(HOUR_MS, far=remote, **{"local@a": CopyState.MISSING}),)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("far",), archives=archives)
-    is_reported = ("copy_missing", "local@a") in names(replace(CALM, backups=backups))
+    is_reported = ("copy_missing", "local@a") in list_problems(replace(CALM, backups=backups))
     assert is_reported == (remote is not CopyState.OK)
 
 
 def test_newly_added_destination_is_not_late() -> None:
     good = archive(MAX_AGE_MS, near=CopyState.OK)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near", "new"), archives=(good,))
-    assert names(replace(CALM, backups=backups)) == set()
+    assert list_problems(replace(CALM, backups=backups)) == set()
 
 
 @pytest.mark.parametrize("made_ms", [HOUR_MS, 20 * HOUR_MS])
@@ -191,7 +185,7 @@ def test_failing_upload_alerts_after_an_hour(made_ms: int, age_ms: int, is_firin
     failing = replace(last.copies["far"], failing_ms=NOW_MS - age_ms)
     archives = (replace(last, copies={"far": failing}), archive(25 * HOUR_MS, far=CopyState.OK))
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("far",), archives=archives)
-    assert names(replace(CALM, backups=backups)) == (
+    assert list_problems(replace(CALM, backups=backups)) == (
         {("copy_failed", "far")} if is_firing else set()
     )
 
@@ -218,13 +212,13 @@ def test_first_restore_test_of_an_old_cluster_is_awaited_from_its_first_backup(
 ) -> None:
     backups = BackupFacts(max_age_ms=NOW_MS, runs=(run(days * DAY_MS, RunState.DONE),) * count)
     facts = replace(CALM, backups=backups, tests=RestoreTestFacts(max_age_ms=62 * DAY_MS))
-    assert (("restore_test_overdue", "") in names(facts)) is is_overdue
+    assert (("restore_test_overdue", "") in list_problems(facts)) is is_overdue
 
 
 def test_failed_or_overdue_restore_test_is_an_alert() -> None:
     passed = RestoreTest(NOW_MS - DAY_MS, NOW_MS - DAY_MS, Verdict.PASSED)
     tests = RestoreTestFacts(max_age_ms=62 * DAY_MS, ended=(passed,))
-    assert not names(replace(CALM, tests=tests))
+    assert not list_problems(replace(CALM, tests=tests))
     for verdict, expected in (
         (Verdict.FAILED, "failed: 3 jobs"),
         (Verdict.CANNOT_TEST, "could not be run: 3 jobs"),
@@ -234,7 +228,7 @@ def test_failed_or_overdue_restore_test_is_an_alert() -> None:
         assert alert.name == "restore_test_failed" and expected in alert.text
     for ended in ((), (replace(passed, ended_ms=NOW_MS - 63 * DAY_MS),)):
         overdue = replace(CALM, tests=replace(tests, ended=ended))
-        assert names(overdue) == {("restore_test_overdue", "")}
+        assert list_problems(overdue) == {("restore_test_overdue", "")}
 
 
 @pytest.mark.parametrize(
@@ -272,7 +266,7 @@ def test_failed_or_overdue_restore_test_is_an_alert() -> None:
 def test_local_rules_fire_at_their_thresholds(
     change: dict[str, object], key: tuple[str, str] | None
 ) -> None:
-    assert names(replace(CALM, **change)) == ({key} if key else set())  # type: ignore[arg-type]
+    assert list_problems(replace(CALM, **change)) == ({key} if key else set())  # type: ignore[arg-type]
 
 
 def test_clock_alerts_name_node_offset_and_consequences() -> None:
@@ -341,7 +335,7 @@ def test_overdue_alert_gives_the_upload_error_as_cause() -> None:
 
 
 def test_reference_lists_every_rule() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference/alerts-and-metrics.md").read_text("utf-8")
+    page = (ROOT / "docs/reference/alerts-and-metrics.md").read_text("utf-8")
     rows = re.findall(r"^\| `(\w+)` \| (critical|warning) \|", page, re.MULTILINE)
     assert rows == [(rule.name, str(rule.severity)) for rule in RULES]
     assert all(rule.advice for rule in RULES) and len(dict(rows)) == len(rows)

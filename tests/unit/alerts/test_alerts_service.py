@@ -11,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_alerts_notifier import NOW_MS, Channel
 
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts
@@ -25,9 +24,10 @@ from heroctl_core.errors import CommandRejected
 from heroctl_core.node.monitoring.alert_service import open_channel
 from heroctl_core.state.backups import PAUSED, REHEARSAL
 from tests.harness.clock import ManualClock
-from tests.harness.in_memory.alerts import make_acknowledgements
+from tests.harness.in_memory.alerts import RecordingChannel, make_acknowledgements
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.polling import wait
+from tests.harness.samples.alert_facts import NOW_MS
 from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
 
 FACTS = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node="n1", diverged="n2 had another state")
@@ -144,7 +144,7 @@ def test_paused_cluster_reports_only_local_alerts(tmp_path: Path) -> None:
 def test_failing_channel_alerts_after_five_minutes(tmp_path: Path) -> None:
     clock = ManualClock(time_ms=NOW_MS)
     seen = []
-    broken = Channel("mail", "no route to host")
+    broken = RecordingChannel("mail", "no route to host")
 
     def facts(failing: Mapping[str, str]) -> AlertFacts:
         seen.append(dict(failing))
@@ -180,7 +180,7 @@ def test_endless_response_counts_as_a_channel_failure(tmp_path: Path) -> None:
     begun = threading.Event()
     end = threading.Event()
 
-    class Endless(Channel):
+    class Endless(RecordingChannel):
         def send(self, message: AlertMessage) -> None:
             begun.set()
             end.wait()

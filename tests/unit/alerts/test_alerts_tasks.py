@@ -7,25 +7,18 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_alerts_facts import Watched
-from test_alerts_rules import CALM, NOW_MS, names
 
 from heroctl_core.alerts.task_rules import LATE_MS, UNHELD_S
-from heroctl_core.catalogue.coordination.tasks import Task
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
-from heroctl_core.tasks.records import TaskRun, TaskRunState
+from heroctl_core.tasks.records import TaskRunState
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
+from tests.harness.in_memory.observed_node import ObservedNode
+from tests.harness.samples.alert_facts import CALM, list_problems, make_task
 
 DONE = TaskRunState.DONE
 FAILED = TaskRunState.FAILED
 RUNNING = TaskRunState.RUNNING
-
-
-def task(*states: TaskRunState, late_ms: int = -1, paused_by: str | None = None) -> Task:
-    """Return a task with these runs, newest first, that has been due for `late_ms`."""
-    runs = tuple(TaskRun(NOW_MS - n, 0, 0, state, error="?") for n, state in enumerate(states, 1))
-    return Task("mails", "* * * * *", "UTC", NOW_MS - late_ms, None, paused_by, 0, runs, 1, 1, 1)
 
 
 @pytest.mark.parametrize(
@@ -44,27 +37,27 @@ def task(*states: TaskRunState, late_ms: int = -1, paused_by: str | None = None)
 def test_latest_finished_run_decides_task_failed(
     states: tuple[TaskRunState, ...], *, is_failed: bool
 ) -> None:
-    found = names(replace(CALM, tasks=(task(*states),)))
+    found = list_problems(replace(CALM, tasks=(make_task(*states),)))
     assert found == ({("task_failed", "mails")} if is_failed else set())
 
 
 def test_retried_run_is_not_reported_as_lost() -> None:
-    lost = task(TaskRunState.LOST)
+    lost = make_task(TaskRunState.LOST)
     again = replace(lost.runs[0], state=RUNNING, attempt=2)
-    assert names(replace(CALM, tasks=(replace(lost, runs=(again, *lost.runs)),))) == set()
+    assert list_problems(replace(CALM, tasks=(replace(lost, runs=(again, *lost.runs)),))) == set()
 
 
 def test_run_that_does_not_start_is_overdue_unless_paused() -> None:
-    late = task(RUNNING, late_ms=LATE_MS)
-    assert names(replace(CALM, tasks=(task(late_ms=LATE_MS - 1),))) == set()
-    assert names(replace(CALM, tasks=(late,))) == {("task_overdue", "mails")}
-    assert names(replace(CALM, tasks=(replace(late, paused_by="ann"),))) == set()
+    late = make_task(RUNNING, late_ms=LATE_MS)
+    assert list_problems(replace(CALM, tasks=(make_task(late_ms=LATE_MS - 1),))) == set()
+    assert list_problems(replace(CALM, tasks=(late,))) == {("task_overdue", "mails")}
+    assert list_problems(replace(CALM, tasks=(replace(late, paused_by="ann"),))) == set()
     unheld = replace(CALM, tasks=(late,), unheld={"mails": UNHELD_S})
-    assert names(unheld) == {("task_without_process", "mails")}
+    assert list_problems(unheld) == {("task_without_process", "mails")}
 
 
 def test_task_without_a_process_alerts_after_a_delay(tmp_path: Path) -> None:
-    watched = Watched(tmp_path)
+    watched = ObservedNode(tmp_path)
     plan = build_plan("0 3 * * *", "UTC", None, "leave")
     watched.plan = replace(watched.plan, enabled=False)
     lock = TakeLock(TASK_LOCK_PREFIX + "mails", b"l" * 16, "n1", 120_000)
@@ -83,7 +76,7 @@ def test_task_without_a_process_alerts_after_a_delay(tmp_path: Path) -> None:
 def test_lock_pause_delays_task_alerts_only_while_it_counts_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pause_s: float
 ) -> None:
-    watched = Watched(tmp_path)
+    watched = ObservedNode(tmp_path)
     watched.plan = replace(watched.plan, enabled=False)
     lock = TakeLock(TASK_LOCK_PREFIX + "mails", b"l" * 16, "n1", 120_000)
     watched.catalogue.submit(lock).result()
@@ -98,12 +91,12 @@ def test_lock_pause_delays_task_alerts_only_while_it_counts_down(
 
 
 def test_failed_run_is_not_reported_while_a_retry_is_pending() -> None:
-    failed = task(FAILED)
+    failed = make_task(FAILED)
     pending = replace(failed, runs=(replace(failed.runs[0], backoff_s=5.0),))
-    assert names(replace(CALM, tasks=(pending,))) == set()
+    assert list_problems(replace(CALM, tasks=(pending,))) == set()
 
 
 def test_finished_one_time_task_needs_no_process() -> None:
-    facts = replace(CALM, tasks=(task(DONE),), unheld={"mails": UNHELD_S})
-    assert names(facts)
-    assert names(replace(facts, tasks=(replace(task(DONE), next_ms=None),))) == set()
+    facts = replace(CALM, tasks=(make_task(DONE),), unheld={"mails": UNHELD_S})
+    assert list_problems(facts)
+    assert list_problems(replace(facts, tasks=(replace(make_task(DONE), next_ms=None),))) == set()

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from backed_up import BackedUp
+
+from tests.harness.backups.backed_up import BackedUp
 
 
 @pytest.fixture

@@ -7,8 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
-from shop_backups import NOW_MS, Shop, names_at, outline_of
 
 from heroctl_core import limits
 from heroctl_core.backup.inventory import destination_contents
@@ -16,6 +14,8 @@ from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.catalogue.records.backup_store import change_damage
+from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
+from tests.harness.backups.shop_backups import NOW_MS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 

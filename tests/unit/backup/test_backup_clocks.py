@@ -6,7 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.runs.planned import Planned
 from heroctl_core.backup.runs.scheduler import RunPlanner
@@ -14,6 +13,7 @@ from heroctl_core.backup.runs.scheduling import choose_next_run
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.records.backup_records import Run, RunState
 from heroctl_core.config.model import Backup
+from tests.harness.backups.backed_up import DAY_MS, BackedUp
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS

@@ -5,8 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from backed_up import store_empty_segment
-from continuous_node import ContinuousNode
 
 from heroctl_core.backup.conflicts.collisions import CHECK_INTERVAL_S
 from heroctl_core.backup.conflicts.other_histories import describe_other_history
@@ -17,6 +15,8 @@ from heroctl_core.catalogue.records.declarations import COLLISIONS
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
+from tests.harness.backups.backed_up import store_empty_segment
+from tests.harness.backups.continuous_node import ContinuousNode
 from tests.harness.in_memory.memory_node import CLUSTER
 
 KINDS = pytest.mark.parametrize("kind", ["snapshot", "segment"])

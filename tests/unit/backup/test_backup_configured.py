@@ -10,7 +10,6 @@ from threading import Event
 from typing import Any
 
 import pytest
-from shop_backups import OURS, Shop
 
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_storage
@@ -23,6 +22,7 @@ from heroctl_core.node.backups.destinations import open_stored_backups
 from heroctl_core.node.backups.threads import open_scheduler
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.state.backups import RESTORED
+from tests.harness.backups.shop_backups import OURS, Shop
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import CLUSTER, KEY, MemoryNode
 from tests.harness.polling import wait

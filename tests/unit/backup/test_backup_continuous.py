@@ -7,13 +7,6 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from continuous_node import (
-    ContinuousNode,
-    is_snapshot_requested,
-    put,
-    read_fingerprints,
-    store_first_backup,
-)
 
 from heroctl_core.backup.naming.names import (
     build_segment_name,
@@ -30,6 +23,13 @@ from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state import journal
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
+from tests.harness.backups.continuous_node import (
+    ContinuousNode,
+    is_snapshot_requested,
+    put,
+    read_fingerprints,
+    store_first_backup,
+)
 from tests.harness.in_memory.memory_node import KEY
 from tests.harness.polling import DEADLINE_S, wait
 

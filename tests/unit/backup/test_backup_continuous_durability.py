@@ -7,7 +7,6 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from continuous_node import ContinuousNode, read_fingerprints
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,6 +15,7 @@ from heroctl_core.errors import CommandRejected, StorageUnavailable
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.locks import LEASE_BYTES
+from tests.harness.backups.continuous_node import ContinuousNode, read_fingerprints
 from tests.harness.example_counts import scale_examples
 
 EVENTS = (

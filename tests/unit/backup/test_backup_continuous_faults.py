@@ -9,12 +9,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from continuous_node import (
-    ContinuousNode,
-    is_snapshot_requested,
-    put,
-    store_first_backup,
-)
 
 from heroctl_core import limits
 from heroctl_core.backup.conflicts.collisions import CHECK_INTERVAL_S
@@ -22,6 +16,12 @@ from heroctl_core.backup.continuous import service, spool
 from heroctl_core.catalogue.records.backup_records import RunState
 from heroctl_core.catalogue.records.declarations import FLUSH
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
+from tests.harness.backups.continuous_node import (
+    ContinuousNode,
+    is_snapshot_requested,
+    put,
+    store_first_backup,
+)
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 

@@ -9,7 +9,6 @@ from tempfile import gettempdir
 from typing import Any, BinaryIO
 
 import pytest
-from shop_backups import NOW_MS, OURS, THEIRS, Shop, outline_of
 
 from heroctl_core import limits
 from heroctl_core.backup.inventory.destination_contents import (
@@ -24,7 +23,9 @@ from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_pr
 from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.errors import FileFault
 from heroctl_core.snapshot.archive import outline
+from tests.harness.backups.shop_backups import NOW_MS, OURS, THEIRS, Shop, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.paths import VECTORS
 
 
 @pytest.fixture
@@ -151,7 +152,7 @@ def test_pending_copy_is_dropped_with_its_source(shop: Shop) -> None:
 
 
 def test_copy_without_metadata_is_identified_by_content(shop: Shop, far: MemoryStorage) -> None:
-    path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
+    path = VECTORS / "good-encrypted.tar.gz"
     archive = build_archive_record(outline(path))
     far.put(archive.name, path, {"mtime": "1797390000"})
     reconcile(
@@ -165,7 +166,7 @@ def test_copy_without_metadata_is_identified_by_content(shop: Shop, far: MemoryS
 
 
 def test_local_full_disk_is_not_blamed_on_the_destination(shop: Shop, far: MemoryStorage) -> None:
-    path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
+    path = VECTORS / "good-encrypted.tar.gz"
     archive = build_archive_record(outline(path))
     far.put(archive.name, path, {})
     before = resource.getrlimit(resource.RLIMIT_FSIZE)

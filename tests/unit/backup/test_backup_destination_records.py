@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from continuous_node import ContinuousNode, store_first_backup
-
 from heroctl_core.backup.inventory.destination_records import (
     compute_url_id,
     list_moved_destinations,
@@ -19,6 +17,7 @@ from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.catalogue.records.backup_store import change_damage, list_damage
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import NotApplied
+from tests.harness.backups.continuous_node import ContinuousNode, store_first_backup
 
 FIRST = Storage("s3", "near", bucket="first")
 SECOND = Storage("s3", "far", bucket="second")

@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from continuous_node import ContinuousNode, put, store_first_backup
 
 from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.continuous.flush import ContinuousBackup
@@ -24,6 +23,7 @@ from heroctl_core.catalogue.records.collisions import Collision, record_collisio
 from heroctl_core.catalogue.records.declarations import DELETING
 from heroctl_core.errors import NotApplied, StorageDenied, StorageUnavailable, UsageError
 from heroctl_core.values.backups import ClusterPosition
+from tests.harness.backups.continuous_node import ContinuousNode, put, store_first_backup
 
 
 @dataclass

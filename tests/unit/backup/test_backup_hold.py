@@ -6,7 +6,6 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
-from shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.pruning.retention import get_policy_in_force
@@ -17,6 +16,7 @@ from heroctl_core.catalogue.records.declarations import HOLD, ORIGIN
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.change_segment import SegmentHeader
+from tests.harness.backups.shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 MONTHLY = RetentionPolicy(5, 3, Keep(monthly=3))

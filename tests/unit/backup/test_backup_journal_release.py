@@ -5,16 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from continuous_node import (
+
+from heroctl_core.errors import StorageUnavailable
+from heroctl_core.state import journal
+from tests.harness.backups.continuous_node import (
     ContinuousNode,
     is_snapshot_requested,
     put,
     read_fingerprints,
     store_first_backup,
 )
-
-from heroctl_core.errors import StorageUnavailable
-from heroctl_core.state import journal
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from backed_up import BackedUp
 
 from heroctl_core.backup.conflicts.missed_writes import check_destination
 from heroctl_core.backup.conflicts.timeline_monitor import TimelineMonitor
@@ -22,6 +21,7 @@ from heroctl_core.errors import RecoveryError
 from heroctl_core.raft.interface import Generation
 from heroctl_core.recovery.applying.confirmation import ClaimDestination, ConfirmationAttempt
 from heroctl_core.recovery.planning.confirmation_rules import RestoredTimeline
+from tests.harness.backups.backed_up import BackedUp
 from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
 from tests.harness.in_memory.changing_cluster import CLUSTER_ID, KEY, ChangingCluster
 from tests.harness.in_memory.memory_storage import MemoryStorage

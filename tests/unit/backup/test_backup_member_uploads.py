@@ -7,12 +7,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from continuous_node import ContinuousNode, put, read_fingerprints, store_first_backup
 
 from heroctl_core.backup.continuous.final_upload import FinalProgress
 from heroctl_core.backup.continuous.member_uploads import MemberUploads
 from heroctl_core.raft.interface import Mode
 from heroctl_core.state.journal import Journal
+from tests.harness.backups.continuous_node import (
+    ContinuousNode,
+    put,
+    read_fingerprints,
+    store_first_backup,
+)
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from backed_up import BackedUp, store_empty_segment
 
 from heroctl_core.backup.conflicts.missed_writes import MissedWriteCheck, check_destination
 from heroctl_core.backup.inventory.catalog import Catalog, Location
@@ -21,6 +20,7 @@ from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.recovery.source.stored_ends import read_stored_ends
 from heroctl_core.snapshot.change_segment import SegmentHeader
+from tests.harness.backups.backed_up import BackedUp, store_empty_segment
 from tests.harness.in_memory.memory_node import CLUSTER, KEY
 from tests.harness.in_memory.memory_storage import MemoryStorage
 

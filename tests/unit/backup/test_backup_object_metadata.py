@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -13,8 +12,7 @@ from heroctl_core.backup.naming.object_metadata import (
     read_metadata,
 )
 from heroctl_core.snapshot.archive import Outline, outline
-
-VECTORS = Path(__file__).parents[2] / "vectors"
+from tests.harness.paths import VECTORS
 
 
 @pytest.fixture(scope="module")

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import pytest
-from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.runs.planned import Planned
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import Busy, CommandRejected, ReadOnly, RecoveryError, UsageError
 from heroctl_core.state.backups import PAUSED
+from tests.harness.backups.backed_up import DAY_MS, BackedUp
 
 BLOCK = Backup(enabled=True, schedule="0 */6 * * *", jitter_s=600)
 

@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
 from heroctl_core.backup.naming.names import strip_version
 from heroctl_core.backup.storage.base import BackupStorage, ObjectHead
@@ -20,6 +19,7 @@ from heroctl_core.config import model
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import PutBackupRecord
+from tests.harness.backups.shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 from tests.harness.samples.old_rows import store
 from tests.harness.servers.minio_server import run_minio

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from continuous_node import ContinuousNode, put, store_first_backup
-from shop_backups import Shop, names_at
-
 from heroctl_core.state.backups import REHEARSAL
+from tests.harness.backups.continuous_node import ContinuousNode, put, store_first_backup
+from tests.harness.backups.shop_backups import Shop, names_at
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from continuous_node import put
-from repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
 
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import parse_segment_name
@@ -26,6 +24,8 @@ from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.recovery.source.repository import BackupRepository
+from tests.harness.backups.continuous_node import put
+from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
 from tests.harness.in_memory.bucket import VersionedStorage
 from tests.harness.in_memory.memory_node import CLUSTER, KEY
 

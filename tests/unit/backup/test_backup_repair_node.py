@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from repairing_node import flip_byte
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.backup_store import read_damage
 from heroctl_core.config.model import Backup, Config, Node, Raft, Storage
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
+from tests.harness.backups.repairing_node import flip_byte
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process

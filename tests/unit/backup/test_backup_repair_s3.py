@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from repairing_node import HOUR_S, RepairingNode, flip_byte
 
+from tests.harness.backups.repairing_node import HOUR_S, RepairingNode, flip_byte
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.servers.s3_server import s3_server
 

@@ -7,8 +7,6 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import cast
 
-from shop_backups import NOW_MS, Shop, outline_of
-
 from heroctl_core.backup.health.restore_test_history import (
     REPEAT_INTERVAL_MS,
     choose_destination,
@@ -27,6 +25,7 @@ from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
+from tests.harness.backups.shop_backups import NOW_MS, Shop, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 BOTH = ["far", "near"]

@@ -6,10 +6,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
-from shop_backups import NOW_MS, OURS, Shop
 
 from heroctl_core.backup.naming.names import VERSION_SEPARATOR
 from heroctl_core.backup.naming.object_metadata import (
@@ -25,10 +23,9 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, StorageDenied, StorageUnavailable, WrongKey
 from heroctl_core.snapshot.archive import Section, open_archive, outline, write_archive
 from heroctl_core.snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
+from tests.harness.backups.shop_backups import NOW_MS, OURS, Shop
 from tests.harness.in_memory.memory_storage import MemoryStorage
-
-if TYPE_CHECKING:
-    from conftest import Killed
+from tests.harness.injectors.crashes import Killed
 
 OLD = BackupKey(bytes(32), source="old.key")
 NEW = BackupKey(bytes(range(32)), source="new.key")

@@ -9,7 +9,6 @@ import threading
 from dataclasses import replace
 
 import pytest
-from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.runs.scheduler import DestinationTasks, RunPlanner, Scheduler
 from heroctl_core.base.codec import unpack
@@ -22,6 +21,7 @@ from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.commands import PutSecret
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
+from tests.harness.backups.backed_up import DAY_MS, BackedUp
 from tests.harness.in_memory.memory_node import KEY
 
 

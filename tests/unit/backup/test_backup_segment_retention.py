@@ -6,7 +6,6 @@ from collections import deque
 from pathlib import Path
 
 import pytest
-from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
 from heroctl_core.backup.naming.names import SkipMarker, build_archive_name, build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record
@@ -20,6 +19,7 @@ from heroctl_core.catalogue.records.backup_records import RetentionHold
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.values.timeline_ids import format_timeline_id
+from tests.harness.backups.shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 

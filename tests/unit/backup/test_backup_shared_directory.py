@@ -6,11 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from shop_backups import Shop, outline_of
 
 from heroctl_core.backup.destination_doctor import Level
 from heroctl_core.backup.shared_directory import check_visibility, publish_visibility
 from heroctl_core.backup.storage.directory import DirectoryStorage
+from tests.harness.backups.shop_backups import Shop, outline_of
 
 
 def test_doctor_names_the_node_that_does_not_see_the_newest_snapshot(

@@ -13,6 +13,7 @@ from heroctl_core.config.model import Storage
 from heroctl_core.errors import Damaged, UsageError
 from heroctl_core.snapshot.archive import outline
 from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.paths import VECTORS
 
 FAR = Storage("s3", "far", bucket="backups", prefix="prod/", endpoint_url="https://s3.example.org")
 NEAR = Storage("local", "near", path=Path("/srv/backups"))
@@ -66,7 +67,7 @@ def test_altered_bytes_are_detected_on_fetch(tmp_path: Path) -> None:
 
 def test_old_archive_under_a_newer_name_is_rejected(tmp_path: Path) -> None:
     """Otherwise anyone with write access could choose the state that a restore brings back."""
-    source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
+    source = VECTORS / "good-encrypted.tar.gz"
     found = outline(source)
     old = build_archive_record(found)
     newer = build_archive_name("prod", old.cluster_id, 1, 10**6, old.created_ms, old.sha256)

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_backups import Shop, outline_of
 
 from heroctl_core import ControlPlane
 from heroctl_core.backup.storage import watchdog
@@ -22,6 +21,7 @@ from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.catalogue.records.backup_records import CopyState, Pruned
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import HeroctlError, ObjectMissing, UsageError
+from tests.harness.backups.shop_backups import Shop, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 

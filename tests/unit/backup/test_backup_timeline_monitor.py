@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backed_up import BackedUp
 
 from heroctl_core import limits
 from heroctl_core.backup.conflicts.timeline_monitor import (
@@ -31,6 +30,7 @@ from heroctl_core.errors import PermissionMissing, StorageUnavailable
 from heroctl_core.raft.interface import Generation
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.values.timeline_ids import format_timeline_id
+from tests.harness.backups.backed_up import BackedUp
 from tests.harness.in_memory.changing_cluster import ChangingCluster
 from tests.harness.in_memory.memory_node import CLUSTER, KEY
 

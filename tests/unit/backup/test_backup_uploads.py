@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.scheduler import UNREACHABLE_AFTER_S
@@ -21,6 +20,7 @@ from heroctl_core.catalogue.records.backup_records import (
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
+from tests.harness.backups.backed_up import DAY_MS, BackedUp
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 DOWN = StorageUnavailable("far: no answer")

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from watching import LONG_S
 
 from heroctl_core import limits
 from heroctl_core.cache import follower
@@ -16,6 +15,7 @@ from heroctl_core.errors import NodeFault, NotApplied, UsageError
 from heroctl_core.state import events
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.watches import LONG_S
 
 
 @pytest.fixture(autouse=True)

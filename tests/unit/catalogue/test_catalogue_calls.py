@@ -11,7 +11,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from watching import actor, take_changes
 
 from heroctl_core import (
     CallStamp,
@@ -42,6 +41,7 @@ from tests.harness.clock import ManualClock
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.polling import DEADLINE_S
 from tests.harness.simulation.machine import load_dump
+from tests.harness.watches import actor, take_changes
 
 BIG = {str(number): bytes(100_000) for number in range(3)}
 

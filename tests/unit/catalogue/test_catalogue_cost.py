@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from watching import actor, wait_for_dispatch
 
 from heroctl_core import limits
 from heroctl_core.base.schedule import Schedule, find_cron_error
@@ -19,6 +18,7 @@ from heroctl_core.state.commands import PutTask
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan, claim_next_run
+from tests.harness.watches import actor, wait_for_dispatch
 from tests.harness.work import count_calls
 
 HOURLY = TaskPlan(Schedule("0 * * * *"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from watching import actor, take_changes
 
 from heroctl_core.catalogue.access_control.authorization import Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -15,6 +14,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied
 from heroctl_core.state.table_view import TableView
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.watches import actor, take_changes
 
 NOBODY = Actor("nobody")
 

@@ -14,7 +14,7 @@ from heroctl_core.catalogue.records import declarations
 from heroctl_core.catalogue.records.declarations import Record, RecordFamily
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.rows import BACKUPS
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT
 
 # One record of each kind, encoded by that release. Never regenerate this file.
 RELEASED = json.loads((ROOT / "tests/vectors/backup-records-0.7.0.json").read_text())

@@ -8,7 +8,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from queue import Queue
 
 import pytest
-from watching import LONG_S, actor, take_changes, wait_for_dispatch
 
 from heroctl_core import limits
 from heroctl_core.catalogue.access_control.authorization import Rule
@@ -27,6 +26,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.state import events
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.watches import LONG_S, actor, take_changes, wait_for_dispatch
 
 
 @pytest.fixture(autouse=True)

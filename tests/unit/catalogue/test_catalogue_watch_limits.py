@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from watching import LONG_S, take_changes, wait_for_dispatch
 
 from heroctl_core import limits
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -15,6 +14,7 @@ from heroctl_core.errors import (
     Overloaded,
     SlowConsumer,
 )
+from tests.harness.watches import LONG_S, take_changes, wait_for_dispatch
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,6 @@ import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -18,20 +17,9 @@ import pytest
 
 from heroctl_cli.documents import checks
 from heroctl_cli.main import run
+from tests.harness.cli.results import Cli, CommandResult
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.simulation.agents import SimulatedFleet, open_fleet
-
-
-@dataclass(frozen=True)
-class Done:
-    """The exit code and output of a command."""
-
-    code: int
-    out: str
-    err: str
-
-
-Cli = Callable[..., Done]
 
 
 @pytest.fixture(autouse=True)
@@ -67,14 +55,14 @@ def restore_process_settings() -> Iterator[None]:
 def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Cli:
     """Return a function that runs `heroctl ARGS...` with `stdin` as its non-terminal input."""
 
-    def call(*words: object, stdin: str | bytes = "") -> Done:
+    def call(*words: object, stdin: str | bytes = "") -> CommandResult:
         content = stdin.encode() if isinstance(stdin, str) else stdin
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content), "utf-8"))
         capfd.readouterr()
         with restore_process_settings():
             code = run([str(word) for word in words])
         captured = capfd.readouterr()
-        return Done(code, captured.out, captured.err)
+        return CommandResult(code, captured.out, captured.err)
 
     return call
 

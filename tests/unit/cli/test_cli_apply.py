@@ -11,10 +11,12 @@ import pytest
 
 from heroctl_cli.documents import applying, reading
 from heroctl_core import limits
+from tests.harness.cli.results import list_changes
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.paths import ROOT
+from tests.harness.samples.documents import JOB
 
-EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "catalogue"
-JOB = "kind: job\nname: {}\nspec: {{image: web:1, replicas: 3}}\n"
+EXAMPLES = ROOT / "examples" / "catalogue"
 # Each field appears once in a form that differs from the stored one.
 ODD = """\
 {kind: policy, name: ops, rules: [{resource: job, name: "*", actions: [write, read, read]}]}
@@ -39,12 +41,6 @@ ODD = """\
 ---
 {kind: ingress, name: plain, host: b.example, job: web, port: 80, path: /b, tls: false}
 """
-
-
-def changes(done: Any) -> list[tuple[str, str]]:
-    """Return the action and name of every change in a JSON result."""
-    assert done.code == 0, done.err
-    return [(change["action"], change["name"]) for change in json.loads(done.out)["changes"]]
 
 
 def test_example_directory_is_applied_and_counted(
@@ -111,7 +107,7 @@ def test_dry_run_shows_changed_fields_and_hides_secrets(
     ]
     assert served.node.jobs.get("web").spec["image"] == "web:1"
     done = cli("apply", "-f", "-", "-o", "json", stdin=changed)
-    assert changes(done) == [("change", "web"), ("change", "s"), ("change", "x")]
+    assert list_changes(done) == [("change", "web"), ("change", "s"), ("change", "x")]
     assert "hunter" not in done.out + done.err
     assert json.loads(done.out)["changes"][0]["fields"]["spec.image"] == ["web:1", "web:2"]
 

@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_cli_apply import JOB, changes
 
 from heroctl_cli.documents import applying, reading, records
 from heroctl_core import limits
 from heroctl_core.errors import CommandRejected
+from tests.harness.cli.results import list_changes
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.samples.documents import JOB
 
 
 def test_prune_rejects_a_selector_as_set_name(cli: Callable[..., Any], served: ServedNode) -> None:
@@ -33,7 +34,7 @@ def test_prune_deletes_only_unmodified_resources_of_its_set(
     served.node.jobs.put("edited", {"by": "hand"})
     less = JOB.format("stays")
     plan = cli("apply", "--prune", "shop", "--dry-run", "-o", "json", "-f", "-", stdin=less)
-    assert changes(plan) == [("keep", "edited"), ("delete", "r"), ("delete", "gone")]
+    assert list_changes(plan) == [("keep", "edited"), ("delete", "r"), ("delete", "gone")]
     refused = cli("apply", "--prune", "shop", "-f", "-", stdin=less)
     assert refused.code == 2 and "--yes" in refused.err
     done = cli("apply", "--prune", "shop", "--yes", "-f", "-", stdin=less)
@@ -73,9 +74,9 @@ def test_resource_moved_to_another_set_is_adopted(
     both = JOB.format("a") + "---\n" + JOB.format("moved")
     cli("apply", "--prune", "one", "-f", "-", stdin=both)
     taken = cli("apply", "--prune", "two", "-o", "json", "-f", "-", stdin=JOB.format("moved"))
-    assert changes(taken) == [("adopt", "moved")]
+    assert list_changes(taken) == [("adopt", "moved")]
     done = cli("apply", "--prune", "one", "--yes", "-o", "json", "-f", "-", stdin=JOB.format("a"))
-    assert changes(done) == []
+    assert list_changes(done) == []
     assert [job.name for job in served.node.jobs.list()] == ["a", "moved"]
 
 

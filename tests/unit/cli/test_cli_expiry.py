@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -28,11 +27,9 @@ from heroctl_core.errors import Denied
 from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import TlsCredentials, TlsFiles
 from heroctl_core.values.alerts import Alert
+from tests.harness.cli.results import Cli
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import MemoryNode, serve
-
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
 
 
 class AgingNode:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from tests.harness.cli.results import Cli
 from tests.harness.node_kinds import real_node_only
 from tests.harness.simulation.agents import VOLUMES, SimulatedFleet
-from tests.unit.cli.conftest import Cli
 
 
 @pytest.fixture

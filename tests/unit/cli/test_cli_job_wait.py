@@ -14,8 +14,8 @@ import pytest
 from heroctl_cli.cluster import heartbeats
 from heroctl_cli.commands import job_progress
 from heroctl_core import Context, Node
+from tests.harness.cli.results import Cli, CommandResult
 from tests.harness.simulation.agents import SimulatedFleet, open_fleet
-from tests.unit.cli.conftest import Cli, Done
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def build_job(name: str, image: str = "v1", **keys: Any) -> dict[str, Any]:
     return {"kind": "job", "name": name, "spec": {"run_by": "heroctl", "image": image, **keys}}
 
 
-def apply(cli: Cli, documents: list[dict[str, Any]], *options: str) -> Done:
+def apply(cli: Cli, documents: list[dict[str, Any]], *options: str) -> CommandResult:
     return cli("apply", "-f", "-", "--wait", *options, stdin=json.dumps(documents))
 
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -25,7 +25,6 @@ from heroctl_core.crypto.keys import (
     BackupKey,
     combine_keys,
     expand_keys,
-    format_key_file,
     load_key_file,
 )
 from heroctl_core.crypto.sealed import Keyring
@@ -33,22 +32,12 @@ from heroctl_core.errors import NotApplied, Unreachable, WrongKey
 from heroctl_core.node.keys.cache import read_key_cache, write_key_cache
 from heroctl_core.node.restores.probing import identify_member
 from heroctl_core.state.secrets import KEYRING_KEY
+from tests.harness.cli.results import Cli
 from tests.harness.polling import wait
-from tests.harness.site import Site, find_loopback_addresses
+from tests.harness.samples.keys import KIT, NEW, OLD, write_key
+from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
-
-OLD = BackupKey(b"o" * 32)
-NEW = BackupKey(b"n" * 32)
-KIT = combine_keys(NEW, [OLD])
 RIVAL = combine_keys(BackupKey(b"r" * 32), [OLD])
-
-
-def write_key(path: Path, key: BackupKey) -> Path:
-    path.touch(0o600)
-    path.write_bytes(format_key_file(key))
-    return path
 
 
 @pytest.mark.process
@@ -253,7 +242,7 @@ def test_start_with_a_wrong_key_file_is_not_remembered(tmp_path: Path) -> None:
 def test_node_without_a_key_cache_presents_the_key_of_its_data(
     cli: Cli, tmp_path: Path, used: BackupKey, has_secret: bool
 ) -> None:
-    machine = Site(tmp_path, find_loopback_addresses("node")).machines[0]
+    machine = EmptySite(tmp_path, find_loopback_addresses("node")).machines[0]
     options = ("--config", machine.config_file, "--address", machine.raft, "--cluster", "prod")
     assert cli("init", *options, "--key-file", write_key(tmp_path / "key", used)).code == 0
     with ControlPlane.open(machine.config_file) as node:

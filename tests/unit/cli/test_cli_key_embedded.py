@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -26,11 +25,9 @@ from heroctl_core.crypto.keys import (
 )
 from heroctl_core.errors import Busy, UsageError, WrongKey
 from heroctl_core.node.keys.cache import read_key_cache
+from tests.harness.cli.results import Cli
 from tests.harness.polling import wait
-from tests.unit.cli.test_cli_key_change import KIT, NEW, OLD, write_key
-
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
+from tests.harness.samples.keys import KIT, NEW, OLD, write_key
 
 pytestmark = pytest.mark.process
 

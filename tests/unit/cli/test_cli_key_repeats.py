@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING
 from unittest.mock import Mock
 
 import pytest
@@ -17,10 +16,8 @@ from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import Busy, NoKey, NotApplied, UsageError, WrongKey
 from heroctl_core.node.keys.cache import write_key_cache
-from tests.unit.cli.test_cli_key_change import KIT, NEW, OLD, write_key
-
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
+from tests.harness.cli.results import Cli
+from tests.harness.samples.keys import KIT, NEW, OLD, write_key
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ import re
 import shlex
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -18,11 +17,9 @@ from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.config.model import Backup, Config, Secret, Storage
 from heroctl_core.crypto.keys import generate_key
 from heroctl_core.errors import UsageError
+from tests.harness.cli.results import Cli
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
-
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
 
 
 def find_arguments(kit: str) -> list[str]:

@@ -9,9 +9,9 @@ import pytest
 from heroctl_core import Client, Invalid
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.state.commands import PutJob
+from tests.harness.cli.results import Cli
 from tests.harness.node_kinds import real_node_only
 from tests.harness.simulation.agents import VOLUMES, SimulatedFleet
-from tests.unit.cli.conftest import Cli
 
 
 def test_typo_is_refused_on_every_write_path(cli: Cli, fleet: SimulatedFleet) -> None:

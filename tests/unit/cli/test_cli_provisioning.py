@@ -8,7 +8,6 @@ import socket
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -22,18 +21,16 @@ from heroctl_core.config.model import Backup, Config, Raft, Tls
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
 from heroctl_core.raft.datadir.directory import DataDirectory
+from tests.harness.cli.results import Cli
 from tests.harness.injectors.link_proxy import LinkProxy
 from tests.harness.polling import wait
-from tests.harness.site import Machine, Site, find_loopback_addresses
-
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
 pytestmark = pytest.mark.process
 
 
 def create_machine(directory: Path, name: str) -> Machine:
-    return Site(directory, find_loopback_addresses(name)).machines[0]
+    return EmptySite(directory, find_loopback_addresses(name)).machines[0]
 
 
 def init(machine: Machine, *more: object) -> list[str]:

@@ -14,8 +14,7 @@ import pytest
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
-
-VECTORS = Path(__file__).parents[2] / "vectors"
+from tests.harness.paths import VECTORS
 
 
 def test_latest_skips_an_archive_with_a_forged_seal(

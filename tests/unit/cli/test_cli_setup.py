@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -29,15 +28,13 @@ from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NoKey
 from heroctl_core.node.restores.offline import DataDirStage, classify_data_dir
 from heroctl_core.raft.network import probe
+from tests.harness.cli.results import Cli
+from tests.harness.injectors.crashes import Killed
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import S3Server, s3_server
-from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 
-if TYPE_CHECKING:
-    from tests.unit.cli.conftest import Cli
-    from tests.unit.conftest import Killed
-
-ROOT = Path(__file__).parents[3]
 CONFIRM = ("--yes", "--confirm-cluster", "prod")
 
 
@@ -67,7 +64,7 @@ def build_init_command(machine: Machine, *more: object) -> list[str]:
 
 
 def create_machine(directory: Path, name: str = "node") -> Machine:
-    return Site(directory, find_loopback_addresses(name)).machines[0]
+    return EmptySite(directory, find_loopback_addresses(name)).machines[0]
 
 
 def read_config(machine: Machine) -> Config:
@@ -494,8 +491,8 @@ def test_kit_names_the_exact_prefix(prefix: str) -> None:
 @pytest.mark.process
 def test_join_takes_a_name_or_address_only_from_a_stopped_member(cli: Cli, tmp_path: Path) -> None:
     addresses = find_loopback_addresses("first", "second", "new")
-    new = Site(tmp_path, {"new": addresses.pop("new")}).machines[0]
-    with Site(tmp_path, addresses) as site:
+    new = EmptySite(tmp_path, {"new": addresses.pop("new")}).machines[0]
+    with EmptySite(tmp_path, addresses) as site:
         first, second = site.machines
         origin = Origin(first, tmp_path)
         assert cli(*build_init_command(first)).code == 0
@@ -521,7 +518,7 @@ class TestBesideRunningCluster:
     @staticmethod
     def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Origin]:
         origin = create_origin(tmp_path_factory.mktemp("live"))
-        with Site(origin.machine.directory.parent, {"old": origin.machine.raft}) as site:
+        with EmptySite(origin.machine.directory.parent, {"old": origin.machine.raft}) as site:
             site.start()
             site.wait_ready()
             yield origin

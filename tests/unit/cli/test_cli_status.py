@@ -20,7 +20,7 @@ from heroctl_core.raft.interface import Mode
 from heroctl_core.server.metrics import render_exposition
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
-from tests.harness.site import Site, find_loopback_addresses
+from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
 Cli = Callable[..., Any]
 NOW_MS = 1_790_000_000_000
@@ -149,7 +149,7 @@ def test_disconnected_members_are_named(
 
 @pytest.mark.process
 def test_new_cluster_without_backups_says_how_to_turn_them_on(cli: Cli, tmp_path: Path) -> None:
-    (machine,) = Site(tmp_path, find_loopback_addresses("n1")).machines
+    (machine,) = EmptySite(tmp_path, find_loopback_addresses("n1")).machines
     own = ("--config", machine.config_file, "--address", machine.raft)
     assert cli("init", "--cluster", "prod", *own).code == 0
     with ControlPlane.open(machine.config_file) as plane:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import ast
-from pathlib import Path
 
 import pytest
 
 from scripts.make_blocking import convert_to_blocking, generate_modules
+from tests.harness.paths import ROOT
 
 
 @pytest.mark.process
@@ -17,7 +17,7 @@ def test_generated_client_is_up_to_date() -> None:
 
 
 def test_blocking_client_does_not_import_asyncio() -> None:
-    for path in Path(__file__).parents[3].joinpath("heroctl_core/client/blocking").glob("*.py"):
+    for path in ROOT.joinpath("heroctl_core/client/blocking").glob("*.py"):
         nodes = ast.walk(ast.parse(path.read_text(encoding="utf-8")))
         names = {name for node in nodes if isinstance(node, ast.Import) for name in node.names}
         assert "asyncio" not in {item.name for item in names}

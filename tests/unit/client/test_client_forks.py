@@ -15,6 +15,7 @@ import pytest
 
 from heroctl_core import Client
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process
@@ -97,7 +98,7 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
 def run_program(served: ServedNode, fork: str, before: str, child: str, after: str) -> None:
     program = PROGRAM.format(fork=fork, before=before, child=child, after=after)
     command = [sys.executable, "-c", program, f"unix:{served.socket}"]
-    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
+    subprocess.run(command, cwd=ROOT, check=True, timeout=120)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)

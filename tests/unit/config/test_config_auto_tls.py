@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from test_config_load import mistakes, write
 
 from heroctl_core.base.text import check_name
 from heroctl_core.config.load import load
 from heroctl_core.config.peers import derive_node_name, find_own_address
 from heroctl_core.config.values import merge_reloadable
+from tests.harness.config_files import list_config_errors, write_config
 
 KEY = "backup: {encryption_key_file: /etc/example.key}\n"
 STATEFUL_SET = [f"app-{i}.app:7501" for i in (0, 1, 10)]
@@ -18,7 +18,7 @@ STATEFUL_SET = [f"app-{i}.app:7501" for i in (0, 1, 10)]
 
 def test_auto_allows_any_address_and_peers_may_be_a_list(tmp_path: Path) -> None:
     raft = "raft: {listen: '10.0.0.2:7501', peers: ['10.0.0.1:7501', '10.0.0.2:7501', 'c:7501']}"
-    config = load(write(tmp_path, f"{KEY}tls: {{auto: true}}\n{raft}"))
+    config = load(write_config(tmp_path, f"{KEY}tls: {{auto: true}}\n{raft}"))
     assert config.raft.peers == {"10.0.0.1-7501": "10.0.0.1:7501", "c-7501": "c:7501"}
     assert (config.raft.advertised, config.expected_voters) == ("10.0.0.2:7501", 3)
     assert config.node.name == "10.0.0.2-7501"
@@ -26,7 +26,7 @@ def test_auto_allows_any_address_and_peers_may_be_a_list(tmp_path: Path) -> None
 
 def test_bootstrap_expect_zero_is_not_the_default(tmp_path: Path) -> None:
     text = "cluster: {bootstrap_expect: 0}\nraft: {peers: {b: '127.0.0.1:2'}}"
-    assert load(write(tmp_path, text)).expected_voters == 0
+    assert load(write_config(tmp_path, text)).expected_voters == 0
 
 
 @pytest.mark.parametrize(
@@ -42,14 +42,14 @@ def test_bootstrap_expect_zero_is_not_the_default(tmp_path: Path) -> None:
     ],
 )
 def test_invalid_combination_is_reported(tmp_path: Path, text: str, expected: str) -> None:
-    (line,) = mistakes(tmp_path, text)
+    (line,) = list_config_errors(tmp_path, text)
     assert expected in line
 
 
 def test_names_reload_but_auto_needs_a_restart(tmp_path: Path) -> None:
-    files = load(write(tmp_path, KEY + "tls: {ca_file: /a, cert_file: /b, key_file: /c}"))
-    auto = load(write(tmp_path, KEY + "tls: {auto: true}"))
-    named = load(write(tmp_path, KEY + "tls: {auto: true, names: [a.example.org]}"))
+    files = load(write_config(tmp_path, KEY + "tls: {ca_file: /a, cert_file: /b, key_file: /c}"))
+    auto = load(write_config(tmp_path, KEY + "tls: {auto: true}"))
+    named = load(write_config(tmp_path, KEY + "tls: {auto: true, names: [a.example.org]}"))
     assert merge_reloadable(auto, named).tls == named.tls
     assert merge_reloadable(files, auto).tls == files.tls
     assert merge_reloadable(auto, files).tls == auto.tls

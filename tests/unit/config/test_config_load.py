@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from heroctl_core.config import load, model, values
 from heroctl_core.config.shared import SharedConfig, serialize_blocks
 from heroctl_core.errors import ConfigError
+from tests.harness.config_files import list_config_errors, write_config
 
 GUIDE = """\
 backup:
@@ -32,25 +32,8 @@ backup:
 """
 
 
-def write(folder: Path, text: str, mode: int = 0o600) -> Path:
-    path = folder / "server.yaml"
-    path.write_text(text, encoding="utf-8")
-    path.chmod(mode)
-    return path
-
-
-def mistakes(folder: Path, text: str, mode: int = 0o600) -> list[str]:
-    """Return the lines of the validation error, without the file name."""
-    path = write(folder, text, mode)
-    with pytest.raises(ConfigError) as caught:
-        load.load(path)
-    lines = str(caught.value).split("\n")
-    assert all(re.match(rf"{re.escape(str(path))}:\d+:\d+: ", line) for line in lines), lines
-    return [line.removeprefix(f"{folder}/server.yaml:") for line in lines]
-
-
 def test_documented_backup_block_loads(tmp_path: Path) -> None:
-    backup = load.load(write(tmp_path, GUIDE)).backup
+    backup = load.load(write_config(tmp_path, GUIDE)).backup
     assert (backup.enabled, backup.schedule, backup.retention_days) == (True, "0 3 * * *", 30)
     (storage,) = backup.storage
     assert (storage.type, storage.bucket, storage.region, storage.prefix) == (
@@ -65,7 +48,7 @@ def test_documented_backup_block_loads(tmp_path: Path) -> None:
 
 
 def test_file_with_only_comments_gives_the_defaults(tmp_path: Path) -> None:
-    config = load.load(write(tmp_path, "# nothing yet\n"))
+    config = load.load(write_config(tmp_path, "# nothing yet\n"))
     assert config.raft == model.Raft()
     assert (config.api.listen, config.raft.listen) == ("127.0.0.1:7100", "127.0.0.1:7101")
     assert config.node.data_dir == Path("/var/lib/heroctl")
@@ -76,11 +59,11 @@ def test_file_with_only_comments_gives_the_defaults(tmp_path: Path) -> None:
 def test_empty_file_is_rejected(tmp_path: Path, text: str) -> None:
     """The file was probably truncated, and the node must not bootstrap another cluster."""
     with pytest.raises(ConfigError, match="is empty"):
-        load.load(write(tmp_path, text))
+        load.load(write_config(tmp_path, text))
 
 
 def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
-    lines = mistakes(
+    lines = list_config_errors(
         tmp_path,
         "cluster: {name: prod, bootstrap_exepct: 3}\n"
         "raft: {listen: 7101, election_timeout_ms: 99}\n"
@@ -154,13 +137,13 @@ def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
 def test_error_has_position_and_allowed_values(
     tmp_path: Path, text: str, place: str, expected: str
 ) -> None:
-    line = mistakes(tmp_path, text)[0]
+    line = list_config_errors(tmp_path, text)[0]
     assert line.startswith(f"{place}: ") and expected in line, line
 
 
 def test_own_peer_entry_becomes_the_advertised_address(tmp_path: Path) -> None:
     peers = "raft: {listen: '127.0.0.1:2', peers: {a: '127.0.0.1:1', b: '127.0.0.1:2'}}"
-    config = load.load(write(tmp_path, f"node: {{name: b}}\n{peers}"))
+    config = load.load(write_config(tmp_path, f"node: {{name: b}}\n{peers}"))
     assert config.raft.advertised == "127.0.0.1:2"
     assert config.raft.peers == {"a": "127.0.0.1:1"}
     assert config.expected_voters == 2
@@ -171,9 +154,9 @@ def test_environment_variables_are_substituted(
 ) -> None:
     monkeypatch.setenv("HERO_TEST", "left")
     monkeypatch.delenv("HERO_NONE", raising=False)
-    config = load.load(write(tmp_path, "cluster: {name: 'x-${HERO_TEST}'}"))
+    config = load.load(write_config(tmp_path, "cluster: {name: 'x-${HERO_TEST}'}"))
     assert config.cluster.name == "x-left"
-    (line,) = mistakes(tmp_path, "cluster: {name: '${HERO_NONE}'}")
+    (line,) = list_config_errors(tmp_path, "cluster: {name: '${HERO_NONE}'}")
     assert "has no variable 'HERO_NONE'" in line
 
 
@@ -192,7 +175,7 @@ def test_variable_is_converted_to_the_type_of_its_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, value: str, read: object
 ) -> None:
     monkeypatch.setenv("HERO_TEST", value)
-    loaded = load.load_with_origins(write(tmp_path, text.format("'${HERO_TEST}'")))
+    loaded = load.load_with_origins(write_config(tmp_path, text.format("'${HERO_TEST}'")))
     (key,) = [k for k, origin in loaded.origins.items() if origin.startswith("environment")]
     found = dict(values.flatten_config(loaded.config))
     assert found[key.replace("storage.", "storage[0].")] == read
@@ -206,7 +189,7 @@ def test_invalid_variable_is_named_in_the_error(
         ("0", "is 0; allowed: 1 or more"),
     ):
         monkeypatch.setenv("HERO_TEST", value)
-        (line,) = mistakes(tmp_path, "backup:\n  retention_days: ${HERO_TEST}")
+        (line,) = list_config_errors(tmp_path, "backup:\n  retention_days: ${HERO_TEST}")
         assert (
             line == f"2:19: backup.retention_days: {expected} (from environment variable HERO_TEST)"
         )
@@ -221,27 +204,27 @@ def test_missing_file_hints_at_the_config_flag(tmp_path: Path) -> None:
 def test_continuous_backup_is_enabled_by_its_block(tmp_path: Path) -> None:
 
     def loaded(block: str) -> load.LoadedConfig:
-        return load.load_with_origins(write(tmp_path, f"backup: {{{block}}}"))
+        return load.load_with_origins(write_config(tmp_path, f"backup: {{{block}}}"))
 
     assert loaded("enabled: true").config.backup.continuous is None
     assert loaded("continuous: {}").config.backup.continuous == model.Continuous(60, 7)
     expected = "backup.continuous does nothing without backup.enabled: true"
     assert expected in loaded("continuous: {every_s: 10, keep_days: 2}").warnings
     assert expected not in loaded("enabled: true, continuous: {every_s: 1}").warnings
-    (line,) = mistakes(tmp_path, "backup: {continuous: {every_s: 0}}")
+    (line,) = list_config_errors(tmp_path, "backup: {continuous: {every_s: 0}}")
     assert "backup.continuous.every_s: is 0; allowed: 1 or more" in line
 
 
 def test_minimal_file_equals_the_model_defaults(tmp_path: Path) -> None:
-    config = load.load(write(tmp_path, "node: {name: node-1}"))
+    config = load.load(write_config(tmp_path, "node: {name: node-1}"))
     assert config == model.Config()
 
 
 def test_socket_defaults_to_the_data_directory(tmp_path: Path) -> None:
     text = f"node: {{data_dir: {tmp_path}}}"
-    assert load.load(write(tmp_path, text)).socket_path() == tmp_path / "heroctl.sock"
+    assert load.load(write_config(tmp_path, text)).socket_path() == tmp_path / "heroctl.sock"
     text += f"\napi: {{socket: {tmp_path}/x.sock}}"
-    assert load.load(write(tmp_path, text)).socket_path() == tmp_path / "x.sock"
+    assert load.load(write_config(tmp_path, text)).socket_path() == tmp_path / "x.sock"
 
 
 @pytest.mark.process

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from test_config_load import mistakes, write
 
 from heroctl_core.config import load, model
 from heroctl_core.crypto.keys import BackupKey
+from tests.harness.config_files import list_config_errors, write_config
 
 S3 = "backup: {{storage: {{type: s3, bucket: abc, access_key_id: AKIA, secret_access_key: {} }}}}"
 
@@ -17,26 +17,26 @@ def test_inline_secret_in_a_world_readable_file_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HERO_TEST", "s3cret")
-    (line,) = mistakes(tmp_path, S3.format("hush-hush"), mode=0o604)
+    (line,) = list_config_errors(tmp_path, S3.format("hush-hush"), mode=0o604)
     assert "others can read this file" in line and "hush-hush" not in line
-    assert load.load(write(tmp_path, S3.format("hush-hush"), 0o640))
-    assert load.load(write(tmp_path, S3.format("'${HERO_TEST}'"), 0o644))
+    assert load.load(write_config(tmp_path, S3.format("hush-hush"), 0o640))
+    assert load.load(write_config(tmp_path, S3.format("'${HERO_TEST}'"), 0o644))
 
 
 @pytest.mark.parametrize("value", ["0777", "12345678", "NO", "[hunter2]"])
 def test_secret_never_appears_in_an_error(tmp_path: Path, value: str) -> None:
-    lines = mistakes(tmp_path, S3.format(value))
+    lines = list_config_errors(tmp_path, S3.format(value))
     assert not any(value in line or "hunter2" in line for line in lines), lines
 
 
 def test_url_password_never_appears_in_an_error(tmp_path: Path) -> None:
     storage = "{type: s3, bucket: abc, proxy_url: 'http://me:hush-hush@proxy:3128'}"
-    (line,) = mistakes(tmp_path, f"backup: {{storage: {storage}}}")
+    (line,) = list_config_errors(tmp_path, f"backup: {{storage: {storage}}}")
     assert "proxy_url: is 'http://(hidden)@proxy:3128'" in line
 
 
 def test_secret_never_appears_in_repr(tmp_path: Path) -> None:
-    config = load.load(write(tmp_path, S3.format("hush-hush")))
+    config = load.load(write_config(tmp_path, S3.format("hush-hush")))
     assert "hush-hush" not in repr(config)
     assert config.backup.storage[0].secret_access_key == model.Secret("hush-hush")
 
@@ -46,7 +46,7 @@ def test_key_file_readable_by_others_is_rejected(tmp_path: Path, mode: int) -> N
     key = tmp_path / "backup.key"
     key.write_text("x")
     key.chmod(mode)
-    (line,) = mistakes(tmp_path, f"backup:\n  encryption_key_file: {key}")
+    (line,) = list_config_errors(tmp_path, f"backup:\n  encryption_key_file: {key}")
     assert line.startswith("2:24: backup.encryption_key_file") and "chmod 600" in line
     key.chmod(0o600)
     assert load.load(tmp_path / "server.yaml").backup.encryption_key_file == (key,)
@@ -63,7 +63,7 @@ def test_key_file_is_accepted_with_systemd_credentials(
         (folder / "backup.key").chmod(0o644)
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
     text = f"backup: {{encryption_key_file: [{tmp_path}/backup.key]}}"
-    assert load.load(write(tmp_path, text)).backup.encryption_key_file
+    assert load.load(write_config(tmp_path, text)).backup.encryption_key_file
 
 
 def test_recipients_are_validated_on_load(tmp_path: Path) -> None:
@@ -71,8 +71,8 @@ def test_recipients_are_validated_on_load(tmp_path: Path) -> None:
     recipient = str(BackupKey(bytes(32)).recipient)
     key = "secrets: {key_file: /etc/heroctl/secrets.key}\n"
     text = f"{key}backup:\n  encryption_recipients: [{recipient}]"
-    assert load.load(write(tmp_path, text)).backup.encryption_recipients == (recipient,)
-    (line,) = mistakes(tmp_path, text.replace(recipient, recipient[::-1]))
+    assert load.load(write_config(tmp_path, text)).backup.encryption_recipients == (recipient,)
+    (line,) = list_config_errors(tmp_path, text.replace(recipient, recipient[::-1]))
     assert line.startswith("3:27: backup.encryption_recipients") and "key recipient" in line
-    (line,) = mistakes(tmp_path, text.removeprefix(key))
+    (line,) = list_config_errors(tmp_path, text.removeprefix(key))
     assert line.startswith("2:") and "secrets.key_file" in line

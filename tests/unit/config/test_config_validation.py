@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from test_config_load import mistakes, write
 
 from heroctl_core.config import load, model
 from heroctl_core.errors import ConfigError
+from tests.harness.config_files import list_config_errors, write_config
 
 
 @pytest.mark.parametrize("key", ["raft", "api"])
@@ -16,7 +16,7 @@ from heroctl_core.errors import ConfigError
     "address", ["0.0.0.0:7500", "10.0.0.1:7500", "[::]:7500", "example.org:7500"]
 )
 def test_non_loopback_listener_requires_tls(tmp_path: Path, key: str, address: str) -> None:
-    (line,) = mistakes(tmp_path, f"{key}: {{listen: '{address}'}}")
+    (line,) = list_config_errors(tmp_path, f"{key}: {{listen: '{address}'}}")
     assert f"{key}.listen" in line and "needs TLS" in line
     with pytest.raises(ConfigError, match="needs TLS"):
         model.Config(**{key: {"raft": model.Raft, "api": model.Api}[key](listen=address)})
@@ -26,7 +26,9 @@ def test_non_loopback_listener_requires_tls(tmp_path: Path, key: str, address: s
     "address", ["127.0.0.1:7500", "[::1]:7500", "localhost:7500", "127.9.9.9:1"]
 )
 def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
-    assert load.load(write(tmp_path, f"raft: {{listen: '{address}'}}")).raft.listen == address
+    assert (
+        load.load(write_config(tmp_path, f"raft: {{listen: '{address}'}}")).raft.listen == address
+    )
 
 
 @pytest.mark.parametrize(
@@ -49,9 +51,9 @@ def test_cluster_address_must_use_tls_or_loopback(
 ) -> None:
     text = f"clusters: {{staging: {{addr: '{address}'}}}}"
     if expected is None:
-        assert load.load(write(tmp_path, text)).clusters["staging"].addr == address
+        assert load.load(write_config(tmp_path, text)).clusters["staging"].addr == address
     else:
-        (line,) = mistakes(tmp_path, text)
+        (line,) = list_config_errors(tmp_path, text)
         assert "clusters.staging.addr" in line and expected in line, line
 
 
@@ -69,7 +71,7 @@ def test_cluster_address_must_use_tls_or_loopback(
     ],
 )
 def test_inconsistent_values_are_rejected(tmp_path: Path, text: str, expected: str) -> None:
-    (line,) = mistakes(tmp_path, text)
+    (line,) = list_config_errors(tmp_path, text)
     assert expected in line, line
 
 
@@ -89,7 +91,7 @@ def test_missing_api_listen_on_several_machines_is_a_warning(
 ) -> None:
     """Clients of other machines could not connect. An explicit loopback address is deliberate."""
     tls = "tls: {ca_file: /ca.crt, cert_file: /a.crt, key_file: /a.key}"
-    loaded = load.load_with_origins(write(tmp_path, f"node: {{name: a}}\n{tls}\n{blocks}"))
+    loaded = load.load_with_origins(write_config(tmp_path, f"node: {{name: a}}\n{tls}\n{blocks}"))
     assert any("api.listen is not set" in line for line in loaded.warnings) is is_expected
 
 
@@ -98,14 +100,14 @@ def test_listen_port_that_differs_from_own_peer_entry_warns(tmp_path: Path) -> N
     text = (
         "node: {name: b}\nraft: {listen: '127.0.0.1:3', peers: {a: '127.0.0.1:1', b: '127.0.0.1:2'}"
     )
-    warnings = load.load_with_origins(write(tmp_path, text + "}")).warnings
+    warnings = load.load_with_origins(write_config(tmp_path, text + "}")).warnings
     assert any("raft.listen has port 3" in w and "127.0.0.1:2" in w for w in warnings), warnings
-    mapped = load.load_with_origins(write(tmp_path, text + ", advertise: '127.0.0.1:2'}"))
+    mapped = load.load_with_origins(write_config(tmp_path, text + ", advertise: '127.0.0.1:2'}"))
     assert not any("raft.listen" in warning for warning in mapped.warnings)
 
 
 def test_backups_without_key_or_storage_cause_warnings(tmp_path: Path) -> None:
-    loaded = load.load_with_origins(write(tmp_path, "backup: {enabled: true}"))
+    loaded = load.load_with_origins(write_config(tmp_path, "backup: {enabled: true}"))
     assert [w.split(" without ")[1].split(":")[0] for w in loaded.warnings] == [
         "backup.encryption_key_file", "backup.storage",
     ]  # fmt: skip
@@ -126,7 +128,7 @@ def test_retention_shorter_than_two_intervals_warns(
     tmp_path: Path, schedule: str, days: int, *, expected: bool
 ) -> None:
     text = f"backup: {{enabled: true, schedule: {schedule}, retention_days: {days}}}"
-    warnings = load.load_with_origins(write(tmp_path, text)).warnings
+    warnings = load.load_with_origins(write_config(tmp_path, text)).warnings
     assert any("only backup.keep_at_least (3) keeps them" in line for line in warnings) is expected
 
 
@@ -151,7 +153,7 @@ def test_model_rejects_election_timeout_out_of_range(
 def test_invalid_channel_url_is_rejected_without_echoing_it(
     tmp_path: Path, channel: str, expected: str
 ) -> None:
-    (line,) = mistakes(tmp_path, f"alerts: [{{name: chat, {channel}}}]")
+    (line,) = list_config_errors(tmp_path, f"alerts: [{{name: chat, {channel}}}]")
     assert expected in line and "nonsense" not in line and "s3cret" not in line
 
 
@@ -177,7 +179,7 @@ def test_invalid_channel_url_is_rejected_without_echoing_it(
     ],
 )
 def test_invalid_destination_is_rejected(tmp_path: Path, storage: str, expected: str) -> None:
-    (line,) = mistakes(tmp_path, f"backup: {{storage: {{{storage}}}}}")
+    (line,) = list_config_errors(tmp_path, f"backup: {{storage: {{{storage}}}}}")
     assert expected in line
 
 
@@ -197,5 +199,5 @@ def test_duplicate_destination_name_or_location_is_rejected(
 ) -> None:
     """Otherwise one destination would hide the failure of the other."""
     first = "{type: local, name: near, path: /mnt/a}"
-    (line,) = mistakes(tmp_path, f"backup:\n  storage: [{first}, {second}]")
+    (line,) = list_config_errors(tmp_path, f"backup:\n  storage: [{first}, {second}]")
     assert line.startswith("2:") and expected in line

@@ -26,6 +26,7 @@ from heroctl_core.crypto.keys import (
     resolve_credential_path,
 )
 from heroctl_core.errors import NoKey, UsageError
+from tests.harness.paths import ROOT
 
 RAW = bytes(range(32))
 TEXT = base64.b64encode(RAW)
@@ -46,7 +47,7 @@ def test_key_created_as_the_guide_says_is_loaded(tmp_path: Path) -> None:
 @pytest.mark.process
 def test_install_script_creates_the_key_with_mode_600(tmp_path: Path) -> None:
     """The file must never be readable by others, not even briefly."""
-    script = (Path(__file__).parents[3] / "scripts" / "install").read_text()
+    script = (ROOT / "scripts" / "install").read_text()
     (line,) = (line for line in script.splitlines() if "openssl rand" in line)
     path = tmp_path / "backup.key"
     command = line.partition("): ")[2].replace("/etc/heroctl/backup.key", str(path))

@@ -6,7 +6,6 @@ import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
@@ -20,6 +19,7 @@ from tests.harness.operators.hints import (
     Step,
     parse_steps,
 )
+from tests.harness.paths import ROOT
 
 # To extend the operator to an area, delete its line and add tests/e2e/test_e2e_hints_AREA.py.
 ALERTS_OF_OTHER_AREAS = {
@@ -35,7 +35,7 @@ ALERTS_OF_OTHER_AREAS = {
 
 
 def test_every_alert_has_a_scenario() -> None:
-    scenarios = (Path(__file__).parents[2] / "e2e").glob("test_e2e_hints_*.py")
+    scenarios = (ROOT / "tests" / "e2e").glob("test_e2e_hints_*.py")
     source = "".join(path.read_text("utf-8") for path in scenarios)
     followed = set(re.findall(r'(?m)^ +operator\.(?:resolve|follow)_alert\("(\w+)"\)', source))
     exempt = set(" ".join(ALERTS_OF_OTHER_AREAS.values()).split())

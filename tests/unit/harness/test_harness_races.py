@@ -12,9 +12,10 @@ import pytest
 
 from tests.harness.clock import AdjustableClock
 from tests.harness.default_schedules import wait_out_default_schedules
+from tests.harness.paths import ROOT
 from tests.harness.process_state import preserve_process_state
 
-TESTS = Path(__file__).parents[2]
+TESTS = ROOT / "tests"
 # A pattern, a line that it must find, and the paths to which it does not apply, by advice.
 MISTAKES = {
     "a busy machine can stall for seconds: wait for polling.DEADLINE_S": (

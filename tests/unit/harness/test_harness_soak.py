@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from heroctl_core.base.clock import rfc3339
+from tests.harness.paths import ROOT
 from tests.harness.soak import bounds, checks
 from tests.harness.soak.bounds import Gauge, Sample
 from tests.harness.soak.calendar import BASELINE_DAY, DAYS_OFF, Day, SiteEvent, plan_days
@@ -146,7 +146,7 @@ def test_recovery_must_bring_back_every_write() -> None:
 def test_each_gauge_has_a_documented_limit(gauge: Gauge) -> None:
     assert not bounds.check_limits(make_samples(gauge, [1, gauge.limit, 1]))
     assert bounds.check_limits(make_samples(gauge, [1, gauge.limit + 1, 1]))
-    manual = (Path(__file__).parents[3] / "docs/explanation/testing.md").read_text()
+    manual = (ROOT / "docs/explanation/testing.md").read_text()
     assert f"| {gauge.label} | {gauge.limit} |" in manual
 
 

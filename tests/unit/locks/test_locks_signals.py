@@ -5,13 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from heroctl_core.base.signal_safe import Wakeup
 from heroctl_core.locks.session import LockSession
+from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.process
 
@@ -62,7 +62,7 @@ assert point > 100
 @pytest.mark.parametrize("action", ["release", "close", "raise"])
 def test_signal_handler_blocks_no_thread(action: str) -> None:
     command = [sys.executable, "-c", PROGRAM, action]
-    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
+    subprocess.run(command, cwd=ROOT, check=True, timeout=120)
 
 
 def test_close_ends_a_thread_whose_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from folders import ME, founded, opened, reopened
 
 from heroctl_core.errors import (
     Busy,
@@ -19,6 +18,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json, write_json
+from tests.harness.raft.data_directories import ME, founded, opened, reopened
 
 if TYPE_CHECKING:
     pass

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -16,9 +15,7 @@ from heroctl_core.raft.generations.rules import DepartureRecord
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-
-if TYPE_CHECKING:
-    from conftest import Killed
+from tests.harness.injectors.crashes import Killed
 
 Work = Callable[[DataDirectory], object]
 

@@ -7,18 +7,15 @@ import shutil
 import time
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
-from folders import ME, founded, opened, reopened
 
 from heroctl_core.base import portable
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import Generation
-
-if TYPE_CHECKING:
-    from conftest import Names
+from tests.harness.injectors.crashes import DirectorySyncs
+from tests.harness.raft.data_directories import ME, founded, opened, reopened
 
 DAY_S = 24 * 3600
 
@@ -46,7 +43,9 @@ def test_quarantine_gives_the_node_a_new_member_id(tmp_path: Path) -> None:
     again.close()
 
 
-def test_directory_entries_are_synced_before_current_changes(tmp_path: Path, names: Names) -> None:
+def test_directory_entries_are_synced_before_current_changes(
+    tmp_path: Path, names: DirectorySyncs
+) -> None:
     """After a power cut, CURRENT must exist exactly when its generation does."""
     folder = opened(tmp_path / "data")
     names.unsynced.clear()

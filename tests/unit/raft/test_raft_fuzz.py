@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.fuzzers.hostile_inputs import PeerInputFuzzer
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[3]
 PICKLING = {"pickle", "cPickle", "_pickle", "dill", "marshal", "shelve", "copyreg"}
 
 # This runs in a separate process, which exits on any attempt to unpickle.

@@ -7,12 +7,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from test_raft_log_faults import BROKEN, NO_SPACE, SEGMENT, fill, reopened
 
 from heroctl_core.errors import LogFault
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.idle_commit import IdleCommitWriter
 from tests.harness.injectors.crash_disk import CrashDisk
+from tests.harness.raft.logs import BROKEN, NO_SPACE, SEGMENT, fill, reopen_log
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_idle_log_is_synced_once(tmp_path: Path, log: RaftLog, disk: CrashDisk) 
     writer.record_sync(0.01, 0.0)
     assert [now_s for now_s in range(10) if writer.sync_if_due(log, now_s)] == [1]
     assert disk.operations == ["write", "sync_data"]
-    assert reopened(tmp_path).commit_index == log.last_index
+    assert reopen_log(tmp_path).commit_index == log.last_index
 
 
 @pytest.mark.parametrize(("sync_s", "pause_s"), [(0.01, 0.9), (0.6, 60)], ids=["busy", "slow"])

@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from transport_ends import End, connect, hello, run
 
 from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
@@ -23,6 +22,7 @@ from heroctl_core.raft.members.membership import (
 from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials
 from tests.harness.in_memory.handshakes import open_end, shake_hands
+from tests.harness.raft.transport_ends import End, connect, hello, run
 
 OLD = BackupKey(b"o" * 32)
 NEW = BackupKey(b"n" * 32)

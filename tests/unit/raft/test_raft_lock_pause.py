@@ -9,8 +9,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_raft_locks import Cluster
-from test_raft_operator_decisions import FIRST, HEADER, TWIN, Serving
 
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
@@ -19,6 +17,8 @@ from heroctl_core.raft.generations.markers import confirm_generation
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.network.handshake import classify_peer, parse_hello
 from tests.harness.in_memory.raft_bench import RaftBench, members
+from tests.harness.raft.lock_cluster import LockCluster
+from tests.harness.raft.restored_generations import FIRST, HEADER, TWIN, LeaderHost
 
 YEAR_MS = 365 * 86_400_000
 
@@ -36,7 +36,9 @@ class Member:
         self.clock, self.node = bench.clock, bench.nodes.get("a") or bench.start("a", members("a"))
         self.clock.set_time_ms(self.clock.time_ms() + wall_jump_ms)
         settings = RaftSettings(name, "prod", "key", listen=f"{name}:1")
-        self.actions = GenerationActions(Serving(self.node), self.directory, settings, f"{name}:1")
+        self.actions = GenerationActions(
+            LeaderHost(self.node), self.directory, settings, f"{name}:1"
+        )
         self.actions.start_peer_check(self.clock.monotonic_s())
 
     def confirm(self) -> Member:
@@ -118,7 +120,7 @@ def test_beside_an_older_release_a_held_lock_ends_the_pause(start: Start) -> Non
     member = start("new")
     member.meet(start("old").confirm(), is_older_release=True)
     assert member.run() == 120
-    member.reboot(bench=Cluster())  # Its state has a lock.
+    member.reboot(bench=LockCluster())  # Its state has a lock.
     assert member.run() == 0
 
 

@@ -3,63 +3,25 @@
 from __future__ import annotations
 
 import math
-from concurrent.futures import Future
 from typing import Any
 
 import pytest
 
 from heroctl_core.errors import CommandRejected, NoLeader, NotApplied
 from heroctl_core.raft.interface import Renewal, Waiter
-from heroctl_core.state.commands import Command
-from heroctl_core.state.envelope import OLDEST_SCHEMA, SCHEMA, Envelope, encode
+from heroctl_core.state.envelope import OLDEST_SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock
-from heroctl_core.state.outcome import Applied, Outcome
+from heroctl_core.state.outcome import Applied
 from heroctl_core.state.rows import LOCKS
-from tests.harness.in_memory.raft_bench import RaftBench
+from tests.harness.raft.lock_cluster import NOW_MS, ONE, LockCluster
 
-NOW_MS = 1_700_000_000_000
-ONE = b"1" * 16
 OTHER = b"2" * 16
-
-
-class Cluster(RaftBench):
-    """Three nodes, led by a, with one lock whose TTL is 5 s."""
-
-    def __init__(self, letters: str = "abc") -> None:
-        super().__init__()
-        self.start_cluster(letters)
-        for node in self.nodes.values():
-            node.schemas.update(dict.fromkeys(letters, SCHEMA))
-        self.sends = 0
-        assert self.take("a").result(0) == Applied(1)
-
-    def send(self, through: str, command: Command) -> Future[Outcome]:
-        self.sends += 1
-        request_id = self.sends.to_bytes(16)
-        envelope = Envelope(request_id, NOW_MS, "ci", "test", command)
-        sent = self.nodes[through].propose(encode(envelope), request_id)
-        self.run(0.2)
-        return sent
-
-    def take(self, through: str, lease: bytes = ONE, name: str = "invoices") -> Future[Outcome]:
-        return self.send(through, TakeLock(name, lease, "web-1", 5_000))
-
-    def ask(self, through: str, *leases: bytes) -> Future[Renewal]:
-        return self.nodes[through].admin_requests.renew_leases(leases, ())
-
-    def renew(self, through: str, *leases: bytes) -> frozenset[bytes]:
-        request = self.ask(through, *leases)
-        self.run(0.1)
-        return request.result(0).alive
-
-    def holds(self, letter: str = "a", name: str = "invoices") -> bool:
-        return self.nodes[letter].machine.get(LOCKS, name) is not None
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
 def test_renewal_appends_no_log_entry(through: str) -> None:
-    bench = Cluster()
+    bench = LockCluster()
     last = bench.list_log_positions("a")[-1]
     for _ in range(5):
         bench.run(3.0)
@@ -73,7 +35,7 @@ def test_renewal_appends_no_log_entry(through: str) -> None:
 
 
 def test_new_leader_grants_a_full_ttl_from_its_election() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     bench.run(4.0)
     bench.elect("b")
     bench.run(4.5)
@@ -84,7 +46,7 @@ def test_new_leader_grants_a_full_ttl_from_its_election() -> None:
 
 def test_deposed_leader_does_not_confirm_a_renewal() -> None:
     """The new leader has not seen the renewal and could drop the lock, so it must be asked."""
-    bench = Cluster()
+    bench = LockCluster()
     request = bench.ask("a", ONE)
     bench.run_iteration("a")  # The leader records it and asks a majority.
     bench.sent.clear()
@@ -98,7 +60,7 @@ def test_deposed_leader_does_not_confirm_a_renewal() -> None:
 
 
 def test_renewal_from_an_earlier_term_is_never_confirmed() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     responses: list[Renewal] = []
     bench.nodes["a"].locks.renew_leases([ONE], [], responses.append)
     bench.run_iteration("a")
@@ -112,7 +74,7 @@ def test_renewal_from_an_earlier_term_is_never_confirmed() -> None:
 
 def test_reelected_leader_does_not_confirm_a_renewal_of_its_earlier_term() -> None:
     """The confirming read is still pending in the new term, which has no record of the renewal."""
-    bench = Cluster()
+    bench = LockCluster()
     responses: list[Renewal] = []
     bench.nodes["a"].locks.renew_leases([ONE], [], responses.append)
     bench.nodes["a"].lose_leadership("it was cut off")
@@ -123,7 +85,7 @@ def test_reelected_leader_does_not_confirm_a_renewal_of_its_earlier_term() -> No
 
 
 def test_lock_that_is_being_dropped_is_not_renewed() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     bench.run(4.9)
     last = bench.list_log_positions("a")[-1]
     while bench.list_log_positions("a")[-1] == last:
@@ -134,7 +96,7 @@ def test_lock_that_is_being_dropped_is_not_renewed() -> None:
 
 
 def test_paused_leader_drops_no_lock() -> None:
-    bench = Cluster("a")
+    bench = LockCluster("a")
     bench.clock.advance(60.0)
     bench.run(0.5)
     assert bench.holds()
@@ -142,7 +104,7 @@ def test_paused_leader_drops_no_lock() -> None:
 
 
 def test_many_locks_are_dropped_in_few_entries() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     leases = [number.to_bytes(16) for number in range(700)]
     for lease in leases:
         bench.sends += 1
@@ -160,7 +122,7 @@ def test_many_locks_are_dropped_in_few_entries() -> None:
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
 def test_held_lock_is_refused_without_a_log_entry(through: str) -> None:
     """A retry of the request that acquired it still succeeds."""
-    bench = Cluster()
+    bench = LockCluster()
     last = bench.list_log_positions("a")[-1]
     with pytest.raises(CommandRejected, match="lock invoices is held by web-1") as refused:
         bench.take(through, OTHER).result(0)
@@ -171,7 +133,7 @@ def test_held_lock_is_refused_without_a_log_entry(through: str) -> None:
 
 
 def test_broken_lock_is_free_after_its_ttl() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     bench.run(3.0)
     assert bench.renew("b", ONE) == {ONE}
     assert isinstance(bench.send("b", BreakLock("invoices")).result(0), Applied)
@@ -183,7 +145,7 @@ def test_broken_lock_is_free_after_its_ttl() -> None:
 
 
 def test_waiter_is_notified_in_order_through_any_node() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     first, second = (Waiter(each, "invoices", "web-2", ms) for each, ms in ((ONE, 900), (OTHER, 5)))
 
     def ask(through: str, *waiting: Waiter) -> Renewal:
@@ -200,7 +162,7 @@ def test_waiter_is_notified_in_order_through_any_node() -> None:
 
 def test_renewal_is_not_sent_to_a_leader_without_lock_support() -> None:
     """That leader would close the connection."""
-    bench = Cluster()
+    bench = LockCluster()
     bench.nodes["b"].schemas["a"] = OLDEST_SCHEMA
     request = bench.ask("b", ONE)
     bench.run(0.1)
@@ -211,13 +173,13 @@ def test_renewal_is_not_sent_to_a_leader_without_lock_support() -> None:
 
 
 def test_renewal_without_a_leader_fails_as_not_applied() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     bench.stop("a"), bench.stop("c")
     request = bench.ask("b", ONE)
     bench.run(6.0)
     with pytest.raises(NotApplied):
         request.result(0)
-    alone: Any = Cluster()
+    alone: Any = LockCluster()
     alone.stop("a")
     request = alone.nodes["b"].admin_requests.renew_leases([ONE], ())
     alone.clock.advance(5.0)
@@ -233,7 +195,7 @@ def test_renewal_without_a_leader_fails_as_not_applied() -> None:
 )
 def test_restored_cluster_delays_granting_locks(left_s: float, words: str) -> None:
     """Holders from before the restore may still believe that they hold theirs."""
-    bench = Cluster()
+    bench = LockCluster()
     bench.nodes["a"].locks.grants_from_s = bench.clock.monotonic_s() + left_s
     for through in "ab":
         with pytest.raises(NotApplied, match=words):
@@ -244,7 +206,7 @@ def test_restored_cluster_delays_granting_locks(left_s: float, words: str) -> No
 
 
 def test_grant_delay_applies_to_requests_queued_before_election() -> None:
-    bench = Cluster()
+    bench = LockCluster()
     for letter in "bc":
         bench.nodes[letter].locks.grants_from_s = bench.clock.monotonic_s() + 60.0
     bench.stop("a")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import random
 import threading
 from collections.abc import Callable
@@ -15,26 +14,12 @@ from heroctl_core.raft.log.disk import Disk
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from tests.harness.injectors.crash_disk import CrashDisk, PowerCut
-
-SEGMENT = 16 * 1024
-NO_SPACE = OSError(errno.ENOSPC, "No space left on device")
-BROKEN = OSError(errno.EIO, "Input/output error")
+from tests.harness.raft.logs import BROKEN, NO_SPACE, SEGMENT, fill, reopen_log
 
 
 def make(tmp_path: Path) -> tuple[RaftLog, CrashDisk]:
     disk = CrashDisk()
     return RaftLog.create(tmp_path / "log", segment_bytes=SEGMENT, disk=disk), disk
-
-
-def fill(log: RaftLog, count: int, *, term: int = 1, size: int = 300) -> None:
-    for index in range(log.last_index + 1, log.last_index + 1 + count):
-        log.append(bytes([index % 251]) * size, index, term)
-
-
-def reopened(tmp_path: Path) -> RaftLog:
-    log = RaftLog.open(tmp_path / "log", segment_bytes=SEGMENT)
-    log.close()
-    return log
 
 
 CALLS: dict[str, Callable[[RaftLog], object]] = {
@@ -93,13 +78,13 @@ def test_sync_succeeds_again_once_there_is_space(tmp_path: Path, operation: str)
             log.sync()
         assert not isinstance(caught.value, LogFault)
         assert (log.dirty, log.synced_index, log.last_index) == (True, 4, 64)
-        assert reopened(tmp_path).last_index == 4
+        assert reopen_log(tmp_path).last_index == 4
     disk.fail.clear()
     log.sync()
     fill(log, 200)
     log.sync()
     assert log.synced_index == 264
-    assert reopened(tmp_path).entries == log.entries
+    assert reopen_log(tmp_path).entries == log.entries
 
 
 @pytest.mark.parametrize("call", ["set_term", "install", "compact"])
@@ -113,7 +98,7 @@ def test_durable_call_on_a_full_disk_has_no_effect(tmp_path: Path, call: str) ->
     assert (list(log.entries), log.term, log.vote, log.dump) == before
     disk.fail.clear()
     log.sync()
-    again = reopened(tmp_path)
+    again = reopen_log(tmp_path)
     assert (again.entries, again.term, again.vote, again.dump) == before
 
 
@@ -136,7 +121,7 @@ def test_partial_frame_is_wiped_before_starting_a_new_segment(tmp_path: Path) ->
     fill(log, 1, size=20_000)  # This does not fit in the current segment.
     log.sync()
     assert len(list((tmp_path / "log").iterdir())) == 2
-    assert reopened(tmp_path).entries == log.entries
+    assert reopen_log(tmp_path).entries == log.entries
 
 
 def test_shorter_frame_can_overwrite_a_partial_one(tmp_path: Path) -> None:
@@ -153,10 +138,10 @@ def test_shorter_frame_can_overwrite_a_partial_one(tmp_path: Path) -> None:
         log.set_term(7, "b" * 200)
     disk.write = write  # type: ignore[method-assign]
     log.sync()
-    assert reopened(tmp_path).entries == log.entries
+    assert reopen_log(tmp_path).entries == log.entries
     fill(log, 1, size=20_000)
     log.sync()
-    assert reopened(tmp_path).entries == log.entries
+    assert reopen_log(tmp_path).entries == log.entries
 
 
 def test_frame_is_durable_without_space_for_preallocation(tmp_path: Path) -> None:
@@ -175,7 +160,7 @@ def test_frame_is_durable_without_space_for_preallocation(tmp_path: Path) -> Non
     log.sync()
     log.set_term(7, "me")
     assert (log.synced_index, log.term) == (4, 7)
-    again = reopened(tmp_path)
+    again = reopen_log(tmp_path)
     assert (again.entries, again.term, again.vote) == (log.entries, 7, "me")
 
 
@@ -209,7 +194,7 @@ def test_unsynced_frame_found_at_startup_survives_a_power_cut(tmp_path: Path, se
     assert again.last_index == 4
     again.close()
     disk.power_cut(random.Random(seed))
-    assert reopened(tmp_path).last_index == 4
+    assert reopen_log(tmp_path).last_index == 4
 
 
 @pytest.mark.parametrize(
@@ -232,7 +217,7 @@ def test_create_refuses_a_non_empty_directory(tmp_path: Path) -> None:
     log.sync()
     with pytest.raises(UsageError, match="log: the directory is not empty"):
         RaftLog.create(tmp_path / "log")
-    assert reopened(tmp_path).last_index == 4
+    assert reopen_log(tmp_path).last_index == 4
 
 
 def run_workload(log: RaftLog, promise: Callable[[str, object], None]) -> None:
@@ -350,5 +335,5 @@ def test_segments_are_deleted_one_at_a_time_and_close_waits(
     gate.set()
     log.close()
     assert len(removed) == 1
-    assert reopened(tmp_path).entries == log.entries
+    assert reopen_log(tmp_path).entries == log.entries
     assert removed == sorted(removed) and len(list((tmp_path / "log").iterdir())) <= 2

@@ -12,10 +12,11 @@ import pytest
 
 import heroctl_core
 from heroctl_core.raft.log.entry_log import RaftLog
+from tests.harness.paths import PROGRAMS
 
 pytestmark = pytest.mark.process
 
-WRITER = Path(__file__).with_name("log_writer.py")
+WRITER = PROGRAMS / "log_writer.py"
 ROUNDS = 20
 
 

@@ -10,40 +10,14 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations import markers, operator_decisions
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
-from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.entry_log import RaftLog
-from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.handshake import classify_peer
 from tests.harness.in_memory.raft_bench import RaftBench, members
-
-FIRST = Generation(1, "first")
-HEADER = Header(
-    "c" * 32,
-    "prod",
-    (FIRST, Generation(2, "mine")),
-    Configuration({"1" * 32: MemberSpec("n1", "n1:1", voter=True)}),
-    "restore",
-    "2026-01-01T00:00:00Z",
-)
-TWIN = replace(HEADER, lineage=(FIRST, Generation(2, "twin")), known_index=1_000)
-
-
-class Serving:
-    """The host of a leading node, whose lifecycle methods do nothing."""
-
-    def __init__(self, node: RaftNode) -> None:
-        self.node: RaftNode | None = node
-
-    def close_generation(self) -> None: ...
-    def reopen(self) -> None: ...
-    def disconnect_all(self) -> None: ...
-    def disconnect_member(self, member_id: str) -> None: ...
+from tests.harness.raft.restored_generations import HEADER, TWIN, LeaderHost
 
 
 @pytest.fixture
@@ -62,7 +36,7 @@ def generations(tmp_path: Path, bench: RaftBench) -> Iterator[GenerationActions]
     folder = DataDirectory.open(tmp_path / "node", node_name="n1", cluster_name="prod")
     folder.adopt_generation(HEADER.to_value())
     settings = RaftSettings("n1", "prod", "key", listen="n1:1")
-    yield GenerationActions(Serving(bench.nodes["a"]), folder, settings, "n1:1")
+    yield GenerationActions(LeaderHost(bench.nodes["a"]), folder, settings, "n1:1")
     folder.close()
 
 
@@ -133,7 +107,7 @@ def test_abandoned_commands_include_entries_that_are_only_on_disk(
     bench = RaftBench()
     with closing(RaftLog.create(tmp_path / "log")) as log:
         bench.start("a", members("a"), log)
-        generations.host = Serving(bench.elect("a"))
+        generations.host = LeaderHost(bench.elect("a"))
         for number in range(10):
             bench.write("a", number)
         bench.run(0.1)

@@ -6,11 +6,11 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
-from transport_ends import TAG, Make, Raw, framed, hello, make, run
 
 from heroctl_core import limits
 from heroctl_core.raft.members.membership import Candidate
 from tests.harness.in_memory.raft_bench import RaftBench
+from tests.harness.raft.transport_ends import TAG, Make, Raw, framed, hello, make, run
 
 __all__ = ["make"]
 

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from transport_ends import TRUST, End, Make, hello, make, run
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
@@ -17,6 +16,7 @@ from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
 from heroctl_core.raft.network.handshake import Hello
 from heroctl_core.raft.network.probe import ProbeFailure, ProbeIdentity, probe_addresses
+from tests.harness.raft.transport_ends import TRUST, End, Make, hello, make, run
 
 __all__ = ["make"]  # fixtures
 

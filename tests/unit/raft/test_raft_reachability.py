@@ -6,13 +6,13 @@ import logging
 from dataclasses import replace
 
 import pytest
-from meetings import G1, hello
 
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.members.membership import find_unlisted_members
 from heroctl_core.raft.members.reachability import Reachability, iter_duplicate_name_warnings
 from tests.harness.in_memory.raft_bench import RaftBench
+from tests.harness.raft.hellos import G1, hello
 
 SETTINGS = RaftSettings("node-a", "prod", "key", listen="a:2", peers={"node-b": "b:1"})
 

@@ -5,11 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from meetings import G1, G2, G2_TWIN, G3, NEWER, OLD, OLD_SERVING, hello, situation
-from test_raft_rules import BOOTSTRAPPING, JOINING, LEAVING, RESUMING, SUPERSEDED
 
 from heroctl_core.raft.generations import messages, rules
 from heroctl_core.raft.generations.rules import RuleInputs, StepKind, decide_next_step
+from tests.harness.raft.generation_cases import (
+    BOOTSTRAPPING,
+    JOINING,
+    LEAVING,
+    RESUMING,
+    SUPERSEDED,
+)
+from tests.harness.raft.hellos import G1, G2, G2_TWIN, G3, NEWER, OLD, OLD_SERVING, hello, situation
 
 RESTORED = hello("r", G2)
 

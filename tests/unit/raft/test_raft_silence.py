@@ -8,12 +8,23 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
-from transport_ends import TAG, End, Make, Raw, connect, framed, hello, make, pair, run
 
 from heroctl_core.base.portable import set_silence_timeout
 from heroctl_core.raft.network.channel import PeerChannel
 from heroctl_core.raft.network.silence import SilenceDetector, compute_silence_timeout_s
 from tests.harness.clock import ManualClock
+from tests.harness.raft.transport_ends import (
+    TAG,
+    End,
+    Make,
+    Raw,
+    connect,
+    framed,
+    hello,
+    make,
+    pair,
+    run,
+)
 
 __all__ = ["make", "pair"]
 

@@ -11,7 +11,15 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from transport_ends import (
+
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.crypto import pki
+from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX
+from heroctl_core.raft.network.authentication import Certificate
+from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
+from heroctl_core.raft.network.handshake import Relation
+from tests.harness.clock import ManualClock
+from tests.harness.raft.transport_ends import (
     DEADLINE_S,
     TRUST,
     End,
@@ -24,14 +32,6 @@ from transport_ends import (
     run,
     still_works,
 )
-
-from heroctl_core.base.clock import SystemClock
-from heroctl_core.crypto import pki
-from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX
-from heroctl_core.raft.network.authentication import Certificate
-from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
-from heroctl_core.raft.network.handshake import Relation
-from tests.harness.clock import ManualClock
 
 __all__ = ["make"]  # fixtures
 

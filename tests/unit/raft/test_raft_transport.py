@@ -12,7 +12,20 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from transport_ends import (
+
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.errors import Busy, ConfigError
+from heroctl_core.raft.generations.neighbours import PeerTracker
+from heroctl_core.raft.network.handshake import (
+    OLDEST_PROTOCOL,
+    PROTOCOL,
+    Hello,
+    Relation,
+    compute_frame_tag,
+)
+from heroctl_core.raft.network.transport import Transport
+from tests.harness.clock import ManualClock
+from tests.harness.raft.transport_ends import (
     CLUSTER_ID,
     DEADLINE_S,
     LINEAGE,
@@ -28,19 +41,6 @@ from transport_ends import (
     run,
     still_works,
 )
-
-from heroctl_core.base.clock import SystemClock
-from heroctl_core.errors import Busy, ConfigError
-from heroctl_core.raft.generations.neighbours import PeerTracker
-from heroctl_core.raft.network.handshake import (
-    OLDEST_PROTOCOL,
-    PROTOCOL,
-    Hello,
-    Relation,
-    compute_frame_tag,
-)
-from heroctl_core.raft.network.transport import Transport
-from tests.harness.clock import ManualClock
 
 __all__ = ["make", "pair"]  # fixtures
 

@@ -9,7 +9,12 @@ import socket
 import struct
 
 import pytest
-from transport_ends import (
+
+from heroctl_core import limits
+from heroctl_core.raft.network.authentication import Greeting
+from heroctl_core.raft.network.handshake import PROTOCOL, Relation
+from tests.harness.clock import ManualClock
+from tests.harness.raft.transport_ends import (
     TAG,
     End,
     Make,
@@ -24,11 +29,6 @@ from transport_ends import (
     run,
     still_works,
 )
-
-from heroctl_core import limits
-from heroctl_core.raft.network.authentication import Greeting
-from heroctl_core.raft.network.handshake import PROTOCOL, Relation
-from tests.harness.clock import ManualClock
 
 __all__ = ["make", "pair"]  # fixtures
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from stopped_nodes import StoppedNode
+
+from tests.harness.backups.stopped_nodes import StoppedNode
 
 
 @pytest.fixture

@@ -5,14 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from restores import build_plan, files_of, restore
-from stopped_nodes import CLUSTER, VOTERS, StoppedNode, job
 
 from heroctl_core.errors import RecoveryError
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import MemberSpec
 from heroctl_core.recovery.facts import RestoreOptions
+from tests.harness.backups.restores import build_plan, files_of, restore
+from tests.harness.backups.stopped_nodes import CLUSTER, VOTERS, StoppedNode, job
 
 
 def test_repeated_forced_restore_is_refused(node: StoppedNode, archive: Path) -> None:

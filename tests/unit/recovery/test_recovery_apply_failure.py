@@ -7,8 +7,6 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from restores import LATER, files_of, probe_no_peers, restore
-from stopped_nodes import KEY, T0, VOTERS, StoppedNode, job, rows
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
@@ -22,6 +20,8 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.commands import DeleteJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.rules import RULES
+from tests.harness.backups.restores import LATER, files_of, probe_no_peers, restore
+from tests.harness.backups.stopped_nodes import KEY, T0, VOTERS, StoppedNode, job, rows
 from tests.harness.simulation.simulator import World
 
 PUT_JOB = encode(Envelope(b"h" * 16, T0 + 100, "root", "test", job("half", 1)))

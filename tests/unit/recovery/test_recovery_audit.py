@@ -6,8 +6,6 @@ import hashlib
 from contextlib import closing
 from pathlib import Path
 
-from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot
-
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.directory import DataDirectory
@@ -15,6 +13,7 @@ from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit, describe_action
+from tests.harness.backups.stopped_nodes import KEY, StoppedNode, life_after_the_snapshot
 
 
 def audit_of(path: Path) -> Audit:

@@ -13,14 +13,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from restores import files_of
-from stopped_nodes import KEY, T0, StoppedNode, has_token, life_after_the_snapshot
 
 from heroctl_cli.main import run
 from heroctl_core.backup.runs.save import unwrap_keyring, write_view
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.machine import StateMachine
+from tests.harness.backups.restores import files_of
+from tests.harness.backups.stopped_nodes import (
+    KEY,
+    T0,
+    StoppedNode,
+    has_token,
+    life_after_the_snapshot,
+)
 from tests.harness.samples.prepared_backups import (
     DEFECTS_BY_CHECK,
     build_small_state,

@@ -5,13 +5,19 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from restores import build_plan
-from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, life_after_the_snapshot
 
 from heroctl_core.backup.runs.save import unwrap_keyring
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, ResealSecret
+from tests.harness.backups.restores import build_plan
+from tests.harness.backups.stopped_nodes import (
+    KEY,
+    OTHER_KEY,
+    StoppedNode,
+    job,
+    life_after_the_snapshot,
+)
 
 
 def lost(node: StoppedNode, archive: Path) -> dict[str, dict[str, list[str]]]:

@@ -10,8 +10,6 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from restores import LATER, PLAIN, probe_no_peers
-from stopped_nodes import CLUSTER, StoppedNode, life_after_the_snapshot, rows
 
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.control_plane import ControlPlane
@@ -20,6 +18,8 @@ from heroctl_core.node.restores import offline
 from heroctl_core.recovery.applying.online_target import RunningClusterTarget
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan import RestorePlan
+from tests.harness.backups.restores import LATER, PLAIN, probe_no_peers
+from tests.harness.backups.stopped_nodes import CLUSTER, StoppedNode, life_after_the_snapshot, rows
 
 pytestmark = pytest.mark.process
 

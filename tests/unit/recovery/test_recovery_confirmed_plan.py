@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_recovery_plan import ARCHIVE, NOW, PRESENT
 
 from heroctl_core.errors import CommandRejected
 from heroctl_core.recovery.facts import Loss, RestoreOptions, TargetFacts
 from heroctl_core.recovery.planning.confirmed_plan import check_plan_unchanged
 from heroctl_core.recovery.planning.plan import RestorePlan, make_plan
+from tests.harness.backups.restore_plans import ARCHIVE, NOW, PRESENT
 
 JOBS = Loss("jobs", 1, 0, 0, digest=7)
 METRICS = Loss("metrics", 3, 0, 0, digest=9)

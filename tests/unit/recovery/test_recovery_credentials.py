@@ -6,8 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from restores import build_plan, restore
-from stopped_nodes import KEY, T0, StoppedNode, opened_secret, token
 
 from heroctl_cli.backups.restores import print_report
 from heroctl_cli.console.restoring import build_restore_preview
@@ -17,6 +15,8 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.state.acl_commands import Bootstrap, DeleteToken, PutPolicy
 from heroctl_core.state.commands import AppendMetrics, PutKeyring
+from tests.harness.backups.restores import build_plan, restore
+from tests.harness.backups.stopped_nodes import KEY, T0, StoppedNode, opened_secret, token
 
 
 def test_plan_and_result_name_each_revoked_token(

@@ -5,14 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from restores import LATER, restore
-from stopped_nodes import T0, StoppedNode, job, rows, token
 
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.recovery.planning.content import clamp_timestamps
 from heroctl_core.state.commands import AppendMetrics, PutJobStatus, PutNode, PutNodeState
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.permissions import TOKEN_PREFIX
+from tests.harness.backups.restores import LATER, restore
+from tests.harness.backups.stopped_nodes import T0, StoppedNode, job, rows, token
 
 YEAR_MS = 365 * 24 * 3_600_000
 

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from stopped_nodes import StoppedNode
 
 from heroctl_core import Actor, ControlPlane, Policy, Rule
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
@@ -25,6 +24,7 @@ from heroctl_core.recovery.applying.execution import PreparedRestore
 from heroctl_core.recovery.applying.restore import prepare_restore
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import outline
+from tests.harness.backups.stopped_nodes import StoppedNode
 
 pytestmark = pytest.mark.process
 

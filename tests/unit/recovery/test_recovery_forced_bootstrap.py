@@ -10,7 +10,6 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from stopped_nodes import CLUSTER, KEY, StoppedNode, is_released
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
@@ -22,6 +21,7 @@ from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.backups.stopped_nodes import CLUSTER, KEY, StoppedNode, is_released
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process

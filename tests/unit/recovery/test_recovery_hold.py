@@ -6,8 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from restores import restore
-from stopped_nodes import StoppedNode
 
 from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core import restore as restore_directory
@@ -16,6 +14,8 @@ from heroctl_core.config.model import Backup, Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.rows import BACKUPS
+from tests.harness.backups.restores import restore
+from tests.harness.backups.stopped_nodes import StoppedNode
 
 
 def enable_backups(plane: ControlPlane, key: Path, keep: Keep) -> None:

@@ -27,7 +27,7 @@ from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
 from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 
-class Site:
+class MirroredSite:
     """Two destinations with the same objects: snapshot, 3 segments, snapshot, 2 segments."""
 
     def __init__(self, directory: Path) -> None:
@@ -68,11 +68,11 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    return Site(tmp_path)
+def site(tmp_path: Path) -> MirroredSite:
+    return MirroredSite(tmp_path)
 
 
-def test_intact_backups_are_one_range(site: Site) -> None:
+def test_intact_backups_are_one_range(site: MirroredSite) -> None:
     report = site.open().describe_timelines()
     (timeline,) = report.timelines
     assert (timeline.id, timeline.state, timeline.gaps) == (
@@ -91,7 +91,7 @@ def test_intact_backups_are_one_range(site: Site) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("index", range(4))
-def test_ranges_are_exactly_what_a_restore_reaches(site: Site, index: int) -> None:
+def test_ranges_are_exactly_what_a_restore_reaches(site: MirroredSite, index: int) -> None:
     site.far.segments.delete(site.segments[index])
     reachable = set()
     for offset in range(7):
@@ -110,14 +110,16 @@ def test_ranges_are_exactly_what_a_restore_reaches(site: Site, index: int) -> No
 
 
 @pytest.mark.parametrize("index", [3, 4])
-def test_timeline_ends_before_a_damaged_segment_that_it_reads(site: Site, index: int) -> None:
+def test_timeline_ends_before_a_damaged_segment_that_it_reads(
+    site: MirroredSite, index: int
+) -> None:
     site.far.segments.put_bytes(site.segments[index], b"junk")
     assert site.list_ranges("far") == [(0, index)]
     assert len(site.open().describe_timelines("far").warnings) == 1
     assert site.list_ranges() == [(0, 5)]
 
 
-def test_retention_leaves_no_gap(site: Site) -> None:
+def test_retention_leaves_no_gap(site: MirroredSite) -> None:
     for name in site.segments[:3]:
         site.far.segments.delete(name)
     site.near.snapshots.delete(site.snapshots[0])
@@ -126,7 +128,7 @@ def test_retention_leaves_no_gap(site: Site) -> None:
     assert site.list_problems() == []
 
 
-def test_every_damaged_copy_is_found(site: Site) -> None:
+def test_every_damaged_copy_is_found(site: MirroredSite) -> None:
     snapshot = site.snapshots[0]
     segment = site.segments[-1]
     for storage, name in ((site.near.snapshots, snapshot), (site.far.segments, segment)):
@@ -140,7 +142,7 @@ def test_every_damaged_copy_is_found(site: Site) -> None:
 
 @pytest.mark.parametrize("error", [StorageDenied("archived"), StorageUnavailable("503")])
 def test_unreadable_object_is_named_and_the_others_are_verified(
-    site: Site, monkeypatch: pytest.MonkeyPatch, error: StorageError
+    site: MirroredSite, monkeypatch: pytest.MonkeyPatch, error: StorageError
 ) -> None:
     unreadable = site.snapshots[0], site.segments[1]
     for storage in (site.far.snapshots, site.far.segments):
@@ -160,7 +162,7 @@ def test_unreadable_object_is_named_and_the_others_are_verified(
 
 @pytest.mark.parametrize(("index", "is_ok"), [(0, True), (1, True), (3, False)])
 def test_only_segments_outside_the_recovery_window_may_expire(
-    site: Site, *, index: int, is_ok: bool
+    site: MirroredSite, *, index: int, is_ok: bool
 ) -> None:
     site.far.segments.delete(site.segments[index])
     catalog = site.open().open_catalog("far")
@@ -187,7 +189,7 @@ def test_changes_may_have_expired_under_a_former_window(
     assert find_latest_window_start_ms(dated, 20 * DAY_MS) == start * DAY_MS
 
 
-def test_destination_without_a_snapshot_fails(site: Site) -> None:
+def test_destination_without_a_snapshot_fails(site: MirroredSite) -> None:
     for name in site.snapshots:
         site.far.snapshots.delete(name)
     assert site.list_problems() == [
@@ -196,7 +198,7 @@ def test_destination_without_a_snapshot_fails(site: Site) -> None:
     ]
 
 
-def test_wrong_key_is_not_reported_as_damage(site: Site) -> None:
+def test_wrong_key_is_not_reported_as_damage(site: MirroredSite) -> None:
     repository = site.open(BackupKey(b"x" * 32))
     report = repository.describe_timelines()
     assert report.missing_keys == ((KEY.key_id,),)
@@ -205,7 +207,7 @@ def test_wrong_key_is_not_reported_as_damage(site: Site) -> None:
 
 
 def test_outage_does_not_stop_the_other_destination(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: MirroredSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise StorageUnavailable("far does not answer")
@@ -216,7 +218,7 @@ def test_outage_does_not_stop_the_other_destination(
     assert site.open().describe_timelines().warnings == ("far does not answer",)
 
 
-def test_conflict_names_both_timelines(site: Site) -> None:
+def test_conflict_names_both_timelines(site: MirroredSite) -> None:
     copy = restore(site.cluster, 7, 10_000)
     copy.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision}
     site.put(copy)
@@ -229,7 +231,7 @@ def test_conflict_names_both_timelines(site: Site) -> None:
     assert get_timeline_id(copy) in str(report.conflict)
 
 
-def test_leftover_segments_of_an_abandoned_timeline_are_no_gap(site: Site) -> None:
+def test_leftover_segments_of_an_abandoned_timeline_are_no_gap(site: MirroredSite) -> None:
     """Retention has deleted the snapshot of a rehearsal that production gave up."""
     copy = restore(site.cluster, 7, 10_000)
     site.put(copy)
@@ -240,7 +242,7 @@ def test_leftover_segments_of_an_abandoned_timeline_are_no_gap(site: Site) -> No
     assert site.list_problems() == []
 
 
-def test_export_writes_a_whole_archive_or_nothing(site: Site, tmp_path: Path) -> None:
+def test_export_writes_a_whole_archive_or_nothing(site: MirroredSite, tmp_path: Path) -> None:
     (directory := tmp_path / "out").mkdir()
     file = directory / "state.tar.gz"
     with pytest.raises(RecoveryError):

@@ -6,7 +6,6 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, opened_secret
 
 from heroctl_cli.cluster.local import LocalMachine
 from heroctl_core.base.local_ports import find_free_ports
@@ -18,6 +17,7 @@ from heroctl_core.node.restores import offline
 from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.backups.stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, opened_secret
 
 
 def key_file(path: Path, key: BackupKey) -> Path:

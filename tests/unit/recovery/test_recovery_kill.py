@@ -8,11 +8,8 @@ import signal
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
-from restores import probe_no_peers
-from stopped_nodes import CLUSTER, T0, StoppedNode, copy_node, life_after_the_snapshot, rows
 
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node.restores import offline
@@ -20,10 +17,17 @@ from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.applying.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan_json import RestoreReport
+from tests.harness.backups.restores import probe_no_peers
+from tests.harness.backups.stopped_nodes import (
+    CLUSTER,
+    T0,
+    StoppedNode,
+    copy_node,
+    life_after_the_snapshot,
+    rows,
+)
 from tests.harness.clock import ManualClock
-
-if TYPE_CHECKING:
-    from conftest import Killed, Names
+from tests.harness.injectors.crashes import DirectorySyncs, Killed
 
 pytestmark = pytest.mark.slow
 
@@ -112,7 +116,7 @@ def test_restore_survives_a_kill_at_every_file_operation(
 
 
 def test_directory_entries_are_synced_before_the_switch(
-    tmp_path: Path, prepared: Path, names: Names
+    tmp_path: Path, prepared: Path, names: DirectorySyncs
 ) -> None:
     path = tmp_path / "copy"
     copy_node(prepared, path)

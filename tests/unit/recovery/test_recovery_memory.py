@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from stopped_nodes import KEY, T0, StoppedNode, job
 
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.codec import pack, pack_canonical
@@ -21,6 +20,7 @@ from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.cluster_commands import StageRows
 from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.machine import StateMachine
+from tests.harness.backups.stopped_nodes import KEY, T0, StoppedNode, job
 
 ROWS = 40_000
 ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.

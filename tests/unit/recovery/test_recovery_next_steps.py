@@ -5,7 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_recovery_plan import (
+
+from heroctl_core.raft.members.membership import Configuration, MemberSpec
+from heroctl_core.recovery.facts import RestoreOptions, StoredEnds, TimelineEnd
+from heroctl_core.recovery.planning.plan import (
+    OTHERS_DESTROYED_STEP,
+    declare_others_destroyed,
+    make_plan,
+)
+from tests.harness.backups.restore_plans import (
     ARCHIVE,
     FAR,
     FOREIGN,
@@ -14,16 +22,8 @@ from test_recovery_plan import (
     RESTORED,
     SERVING,
     UP,
+    get_refusal,
     plan,
-    refusal,
-)
-
-from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.recovery.facts import RestoreOptions, StoredEnds, TimelineEnd
-from heroctl_core.recovery.planning.plan import (
-    OTHERS_DESTROYED_STEP,
-    declare_others_destroyed,
-    make_plan,
 )
 
 
@@ -67,7 +67,7 @@ def test_embedded_node_is_started_by_its_service() -> None:
     restore_plan = plan(replace(ARCHIVE, counts={"ext-flags": 3}), peers=(UP,))
     assert restore_plan.next_steps[0] == "on node-1, first: start the service that embeds the node"
     assert restore_plan.next_steps[1] == "on node-1: heroctl status # wait for a leader"
-    assert "stop them first: stop the service that embeds the node" in refusal(restore_plan)
+    assert "stop them first: stop the service that embeds the node" in get_refusal(restore_plan)
 
 
 def test_empty_embedded_node_without_peers_may_be_standalone() -> None:
@@ -125,7 +125,7 @@ def test_running_node_has_no_start_step() -> None:
         OTHERS_DESTROYED_STEP,
     )
     again = plan(present=replace(RESTORED, runs=True), options=RestoreOptions(force_bootstrap=True))
-    assert "| check it with heroctl status. To restore anyway" in refusal(again)
+    assert "| check it with heroctl status. To restore anyway" in get_refusal(again)
 
 
 def test_only_the_first_copy_under_a_new_name_needs_no_declaration() -> None:

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from stopped_nodes import KEY, StoppedNode, is_released, rows
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
@@ -37,6 +36,7 @@ from heroctl_core.state.cluster_commands import AbortRestore, StageRows
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.state.staging import ABANDONED_MS
+from tests.harness.backups.stopped_nodes import KEY, StoppedNode, is_released, rows
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.polling import wait

@@ -6,13 +6,13 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from stopped_nodes import KEY, StoppedNode
 
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node.restores import offline
 from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
+from tests.harness.backups.stopped_nodes import KEY, StoppedNode
 
 pytestmark = pytest.mark.process
 

@@ -6,70 +6,30 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
+from heroctl_core.raft.members.membership import EMPTY
 from heroctl_core.recovery.facts import (
-    ArchiveFacts,
     ProbedPeer,
     RestoreOptions,
     RevivedToken,
     TargetFacts,
 )
-from heroctl_core.recovery.planning.plan import RestorePlan, make_plan
+from heroctl_core.recovery.planning.plan import make_plan
 from heroctl_core.recovery.planning.revisions import ORIGIN_MS
-from heroctl_core.snapshot.manifest import ManifestHeader
-
-NOW = 1_780_000_000_000
-SHA = "ab" * 32
-VOTERS = Configuration(
-    {c * 32: MemberSpec(f"node-{c}", f"127.0.0.1:710{c}", voter=True) for c in "123"}
+from tests.harness.backups.restore_plans import (
+    ARCHIVE,
+    FAR,
+    FOREIGN,
+    HEAD,
+    NEW_DISK,
+    NOW,
+    PRESENT,
+    SERVING,
+    SHA,
+    UP,
+    VOTERS,
+    get_refusal,
+    plan,
 )
-HEAD = ManifestHeader(
-    cluster_name="prod",
-    cluster_id="c1",
-    lineage=((1, "first"),),
-    epoch=4,
-    revision=100,
-    raft_index=120,
-    raft_term=3,
-    created_ms=NOW - 3_600_000,
-    time_ms=NOW - 3_700_000,
-    node="node-2",
-)
-ARCHIVE = ArchiveFacts("/b/snap.tar.gz", SHA, 4000, HEAD, encrypted=True, counts={"jobs": 2})
-PRESENT = TargetFacts(
-    node_name="node-1",
-    member_id="1" * 32,
-    cluster_name="prod",
-    cluster_id="c1",
-    lineage=((1, "first"),),
-    members=VOTERS,
-    fence=VOTERS,
-    known_term=5,
-    known_index=130,
-    revision=117,
-    epoch=6,
-    time_ms=NOW - 1000,
-)
-PLAIN = RestoreOptions()
-NEW_DISK = TargetFacts("node-1", "", "prod")
-FAR = "c9" * 16
-FOREIGN = replace(ARCHIVE, header=replace(HEAD, cluster_id=FAR, lineage=((3, "far"),)))
-UP = ProbedPeer("127.0.0.1:7102", "node-2", "c1", has_quorum=False, lineage=((1, "first"),))
-SERVING = replace(UP, has_quorum=True)
-
-
-def plan(
-    archive: ArchiveFacts = ARCHIVE,
-    present: TargetFacts = PRESENT,
-    peers: tuple[ProbedPeer, ...] = (),
-    options: RestoreOptions = PLAIN,
-) -> RestorePlan:
-    return make_plan(archive, present, peers, options, restore_id="mine", now_ms=NOW)
-
-
-def refusal(restore_plan: RestorePlan) -> str:
-    assert len(restore_plan.refusals) == 1, restore_plan.refusals
-    return f"{restore_plan.refusals[0].message} | {restore_plan.refusals[0].hint}"
 
 
 def test_plan_continues_the_lineage_and_fences_its_voters() -> None:
@@ -214,20 +174,20 @@ def test_live_peers_need_force_and_a_quorum_always_refuses(
     if words is None:
         assert restore_plan.refusals == ()
     else:
-        assert words in refusal(restore_plan)
+        assert words in get_refusal(restore_plan)
 
 
 @pytest.mark.parametrize("force", [False, True])
 def test_serving_cluster_refusal_suggests_online_first(force: bool) -> None:
-    words = refusal(plan(peers=(SERVING,), options=RestoreOptions(force_bootstrap=force)))
+    words = get_refusal(plan(peers=(SERVING,), options=RestoreOptions(force_bootstrap=force)))
     assert words.index("snapshot restore FILE --online") < words.index("or stop them")
     assert ("instead of --force-bootstrap" in words) == force
     undo = RestoreOptions(undo=True, force_bootstrap=True)
-    assert "--online" not in refusal(plan(peers=(SERVING,), options=undo))
+    assert "--online" not in get_refusal(plan(peers=(SERVING,), options=undo))
 
 
 def test_undo_with_joined_members_needs_force() -> None:
-    words = refusal(plan(options=RestoreOptions(undo=True)))
+    words = get_refusal(plan(options=RestoreOptions(undo=True)))
     assert words.startswith("node-2, node-3 joined the restored generation") and "--force" in words
     assert plan(options=RestoreOptions(undo=True, force_bootstrap=True)).refusals == ()
     alone = replace(PRESENT, members=EMPTY)
@@ -235,7 +195,7 @@ def test_undo_with_joined_members_needs_force() -> None:
 
 
 def test_archive_of_another_cluster_needs_its_id() -> None:
-    text = refusal(plan(FOREIGN))
+    text = get_refusal(plan(FOREIGN))
     assert (
         f"the archive is from another cluster: id {FAR} (prod), "
         "but the data directory has c1 (prod)" in text
@@ -255,7 +215,7 @@ def test_archive_of_another_cluster_needs_its_id() -> None:
 def test_name_or_short_prefix_does_not_confirm_a_foreign_archive(theirs: str, given: str) -> None:
     foreign = replace(FOREIGN, header=replace(FOREIGN.header, cluster_name=theirs))
     restore_plan = plan(foreign, options=RestoreOptions(confirm_cluster=given))
-    assert f"id {FAR} ({theirs})" in refusal(restore_plan)
+    assert f"id {FAR} ({theirs})" in get_refusal(restore_plan)
 
 
 def test_cluster_id_also_confirms_the_same_cluster() -> None:
@@ -263,7 +223,7 @@ def test_cluster_id_also_confirms_the_same_cluster() -> None:
     present = replace(PRESENT, cluster_id=FAR)
     for given in ("prod", FAR, FAR[:8]):
         assert plan(FOREIGN, present, options=RestoreOptions(confirm_cluster=given)).refusals == ()
-    assert "this is cluster prod" in refusal(
+    assert "this is cluster prod" in get_refusal(
         plan(FOREIGN, present, options=RestoreOptions(confirm_cluster=FAR[:7]))
     )
 
@@ -277,25 +237,14 @@ def test_differing_cluster_name_causes_a_warning() -> None:
 
 
 def test_wrong_cluster_name_is_refused() -> None:
-    text = refusal(plan(options=RestoreOptions(confirm_cluster="staging")))
+    text = get_refusal(plan(options=RestoreOptions(confirm_cluster="staging")))
     assert "--confirm-cluster is staging, but this is cluster prod" in text
 
 
 def test_expected_digest_must_match() -> None:
     assert plan(options=RestoreOptions(expect_sha256=SHA.upper())).refusals == ()
-    text = refusal(plan(options=RestoreOptions(expect_sha256="00" * 32)))
+    text = get_refusal(plan(options=RestoreOptions(expect_sha256="00" * 32)))
     assert f"has the sha256 {SHA}, but 0000" in text
-
-
-RECEIPT = {
-    "archive_sha256": SHA,
-    "generation": 2,
-    "restore_id": "mine",
-    "restored_at": "2026-05-28T20:26:40Z",
-    "revision": 110,
-    "revoke_tokens": False,
-}
-RESTORED = replace(PRESENT, lineage=((1, "first"), (2, "mine")), receipt=RECEIPT)
 
 
 def test_all_refusals_are_reported() -> None:

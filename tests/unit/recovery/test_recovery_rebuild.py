@@ -26,9 +26,10 @@ from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
 from heroctl_core.state.commands import CallExtension
 from tests.harness.in_memory.changing_cluster import KEY, LINEAGE, ChangingCluster
 from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.paths import VECTORS
 
 
-class Site:
+class ReplaySite:
     """A cluster with a snapshot and twenty stored change segments."""
 
     def __init__(self, folder: Path) -> None:
@@ -58,11 +59,11 @@ class Site:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Site:
-    return Site(tmp_path)
+def place(tmp_path: Path) -> ReplaySite:
+    return ReplaySite(tmp_path)
 
 
-def test_rebuilt_archive_has_the_newest_state(place: Site) -> None:
+def test_rebuilt_archive_has_the_newest_state(place: ReplaySite) -> None:
     head = place.rebuild()
     view = place.cluster.machine.view()
     assert head is not None
@@ -77,14 +78,14 @@ def test_rebuilt_archive_has_the_newest_state(place: Site) -> None:
     assert content.audit_head == place.cluster.machine.audit.head()
 
 
-def test_nothing_is_rebuilt_without_segments(place: Site) -> None:
+def test_nothing_is_rebuilt_without_segments(place: ReplaySite) -> None:
     for name in place.names:
         place.near.delete(name)
     assert place.rebuild() is None
     assert not (place.folder / "made").exists()
 
 
-def test_intact_segment_is_taken_from_any_destination(place: Site) -> None:
+def test_intact_segment_is_taken_from_any_destination(place: ReplaySite) -> None:
     place.cluster.upload(place.far)
     for name in place.names[::2]:
         place.near.delete(name)
@@ -94,7 +95,7 @@ def test_intact_segment_is_taken_from_any_destination(place: Site) -> None:
     assert head is not None and head.made_of == MadeOf(place.saved.time_ms, 20)
 
 
-def test_foreign_or_misnamed_segment_is_not_applied(place: Site) -> None:
+def test_foreign_or_misnamed_segment_is_not_applied(place: ReplaySite) -> None:
     cluster = place.cluster
     last = place.cluster.machine.revision
     cluster.apply_random_changes(5)
@@ -113,7 +114,7 @@ def test_foreign_or_misnamed_segment_is_not_applied(place: Site) -> None:
 
 
 def test_bad_snapshot_is_detected_before_replay(tmp_path: Path) -> None:
-    bad = Path(__file__).parents[2] / "vectors" / "digests-other-row.Damaged.tar.gz"
+    bad = VECTORS / "digests-other-row.Damaged.tar.gz"
     key = BackupKey(sha256(b"the public key of the test vectors").digest())
     with pytest.raises(Damaged, match="fingerprint"):
         rebuild_archive(
@@ -137,7 +138,7 @@ def test_extension_versions_come_from_the_segments(tmp_path: Path) -> None:
         assert read_content(archive, [KEY]).view.versions == {"ext-flags": 3}
 
 
-def test_newest_state_stops_at_a_gap_and_reports_it(place: Site) -> None:
+def test_newest_state_stops_at_a_gap_and_reports_it(place: ReplaySite) -> None:
     place.near.put_bytes(place.names[7], b"something else")
     head = place.rebuild()
     assert head is not None
@@ -145,7 +146,7 @@ def test_newest_state_stops_at_a_gap_and_reports_it(place: Site) -> None:
     assert place.names[7] in place.warnings[0]
 
 
-def test_target_after_a_gap_is_refused_with_the_nearest_state(place: Site) -> None:
+def test_target_after_a_gap_is_refused_with_the_nearest_state(place: ReplaySite) -> None:
     place.near.delete(place.names[7])
     end_ms = place.cluster.machine.time_ms
     for target in (
@@ -160,18 +161,18 @@ def test_target_after_a_gap_is_refused_with_the_nearest_state(place: Site) -> No
     assert f"revision {head.revision} of {rfc3339(head.time_ms)}" in refused.value.message
 
 
-def test_revision_that_is_not_stored_is_refused(place: Site) -> None:
+def test_revision_that_is_not_stored_is_refused(place: ReplaySite) -> None:
     with pytest.raises(RecoveryError, match="is not stored; the closest earlier revision is"):
         place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 2))
     assert place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 1)) is not None
 
 
-def test_time_after_the_last_change_gives_the_newest_state(place: Site) -> None:
+def test_time_after_the_last_change_gives_the_newest_state(place: ReplaySite) -> None:
     head = place.rebuild(RecoveryTarget(until_ms=place.cluster.machine.time_ms + 10**6))
     assert head is not None and head.revision == place.cluster.machine.revision
 
 
-def test_changes_after_a_later_restore_need_their_own_snapshot(place: Site) -> None:
+def test_changes_after_a_later_restore_need_their_own_snapshot(place: ReplaySite) -> None:
     before_ms = place.cluster.machine.time_ms
     place.cluster.lineage += ((2, "cd" * 8),)
     place.cluster.apply_random_changes(5)
@@ -186,7 +187,7 @@ def test_changes_after_a_later_restore_need_their_own_snapshot(place: Site) -> N
     assert head.made_of.behind_hole == 0
 
 
-def test_missing_segment_key_is_named(place: Site) -> None:
+def test_missing_segment_key_is_named(place: ReplaySite) -> None:
     place.cluster.key = other = BackupKey(b"o" * 32)
     place.cluster.apply_random_changes(5)
     place.near.put_bytes(name := place.cluster.store_segment(), place.cluster.files[name])
@@ -196,7 +197,7 @@ def test_missing_segment_key_is_named(place: Site) -> None:
 
 
 def test_unavailable_destination_is_an_error_rather_than_a_gap(
-    place: Site, monkeypatch: pytest.MonkeyPatch
+    place: ReplaySite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place.cluster.upload(place.far)
 

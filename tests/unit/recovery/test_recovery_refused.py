@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from restores import LATER, PLAIN, build_plan, files_of, probe_no_peers, restore
-from stopped_nodes import CLUSTER, KEY, OTHER_KEY, StoppedNode, rows
 
 from heroctl_core.backup.runs import save
 from heroctl_core.crypto.sealed import Keyring
@@ -27,6 +25,15 @@ from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.state.commands import PutSecret
+from tests.harness.backups.restores import (
+    LATER,
+    PLAIN,
+    build_plan,
+    files_of,
+    probe_no_peers,
+    restore,
+)
+from tests.harness.backups.stopped_nodes import CLUSTER, KEY, OTHER_KEY, StoppedNode, rows
 
 
 def test_plan_for_an_empty_directory_is_refused_once_it_is_filled(

@@ -7,8 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from restores import build_plan, restore
-from stopped_nodes import KEY, StoppedNode
 
 from heroctl_core import ControlPlane
 from heroctl_core import restore as restore_directory
@@ -19,6 +17,8 @@ from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.backups import REHEARSAL
 from heroctl_core.state.rows import BACKUPS
+from tests.harness.backups.restores import build_plan, restore
+from tests.harness.backups.stopped_nodes import KEY, StoppedNode
 
 
 @pytest.mark.process

@@ -5,10 +5,19 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_recovery_plan import ARCHIVE, HEAD, RECEIPT, RESTORED, SERVING, SHA, plan, refusal
 
 from heroctl_core.recovery.facts import RestoreOptions, TargetFacts
 from heroctl_core.recovery.planning.plan_json import serialize_plan
+from tests.harness.backups.restore_plans import (
+    ARCHIVE,
+    HEAD,
+    RECEIPT,
+    RESTORED,
+    SERVING,
+    SHA,
+    get_refusal,
+    plan,
+)
 
 
 @pytest.mark.parametrize(
@@ -29,7 +38,9 @@ def test_same_forced_restore_is_refused_the_second_time(
     """A unit file with --force-bootstrap in it must not drop the new writes at each start."""
     restore_plan = plan(present=present, options=RestoreOptions(force_bootstrap=force))
     if refused:
-        assert "was restored here at 2026-05-28T20:26:40Z as generation 2" in refusal(restore_plan)
+        assert "was restored here at 2026-05-28T20:26:40Z as generation 2" in get_refusal(
+            restore_plan
+        )
     else:
         assert restore_plan.refusals == ()
 
@@ -55,7 +66,7 @@ def test_repeated_forced_restore_of_latest_is_refused(
     restore_plan = plan(since, present, options=RestoreOptions(force_bootstrap=True, newest=newest))
     assert bool(restore_plan.refusals) == refused
     if refused:
-        assert "the newest archive at the time was restored here at 2026-05-28" in refusal(
+        assert "the newest archive at the time was restored here at 2026-05-28" in get_refusal(
             restore_plan
         )
 
@@ -72,7 +83,7 @@ def test_unfinished_restore_is_only_finished() -> None:
     served = replace(present, untouched=False)
     assert not plan(present=served).is_finishing
     forced = RestoreOptions(force_bootstrap=True)
-    assert "was restored here at" in refusal(plan(present=served, options=forced))
+    assert "was restored here at" in get_refusal(plan(present=served, options=forced))
 
 
 @pytest.mark.parametrize(
@@ -102,7 +113,7 @@ def test_finished_restore_reports_its_original_result() -> None:
         assert shown[key] == RECEIPT[key]
     assert shown["epoch"] == RESTORED.epoch
     wrong = replace(options, confirm_cluster="staging")
-    assert "--confirm-cluster is staging" in refusal(
+    assert "--confirm-cluster is staging" in get_refusal(
         plan(present=replace(RESTORED, untouched=True), options=wrong)
     )
 

@@ -6,12 +6,12 @@ import json
 from pathlib import Path
 
 import pytest
-from restores import restore
-from stopped_nodes import StoppedNode, life_after_the_snapshot
 
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning import audit_report
 from heroctl_core.recovery.planning.audit_report import RENDERERS, render_report
+from tests.harness.backups.restores import restore
+from tests.harness.backups.stopped_nodes import StoppedNode, life_after_the_snapshot
 
 
 def test_restore_stores_a_private_report_in_every_format(node: StoppedNode, archive: Path) -> None:

@@ -43,7 +43,7 @@ def put(cluster: ChangingCluster, name: str) -> int:
     return cluster.machine.time_ms
 
 
-class Site:
+class RepositorySite:
     """A cluster with one snapshot in `far`, and an empty destination `near`."""
 
     def __init__(self, directory: Path) -> None:
@@ -99,11 +99,11 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    return Site(tmp_path)
+def site(tmp_path: Path) -> RepositorySite:
+    return RepositorySite(tmp_path)
 
 
-def lose_last_segment(site: Site) -> None:
+def lose_last_segment(site: RepositorySite) -> None:
     """Store the rows a and b for a running cluster, and delete the segment that has b."""
     site.write("a")
     segment = site.write("b")
@@ -114,7 +114,7 @@ def lose_last_segment(site: Site) -> None:
 
 @pytest.mark.parametrize("prefer_running", [True, False])
 def test_latest_state_is_refused_if_the_running_cluster_stored_more(
-    site: Site, prefer_running: bool
+    site: RepositorySite, prefer_running: bool
 ) -> None:
     lose_last_segment(site)
     revision = site.cluster.machine.revision
@@ -125,19 +125,21 @@ def test_latest_state_is_refused_if_the_running_cluster_stored_more(
     assert f"the backups end at revision {revision - 1}" in site.warnings
 
 
-def test_lost_last_segment_does_not_affect_earlier_states(site: Site) -> None:
+def test_lost_last_segment_does_not_affect_earlier_states(site: RepositorySite) -> None:
     lose_last_segment(site)
     assert site.recover(before=site.cluster.machine.revision) == {"a"}
     assert site.recover(snapshot_only=True) == set()
 
 
-def test_naming_a_snapshot_of_the_only_history_does_not_hide_the_loss(site: Site) -> None:
+def test_naming_a_snapshot_of_the_only_history_does_not_hide_the_loss(site: RepositorySite) -> None:
     lose_last_segment(site)
     with pytest.raises(RecoveryError, match="but the backups end at"):
         site.recover(timeline=site.snapshot)
 
 
-def test_history_that_is_chosen_by_a_snapshot_may_end_below_the_running_one(site: Site) -> None:
+def test_history_that_is_chosen_by_a_snapshot_may_end_below_the_running_one(
+    site: RepositorySite,
+) -> None:
     reverted = site.cluster.copy(3)
     put(site.cluster, "a")
     put(site.cluster, "b")
@@ -151,7 +153,7 @@ def test_history_that_is_chosen_by_a_snapshot_may_end_below_the_running_one(site
 
 @pytest.mark.parametrize("prefer_running", [True, False])
 def test_latest_state_is_refused_if_the_whole_running_timeline_is_lost(
-    site: Site, prefer_running: bool
+    site: RepositorySite, prefer_running: bool
 ) -> None:
     site.write("a")
     previous = get_timeline_id(site.cluster)
@@ -166,7 +168,7 @@ def test_latest_state_is_refused_if_the_whole_running_timeline_is_lost(
 
 @pytest.mark.parametrize("prefer_running", [True, False])
 def test_abandoned_timeline_does_not_stand_in_for_the_lost_running_one(
-    site: Site, prefer_running: bool
+    site: RepositorySite, prefer_running: bool
 ) -> None:
     abandoned = get_timeline_id(site.rehearse())
     site.cluster = restore(site.cluster, 8, 20_000)
@@ -177,14 +179,14 @@ def test_abandoned_timeline_does_not_stand_in_for_the_lost_running_one(
     assert site.recover(prefer_running=prefer_running, timeline=abandoned) == {"restored"}
 
 
-def test_emptied_bucket_that_had_more_is_reported_as_a_possible_loss(site: Site) -> None:
+def test_emptied_bucket_that_had_more_is_reported_as_a_possible_loss(site: RepositorySite) -> None:
     site.write("a")
     site.run(uploaded={"near": site.cluster.machine.revision + 1})
     assert site.recover() == {"a"}
     assert "at near, but the backups end at" in site.warnings
 
 
-def test_revision_at_another_destination_or_timeline_is_not_expected(site: Site) -> None:
+def test_revision_at_another_destination_or_timeline_is_not_expected(site: RepositorySite) -> None:
     site.write("a")
     higher = site.cluster.machine.revision + 1
     site.run(uploaded={"near": higher})
@@ -193,7 +195,7 @@ def test_revision_at_another_destination_or_timeline_is_not_expected(site: Site)
     assert site.recover(prefer_running=False) == {"a"}
 
 
-def test_latest_state_is_assembled_from_all_destinations(site: Site) -> None:
+def test_latest_state_is_assembled_from_all_destinations(site: RepositorySite) -> None:
     site.write("a")
     put(site.cluster, "b")
     site.near.store_segment(site.cluster)
@@ -202,7 +204,7 @@ def test_latest_state_is_assembled_from_all_destinations(site: Site) -> None:
     assert not site.warnings
 
 
-def test_wrong_clock_does_not_make_a_snapshot_newer(site: Site) -> None:
+def test_wrong_clock_does_not_make_a_snapshot_newer(site: RepositorySite) -> None:
     site.cluster.clock_offset_ms = 900 * 24 * HOUR_MS
     put(site.cluster, "a")
     site.near.store_snapshot(site.cluster)
@@ -212,7 +214,7 @@ def test_wrong_clock_does_not_make_a_snapshot_newer(site: Site) -> None:
     assert site.recover() == {"a", "b"}
 
 
-def test_rehearsal_conflicts_with_a_production_segment(site: Site) -> None:
+def test_rehearsal_conflicts_with_a_production_segment(site: RepositorySite) -> None:
     rehearsal = site.rehearse()
     assert site.recover() == {"restored"}
     site.write("real")
@@ -230,7 +232,7 @@ def test_rehearsal_conflicts_with_a_production_segment(site: Site) -> None:
 
 @pytest.mark.parametrize("records", [True, False])
 def test_rehearsal_does_not_win_when_production_has_lost_its_snapshots(
-    site: Site, *, records: bool
+    site: RepositorySite, *, records: bool
 ) -> None:
     site.write("early")
     rehearsal = site.rehearse(records=records)
@@ -245,7 +247,7 @@ def test_rehearsal_does_not_win_when_production_has_lost_its_snapshots(
     assert site.recover(timeline=get_timeline_id(rehearsal)) == {"early", "restored"}
 
 
-def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: Site) -> None:
+def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: RepositorySite) -> None:
     """Production has stored nothing since the rehearsal, but it answers."""
     rehearsal = site.rehearse()
     site.run()
@@ -255,7 +257,7 @@ def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: Site) 
     assert not any(site.flushes)
 
 
-def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: Site) -> None:
+def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: RepositorySite) -> None:
     put(site.cluster, "a")
     site.near.store_snapshot(site.cluster)
     site.near.snapshots.failures["head"] = StorageUnavailable("near: no answer")
@@ -267,7 +269,9 @@ def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: Site)
     assert site.recover() == {"a"}
 
 
-def test_wrong_digest_in_the_metadata_does_not_condemn_an_intact_snapshot(site: Site) -> None:
+def test_wrong_digest_in_the_metadata_does_not_condemn_an_intact_snapshot(
+    site: RepositorySite,
+) -> None:
     (file := site.directory / "copy").write_bytes(
         site.far.snapshots.read_start(site.snapshot, 10**6)
     )
@@ -276,7 +280,7 @@ def test_wrong_digest_in_the_metadata_does_not_condemn_an_intact_snapshot(site: 
     assert not site.warnings
 
 
-def test_time_inside_the_last_segment_reveals_an_unrecorded_conflict(site: Site) -> None:
+def test_time_inside_the_last_segment_reveals_an_unrecorded_conflict(site: RepositorySite) -> None:
     site.rehearse(records=False)
     site.write("soon")
     assert site.recover() == {"restored"}
@@ -286,7 +290,7 @@ def test_time_inside_the_last_segment_reveals_an_unrecorded_conflict(site: Site)
         site.recover()
 
 
-def test_two_clusters_of_one_name_are_never_mixed(site: Site) -> None:
+def test_two_clusters_of_one_name_are_never_mixed(site: RepositorySite) -> None:
     other = ChangingCluster(1)
     other.cluster_id = "fe" * 16
     put(other, "other")
@@ -301,7 +305,7 @@ def test_two_clusters_of_one_name_are_never_mixed(site: Site) -> None:
         site.recover(prefer_running=False)
 
 
-def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> None:
+def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: RepositorySite) -> None:
     """Its manifest claims to replace the timeline that really is the latest."""
     newest = site.rehearse(records=False)
     assert site.recover() == {"restored"}
@@ -314,7 +318,7 @@ def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> 
     assert f"{name} at near differs from the snapshot" in site.warnings
 
 
-def test_outage_during_the_download_does_not_resolve_a_conflict(site: Site) -> None:
+def test_outage_during_the_download_does_not_resolve_a_conflict(site: RepositorySite) -> None:
     """The manifest of production was read, so its timeline is known to exist."""
     rehearsal = restore(site.cluster, 7, 10_000)
     rehearsal.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision}
@@ -325,7 +329,7 @@ def test_outage_during_the_download_does_not_resolve_a_conflict(site: Site) -> N
         site.recover()
 
 
-def test_state_of_another_cluster_than_the_running_one_has_a_warning(site: Site) -> None:
+def test_state_of_another_cluster_than_the_running_one_has_a_warning(site: RepositorySite) -> None:
     """server.yaml belongs to one cluster, and --addr names another."""
     site.write("a")
     site.run(cluster_id="fe" * 16)
@@ -335,7 +339,9 @@ def test_state_of_another_cluster_than_the_running_one_has_a_warning(site: Site)
     )
 
 
-def test_named_snapshot_is_fetched_from_the_destination_with_an_intact_copy(site: Site) -> None:
+def test_named_snapshot_is_fetched_from_the_destination_with_an_intact_copy(
+    site: RepositorySite,
+) -> None:
     intact = site.far.snapshots.read_start(site.snapshot, 10**6)
     site.near.snapshots.put_bytes(site.snapshot, b"no archive")
     repository = BackupRepository([site.near.location, site.far.location], "shop", [KEY])
@@ -344,7 +350,9 @@ def test_named_snapshot_is_fetched_from_the_destination_with_an_intact_copy(site
         repository.fetch("unknown", site.directory)
 
 
-def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(site: Site) -> None:
+def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(
+    site: RepositorySite,
+) -> None:
     site.write("a")
     site.far.snapshots.damage(name := site.far.store_snapshot(site.cluster), b"no archive")
     site.write("b")
@@ -352,7 +360,7 @@ def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(site: Si
     assert name in site.warnings
 
 
-def test_snapshot_of_a_newer_release_is_not_skipped(site: Site) -> None:
+def test_snapshot_of_a_newer_release_is_not_skipped(site: RepositorySite) -> None:
     put(site.cluster, "a")
     data = site.far.snapshots.read_start(name := site.far.store_snapshot(site.cluster), 10**6)
     site.far.snapshots.damage(name, re.sub(rb'("format": ?)1', rb"\g<1>9", data, count=1))
@@ -360,7 +368,7 @@ def test_snapshot_of_a_newer_release_is_not_skipped(site: Site) -> None:
         site.recover()
 
 
-def test_segment_under_an_unknown_key_still_shows_a_conflict(site: Site) -> None:
+def test_segment_under_an_unknown_key_still_shows_a_conflict(site: RepositorySite) -> None:
     site.rehearse()
     site.cluster.key = BackupKey(b"o" * 32)
     site.write("real")
@@ -370,7 +378,7 @@ def test_segment_under_an_unknown_key_still_shows_a_conflict(site: Site) -> None
         site.recover(timeline=site.snapshot)
 
 
-def test_missing_target_is_explained(site: Site) -> None:
+def test_missing_target_is_explained(site: RepositorySite) -> None:
     oldest_ms = site.cluster.machine.time_ms
     site.write("a")
     with pytest.raises(ObjectMissing, match="is before the oldest snapshot at near, far") as error:
@@ -391,7 +399,7 @@ def test_missing_target_is_explained(site: Site) -> None:
 
 
 def test_unreachable_destination_is_a_possible_loss_unless_nothing_else_is_found(
-    site: Site,
+    site: RepositorySite,
 ) -> None:
     site.near.snapshots.failures["list"] = StorageUnavailable("near: no answer")
     assert site.recover() == set()
@@ -401,7 +409,7 @@ def test_unreachable_destination_is_a_possible_loss_unless_nothing_else_is_found
         site.recover()
 
 
-def test_only_a_time_or_a_revision_flushes(site: Site) -> None:
+def test_only_a_time_or_a_revision_flushes(site: RepositorySite) -> None:
     site.write("a")
     site.recover()
     site.recover(at_ms=site.cluster.time_ms)
@@ -409,7 +417,7 @@ def test_only_a_time_or_a_revision_flushes(site: Site) -> None:
     assert site.flushes == [False, True, True]
 
 
-def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: Site) -> None:
+def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: RepositorySite) -> None:
     site.write("a")
     stored = site.cluster.machine.revision
     at_ms = put(site.cluster, "pending")
@@ -424,7 +432,7 @@ def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: Site) -> N
     assert not site.warnings
 
 
-def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: Site) -> None:
+def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: RepositorySite) -> None:
     site.write("a")
     at_ms = put(site.cluster, "never sent")
     put(site.cluster, "later")
@@ -433,7 +441,9 @@ def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: Site) 
         site.recover(at_ms=at_ms)
 
 
-def test_snapshot_is_restorable_by_its_listed_time_after_its_segments_expired(site: Site) -> None:
+def test_snapshot_is_restorable_by_its_listed_time_after_its_segments_expired(
+    site: RepositorySite,
+) -> None:
     second_ms = (site.cluster.machine.time_ms + site.cluster.clock_offset_ms) // 1000 * 1000
     site.far.segments.delete(site.write("expired"))
     site.far.store_snapshot(site.cluster)
@@ -444,7 +454,7 @@ def test_snapshot_is_restorable_by_its_listed_time_after_its_segments_expired(si
         site.recover(at_ms=second_ms + 1000)
 
 
-def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: Site) -> None:
+def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: RepositorySite) -> None:
     site.write("a")
     restored_ms = site.cluster.time_ms + HOUR_MS
     site.run(epoch=2, restored_ms=restored_ms)
@@ -453,7 +463,7 @@ def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: Site) -> 
         site.recover(at_ms=restored_ms)
 
 
-def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: Site) -> None:
+def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: RepositorySite) -> None:
     site.write("a")
     site.cluster.clock_offset_ms = 2 * HOUR_MS
     site.write("b")
@@ -469,7 +479,9 @@ def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: Site) -> 
     assert site.recover(at_ms=wall_ms + HOUR_MS) == {"a", "b", "c"}
 
 
-def test_wall_time_inside_a_segment_allows_for_the_audit_log_catching_up(site: Site) -> None:
+def test_wall_time_inside_a_segment_allows_for_the_audit_log_catching_up(
+    site: RepositorySite,
+) -> None:
     """Twenty seconds of audit log time were ten on the wall clock."""
     site.cluster.clock_offset_ms = 2 * HOUR_MS
     put(site.cluster, "a")
@@ -484,7 +496,7 @@ def test_wall_time_inside_a_segment_allows_for_the_audit_log_catching_up(site: S
 
 
 @pytest.mark.parametrize("hidden", [(0, 1, 2, 3), (1,), (0, 2), (3,)])
-def test_former_versions_fill_the_gaps(site: Site, hidden: tuple[int, ...]) -> None:
+def test_former_versions_fill_the_gaps(site: RepositorySite, hidden: tuple[int, ...]) -> None:
     names = [site.write(name) for name in "abcd"]
     for index in hidden:
         site.far.segments.hide(names[index])
@@ -493,7 +505,7 @@ def test_former_versions_fill_the_gaps(site: Site, hidden: tuple[int, ...]) -> N
     assert site.recover(before=site.cluster.machine.revision) == set("abc")
 
 
-def test_former_version_does_not_compete_with_a_current_segment(site: Site) -> None:
+def test_former_version_does_not_compete_with_a_current_segment(site: RepositorySite) -> None:
     """An operator deleted the segment of a cloned cluster to resolve two histories."""
     site.far.store_segment(site.cluster)
     clone = site.cluster.copy(3)
@@ -506,13 +518,13 @@ def test_former_version_does_not_compete_with_a_current_segment(site: Site) -> N
     assert not site.warnings
 
 
-def add_segment_names(site: Site, cluster: ChangingCluster, revisions: range) -> None:
+def add_segment_names(site: RepositorySite, cluster: ChangingCluster, revisions: range) -> None:
     for revision in revisions:
         head = SegmentHeader(cluster.cluster_id, cluster.lineage, 2, revision - 1, revision)
         site.far.segments.put_bytes(build_segment_name(head, "0" * 16), b"x")
 
 
-def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
+def test_listing_skips_the_segments_that_snapshots_cover(site: RepositorySite) -> None:
     """An old timeline's end has to be read, but not the new one's week of segments after it."""
     at_ms = put(site.cluster, "a")
     site.write("b")
@@ -532,7 +544,7 @@ def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
     assert counts["listed"] < 1200
 
 
-def test_selection_is_reported_before_a_long_download(site: Site) -> None:
+def test_selection_is_reported_before_a_long_download(site: RepositorySite) -> None:
     class Recorder(Reporter):
         def note(self, text: str) -> None:
             downloads_at[text] = site.far.segments.counts["downloaded"]
@@ -546,7 +558,7 @@ def test_selection_is_reported_before_a_long_download(site: Site) -> None:
     assert f"ends at revision {state.revision}" in selection and downloads_at[selection] == 1
 
 
-def test_catalog_reads_each_manifest_once_without_downloading(site: Site) -> None:
+def test_catalog_reads_each_manifest_once_without_downloading(site: RepositorySite) -> None:
     manifests: dict[str, Any] = {}
     [point] = Catalog([site.far.location], "shop", [], manifests=manifests).points
     site.far.snapshots.failures["get"] = StorageUnavailable("far: no answer")
@@ -554,7 +566,7 @@ def test_catalog_reads_each_manifest_once_without_downloading(site: Site) -> Non
     assert site.far.snapshots.counts["downloaded"] == 0
 
 
-def test_manifest_longer_than_a_gzip_block_is_read(site: Site) -> None:
+def test_manifest_longer_than_a_gzip_block_is_read(site: RepositorySite) -> None:
     site.cluster.replaces = {f"{number:012x}-g1-{'a' * 16}": number for number in range(3000)}
     site.cluster.save(file := site.directory / "long")
     found = outline(file)

@@ -7,8 +7,20 @@ import os
 from pathlib import Path
 
 import pytest
-from restores import build_plan, files_of, probe_no_peers, restore
-from stopped_nodes import (
+
+from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.errors import Damaged
+from heroctl_core.node.restores import offline
+from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.identity import read_json
+from heroctl_core.recovery.applying.execution import STEPS
+from heroctl_core.recovery.facts import RestoreOptions
+from heroctl_core.recovery.planning.plan_json import serialize_plan
+from heroctl_core.state.cluster_commands import PutBackupRecord
+from heroctl_core.state.rows import BACKUPS
+from tests.harness.backups.restores import build_plan, files_of, probe_no_peers, restore
+from tests.harness.backups.stopped_nodes import (
     CLUSTER,
     KEY,
     OTHER_KEY,
@@ -22,18 +34,6 @@ from stopped_nodes import (
     rows,
     token,
 )
-
-from heroctl_core.crypto.keys import generate_key_file, load_key_file
-from heroctl_core.errors import Damaged
-from heroctl_core.node.restores import offline
-from heroctl_core.node.restores.offline import LocalSettings
-from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.raft.datadir.identity import read_json
-from heroctl_core.recovery.applying.execution import STEPS
-from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.planning.plan_json import serialize_plan
-from heroctl_core.state.cluster_commands import PutBackupRecord
-from heroctl_core.state.rows import BACKUPS
 
 
 def test_restore_brings_back_the_archived_state(node: StoppedNode, archive: Path) -> None:

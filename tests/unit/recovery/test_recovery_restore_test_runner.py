@@ -38,6 +38,7 @@ from heroctl_core.state.outcome import Outcome
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_storage import MemoryStorage
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.paths import VECTORS
 
 DAY_MS = 24 * 3600 * 1000
 FOURTH = 1_796_097_600_000  # 2026-12-01T04:00:00Z
@@ -278,7 +279,7 @@ def test_bad_copy_is_marked_in_the_records(
 def test_old_archive_under_a_newer_name_fails(tmp_path: Path) -> None:
     clock = ManualClock(FOURTH)
     keyring = Keyring.create()
-    source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
+    source = VECTORS / "good-encrypted.tar.gz"
     old = build_archive_record(outline(source))
     newer = build_archive_name("prod", old.cluster_id, 1, 10**6, FOURTH, old.sha256)
     kept = replace(old, name=newer, copies={"near": Copy(CopyState.UNVERIFIED, 1)})

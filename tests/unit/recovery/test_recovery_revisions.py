@@ -7,8 +7,6 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from restores import LATER, build_plan
-from stopped_nodes import CLUSTER, KEY
 
 from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.backup.naming.names import build_segment_name
@@ -22,6 +20,8 @@ from heroctl_core.recovery.source.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import Section, outline, write_archive
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
+from tests.harness.backups.restores import LATER, build_plan
+from tests.harness.backups.stopped_nodes import CLUSTER, KEY
 
 HIGH = 5 * 10**11
 

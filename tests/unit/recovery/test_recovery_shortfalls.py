@@ -35,7 +35,7 @@ HOUR_MS = 3_600_000
 ERRORS = [StorageDenied("far: in Glacier", hint="thaw it"), StorageUnavailable("far: 503")]
 
 
-class Site:
+class ShortfallSite:
     """A cluster whose first snapshot is in the node's own directory and at `far`."""
 
     def __init__(self, directory: Path) -> None:
@@ -100,11 +100,11 @@ def fail_download(storage: VersionedStorage, failing: str, error: StorageError) 
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    return Site(tmp_path)
+def site(tmp_path: Path) -> ShortfallSite:
+    return ShortfallSite(tmp_path)
 
 
-TARGETS: list[Callable[[Site], dict[str, int]]] = [
+TARGETS: list[Callable[[ShortfallSite], dict[str, int]]] = [
     lambda _: {},
     lambda site: {"at_ms": site.cluster.time_ms + HOUR_MS},
     lambda site: {"before": site.cluster.machine.revision + 1},
@@ -116,7 +116,10 @@ TARGETS: list[Callable[[Site], dict[str, int]]] = [
 @pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
 @pytest.mark.parametrize("fault", ["snapshots", "segments", "segment", "snapshot"])
 def test_unreadable_backup_is_named_and_needs_allow_older(
-    site: Site, target: Callable[[Site], dict[str, int]], error: StorageError, fault: str
+    site: ShortfallSite,
+    target: Callable[[ShortfallSite], dict[str, int]],
+    error: StorageError,
+    fault: str,
 ) -> None:
     name = site.write("a")
     if fault == "segment":
@@ -139,7 +142,7 @@ def test_unreadable_backup_is_named_and_needs_allow_older(
 
 
 @pytest.mark.parametrize("fault", ["damaged", "damaged tail", "missing"])
-def test_latest_state_behind_a_gap_needs_allow_older(site: Site, fault: str) -> None:
+def test_latest_state_behind_a_gap_needs_allow_older(site: ShortfallSite, fault: str) -> None:
     site.add_near()
     site.write("a")
     name = site.write("b")
@@ -154,13 +157,13 @@ def test_latest_state_behind_a_gap_needs_allow_older(site: Site, fault: str) -> 
     assert "changes are missing after revision 3" in site.loss
 
 
-def test_damaged_newest_snapshot_needs_allow_older(site: Site) -> None:
+def test_damaged_newest_snapshot_needs_allow_older(site: ShortfallSite) -> None:
     site.put("a")
     site.far.snapshots.damage(name := site.far.store_snapshot(site.cluster), b"noise")
     assert name in site.refuse().message
 
 
-def test_exact_target_and_other_destination_are_never_blocked(site: Site) -> None:
+def test_exact_target_and_other_destination_are_never_blocked(site: ShortfallSite) -> None:
     site.add_near()
     site.write("a")
     at_ms = site.cluster.machine.time_ms
@@ -172,7 +175,9 @@ def test_exact_target_and_other_destination_are_never_blocked(site: Site) -> Non
     assert (site.recover(destination="far"), site.loss) == ("ab", "")
 
 
-def test_only_the_latest_state_proceeds_beside_an_unreachable_destination(site: Site) -> None:
+def test_only_the_latest_state_proceeds_beside_an_unreachable_destination(
+    site: ShortfallSite,
+) -> None:
     site.add_near()
     site.write("a")
     site.near.snapshots.failures["list"] = PermissionMissing("near: write-only")
@@ -183,13 +188,13 @@ def test_only_the_latest_state_proceeds_beside_an_unreachable_destination(site: 
     assert "near" in site.refuse().message, "a destination without snapshots proves nothing"
 
 
-def test_empty_mount_point_is_not_taken_for_a_complete_destination(site: Site) -> None:
+def test_empty_mount_point_is_not_taken_for_a_complete_destination(site: ShortfallSite) -> None:
     site.far.snapshots.delete(site.snapshot)
     assert "no snapshot of this cluster at far" in site.refuse().message
     assert site.recover(destination="local@a") == ""
 
 
-def test_changes_need_not_be_listable_without_continuous_backup(site: Site) -> None:
+def test_changes_need_not_be_listable_without_continuous_backup(site: ShortfallSite) -> None:
     site.is_continuous = False
     site.far.segments.failures["list"] = PermissionMissing("far: denied")
     assert (site.recover(), site.loss) == ("", "")
@@ -198,7 +203,9 @@ def test_changes_need_not_be_listable_without_continuous_backup(site: Site) -> N
 
 
 @pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
-def test_error_of_one_snapshot_does_not_affect_the_others(site: Site, error: StorageError) -> None:
+def test_error_of_one_snapshot_does_not_affect_the_others(
+    site: ShortfallSite, error: StorageError
+) -> None:
     site.locations = [site.far.location]
     site.put("a")
     needed = site.far.store_snapshot(site.cluster)
@@ -211,7 +218,7 @@ def test_error_of_one_snapshot_does_not_affect_the_others(site: Site, error: Sto
     assert needed in site.refuse(at_ms=at_ms).message
 
 
-def test_unreadable_snapshot_of_a_replaced_timeline_does_not_block(site: Site) -> None:
+def test_unreadable_snapshot_of_a_replaced_timeline_does_not_block(site: ShortfallSite) -> None:
     rehearsal = restore(site.cluster, 7, 10_000)
     fail_object(site.far.snapshots, name := site.far.store_snapshot(rehearsal), ERRORS[0])
     assert name in site.refuse().message
@@ -222,7 +229,7 @@ def test_unreadable_snapshot_of_a_replaced_timeline_does_not_block(site: Site) -
 
 
 def test_unreadable_segment_blocks_if_its_timeline_continued_after_it_was_replaced(
-    site: Site,
+    site: ShortfallSite,
 ) -> None:
     """Two clusters were restored from one backup, and the replaced one kept taking writes."""
     rival = restore(site.cluster, 8, 20_000)
@@ -242,7 +249,7 @@ def test_unreadable_segment_blocks_if_its_timeline_continued_after_it_was_replac
 
 @pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
 def test_failed_download_does_not_decide_between_conflicting_timelines(
-    site: Site, error: StorageError
+    site: ShortfallSite, error: StorageError
 ) -> None:
     """Accepting an older state does not mean accepting the state of another history."""
     names = []
@@ -253,7 +260,7 @@ def test_failed_download_does_not_decide_between_conflicting_timelines(
     assert "conflicting timelines" in site.refuse(allow_older=True).message
 
 
-def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: Site) -> None:
+def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: ShortfallSite) -> None:
     good = site.cluster.copy(1)
     site.write("mistake")
     site.cluster = restore(good, 7, 10_000)
@@ -270,7 +277,7 @@ def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: Site) -> None:
 @pytest.mark.parametrize("fault", ["snapshot", "listing", "unmounted"])
 @pytest.mark.parametrize("target", ["at_ms", "before"])
 def test_outage_does_not_decide_between_clusters_with_one_name(
-    site: Site, target: str, fault: str
+    site: ShortfallSite, target: str, fault: str
 ) -> None:
     other = ChangingCluster(5)
     other.cluster_id = "d2" * 16
@@ -307,7 +314,7 @@ def test_backup_is_not_offered_for_a_destination_that_cannot_be_listed(
 
 @pytest.mark.parametrize("fault", ["snapshot", "segments", "segment"])
 def test_credentials_that_expire_during_recover_are_to_be_renewed(
-    site: Site, monkeypatch: pytest.MonkeyPatch, fault: str
+    site: ShortfallSite, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     response = S3ErrorResponse(400, "ExpiredToken")
     error = classify_error_response("far", "s3://far/", "get_object", response).error

@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from restores import LATER, probe_no_peers, restore
-from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot, opened_secret, rows
 
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Cluster
@@ -22,6 +20,14 @@ from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.applying.restore import find_replaced_generation
 from heroctl_core.recovery.facts import RestoreOptions, TargetFacts
 from heroctl_core.recovery.planning.plan_json import RestoreReport
+from tests.harness.backups.restores import LATER, probe_no_peers, restore
+from tests.harness.backups.stopped_nodes import (
+    KEY,
+    StoppedNode,
+    life_after_the_snapshot,
+    opened_secret,
+    rows,
+)
 
 
 @pytest.fixture

@@ -6,11 +6,12 @@ import json
 import stat
 
 import pytest
-from test_server_api import WEB, raw
 
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.http import auth
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
+from tests.harness.samples.documents import WEB
 
 
 @pytest.mark.parametrize(
@@ -19,7 +20,7 @@ from tests.harness.in_memory.memory_node import ServedNode
 def test_request_without_a_valid_token_gets_401(served: ServedNode, header: str | None) -> None:
     served.node.acl.bootstrap()
     headers = {} if header is None else {"Authorization": header}
-    status, response_headers, body = raw(served, "GET", "/v1/jobs", **headers)
+    status, response_headers, body = send_raw(served, "GET", "/v1/jobs", **headers)
     assert status == 401 and response_headers["WWW-Authenticate"] == "Bearer"
     problem = json.loads(body)
     assert (problem["reason"], problem["exit_code"]) == ("denied", 5)
@@ -76,25 +77,25 @@ def test_revoked_token_is_rejected_immediately(served: ServedNode) -> None:
 
 
 def test_anonymous_policy_applies_only_to_requests_without_a_token(served: ServedNode) -> None:
-    assert raw(served, "GET", "/v1/jobs")[0] == 401
+    assert send_raw(served, "GET", "/v1/jobs")[0] == 401
     rules = [{"resource": "job", "name": "*", "actions": ["read"]}]
     served.client().request("PUT", "/v1/acl/policies/anonymous", body={"rules": rules})
-    assert raw(served, "GET", "/v1/jobs")[0] == 200
-    assert raw(served, "DELETE", "/v1/jobs/web")[0] == 403
-    assert raw(served, "GET", "/v1/jobs", Authorization="Bearer heroctl_a_b")[0] == 401
-    assert raw(served, "GET", "/v1/jobs", Authorization="")[0] == 401
+    assert send_raw(served, "GET", "/v1/jobs")[0] == 200
+    assert send_raw(served, "DELETE", "/v1/jobs/web")[0] == 403
+    assert send_raw(served, "GET", "/v1/jobs", Authorization="Bearer heroctl_a_b")[0] == 401
+    assert send_raw(served, "GET", "/v1/jobs", Authorization="")[0] == 401
     served.client().request("DELETE", "/v1/acl/policies/anonymous")
-    assert raw(served, "GET", "/v1/jobs")[0] == 401
+    assert send_raw(served, "GET", "/v1/jobs")[0] == 401
 
 
 def test_unencrypted_snapshot_requires_read_permission(served: ServedNode) -> None:
     """The save permission alone yields only an encrypted archive."""
     save = {"resource": "snapshot", "name": "*", "actions": ["save"]}
     headers = {"Authorization": f"Bearer {served.token(save)}"}
-    assert raw(served, "GET", "/v1/snapshot", **headers)[0] == 200
-    assert raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 403
+    assert send_raw(served, "GET", "/v1/snapshot", **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 403
     served.node.acl.put_policy("test", [{**save, "actions": ["save", "read"]}])
-    assert raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 200
 
 
 def test_expired_token_is_rejected(served: ServedNode) -> None:
@@ -143,5 +144,5 @@ def test_wrong_token_is_ignored_over_the_unix_socket(served: ServedNode) -> None
 
 @pytest.mark.parametrize("path", ["/v1/status", "/v1/snapshot", "/v1/metrics", "/v1/acl/tokens"])
 def test_read_and_restore_routes_require_a_token(served: ServedNode, path: str) -> None:
-    assert raw(served, "GET", path)[0] == 401
-    assert raw(served, "POST", "/v1/restore", b"x")[0] == 401
+    assert send_raw(served, "GET", path)[0] == 401
+    assert send_raw(served, "POST", "/v1/restore", b"x")[0] == 401

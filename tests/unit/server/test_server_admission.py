@@ -10,8 +10,6 @@ from contextlib import ExitStack
 from functools import partial
 
 import pytest
-from test_server_api import WEB, raw
-from test_server_limits import connect
 
 from heroctl_core.base import refusals
 from heroctl_core.config.model import Limits
@@ -20,6 +18,8 @@ from heroctl_core.server.http.admission import FairQueue
 from tests.harness.clock import ManualClock, patch_time
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
+from tests.harness.raw_http import connect, send_raw
+from tests.harness.samples.documents import WEB
 
 LEASE = "0" * 32
 
@@ -100,7 +100,7 @@ def release(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[thr
 def send(served: ServedNode, token: str, method: str, path: str, body: object = None) -> int:
     data = None if body is None else json.dumps(body).encode()
     headers = {"Authorization": f"Bearer {token}", "Content_Type": "application/json"}
-    return raw(served, method, path, data, **headers)[0]
+    return send_raw(served, method, path, data, **headers)[0]
 
 
 def test_blocked_lists_delay_no_renewal_heartbeat_or_other_token(
@@ -148,11 +148,11 @@ def test_refused_write_is_not_proposed_and_is_counted(served: ServedNode) -> Non
             )
             wait(is_waiting)
         headers = {"Authorization": f"Bearer {token}", "Content_Type": "application/json"}
-        status, headers, problem = raw(served, "PUT", "/v1/jobs/b", body.encode(), **headers)
+        status, headers, problem = send_raw(served, "PUT", "/v1/jobs/b", body.encode(), **headers)
         assert (status, headers["Retry-After"]) == (429, "1")
         assert json.loads(problem)["reason"] == "overloaded"
         assert len(served.node.replicator._stalled) == 1
-        metrics = raw(served, "GET", "/metrics")[2]
+        metrics = send_raw(served, "GET", "/metrics")[2]
         assert b'heroctl_api_refused_total{route="/v1/jobs/{name}"} 1\n' in metrics
         served.node.replicator.close()
 

@@ -6,10 +6,8 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core.alerts.notifier import Delivery
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
@@ -27,8 +25,10 @@ from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.paths import ROOT
+from tests.harness.raw_http import send_raw
 
-DEPLOY = Path(__file__).parents[3] / "examples" / "deploy"
+DEPLOY = ROOT / "examples" / "deploy"
 OVERDUE = Alert("backup_overdue", "", Severity.CRITICAL, "no snapshot\nfor 49 hours", "look")
 
 
@@ -75,7 +75,7 @@ def populated(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode
 
 
 def scrape_lines(served: ServedNode) -> list[str]:
-    return raw(served, "GET", "/metrics")[2].decode().splitlines()
+    return send_raw(served, "GET", "/metrics")[2].decode().splitlines()
 
 
 def test_backup_records_are_exported_as_metrics(populated: ServedNode) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -18,32 +17,8 @@ from heroctl_core.errors import (
 )
 from heroctl_core.server.documents import parse_time_ms
 from tests.harness.in_memory.memory_node import ServedNode
-
-WEB = {"kind": "job", "labels": {"team": "shop"}, "spec": {"image": "web:2", "replicas": 3}}
-DOCUMENTS: list[tuple[str, dict[str, Any]]] = [
-    ("/v1/jobs/web", WEB),
-    ("/v1/secrets/db", {"value": "hünter2", "metadata": {"owner": "x"}}),
-    ("/v1/acl/policies/deployers",
-     {"rules": [{"resource": "job", "name": "*", "actions": ["read"], "effect": "deny"}]}),
-    ("/v1/ingress/shop",
-     {"host": "shop.example.org", "path": "/", "job": "web", "port": 8080, "tls": True}),
-    ("/v1/nodes/node-1",
-     {"address": "10.20.0.11", "labels": {"zone": "a"}, "resources": {"cpu": 16}}),
-    ("/v1/settings/shop", {"value": {"orders_per_minute": 120}}),
-]  # fmt: skip
-
-
-def raw(
-    served: ServedNode, method: str, path: str, body: bytes | None = None, **headers: str
-) -> tuple[int, dict[str, str], bytes]:
-    """Send a request without our client and return the status, headers and body."""
-    connection = http.client.HTTPConnection(served.address, timeout=10)
-    request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
-    connection.request(method, path, body=body, headers=request_headers)
-    response = connection.getresponse()
-    data = response.read()
-    connection.close()
-    return response.status, dict(response.headers), data
+from tests.harness.raw_http import send_raw
+from tests.harness.samples.documents import DOCUMENTS, WEB
 
 
 @pytest.mark.parametrize(("path", "document"), DOCUMENTS)
@@ -161,7 +136,8 @@ def test_if_none_match_only_creates(served: ServedNode) -> None:
     token = served.token()
     headers["Authorization"] = f"Bearer {token}"
     codes = [
-        raw(served, "PUT", "/v1/jobs/web", json.dumps(WEB).encode(), **headers)[0] for _ in range(2)
+        send_raw(served, "PUT", "/v1/jobs/web", json.dumps(WEB).encode(), **headers)[0]
+        for _ in range(2)
     ]
     assert codes == [200, 409]
 
@@ -215,7 +191,7 @@ def test_only_stale_reads_succeed_without_a_quorum(served: ServedNode) -> None:
 
 def test_success_and_error_responses_carry_state_headers(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
-    status, headers, _ = raw(served, "GET", "/v1/jobs/web")
+    status, headers, _ = send_raw(served, "GET", "/v1/jobs/web")
     assert status == 401
     assert (headers["X-Heroctl-Revision"], headers["X-Heroctl-Generation"]) == ("1", "1")
     response = served.client().get("/v1/jobs/web")

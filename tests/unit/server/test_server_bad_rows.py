@@ -9,7 +9,6 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core import limits
 from heroctl_core.base.codec import pack, unpack
@@ -26,6 +25,7 @@ from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 from heroctl_core.values.tasks import Task
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
 from tests.harness.samples.old_rows import store
 
 GOOD = unpack(TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
@@ -49,7 +49,7 @@ BAD_VALUES = {
 
 
 def scrape(served: ServedNode) -> str:
-    status, _, body = raw(served, "GET", "/metrics")
+    status, _, body = send_raw(served, "GET", "/metrics")
     assert status == 200
     return str(body.decode())
 

@@ -9,15 +9,15 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from test_server_api import raw
-from test_server_lagging_node import READ, copy_state
 
 from heroctl_core import Client, ControlPlane, Invalid, Overloaded, TooLarge, limits
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import NodeFault
 from heroctl_core.server.http import auth
+from tests.harness.in_memory.lagging_node import READ, copy_state
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.raw_http import send_raw
 
 WRITE = READ | {"actions": ["write"]}
 
@@ -91,7 +91,9 @@ def test_each_write_counts_against_the_rate_limit(
         served.node.acl.put_policy("anonymous", [WRITE])
         headers = {"Authorization": f"Bearer {served.token()}"} if has_token else {}
         body = json.dumps({"writes": [put("web")] * 10}).encode()
-        reply = raw(served, "POST", "/v1/batch", body, Content_Type="application/json", **headers)
+        reply = send_raw(
+            served, "POST", "/v1/batch", body, Content_Type="application/json", **headers
+        )
         statuses = [item.get("status", 200) for item in json.loads(reply[2])["items"]]
         allowed = 1 + 2 * limits.BATCHED_WRITES_PER_REQUEST if has_token else 2
         assert statuses == [200] * allowed + [429] * (10 - allowed)

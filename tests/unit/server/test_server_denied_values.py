@@ -16,7 +16,6 @@ from typing import Any
 from urllib.parse import urlencode
 
 import pytest
-from test_server_permissions import BODIES, EVERYTHING, QUERIES
 
 from heroctl_cli.console import application, web
 from heroctl_core import Client, Conflict, Denied, Invalid
@@ -42,6 +41,7 @@ from tests.harness.samples.denied_rows import (
     raise_alerts,
     shows_marker,
 )
+from tests.harness.samples.route_requests import BODIES, EVERYTHING, QUERIES
 
 RESOURCE_OF = {name: kind.resource for name, kind in KINDS.items()} | {"extension": "extension"}
 WITHOUT_ROWS = {"*", "backup", "operator", "snapshot"}

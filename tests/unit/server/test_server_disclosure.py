@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core.alerts.notifier import Delivery, Evaluation
 from heroctl_core.alerts.rules import RULES
@@ -24,6 +23,7 @@ from heroctl_core.state.outcome import Rejected
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import AlertProblem
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.raw_http import send_raw
 
 LEASE = bytes(range(16))
 EVERYTHING = [{"resource": "*", "name": "*", "actions": ["*"]}]
@@ -125,11 +125,11 @@ def test_metrics_can_require_a_token_and_follow_its_permissions(tmp_path: Path) 
                 PutTask(name, TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
             ).result()
         token, _ = grant(served, "list task shop")
-        assert raw(served, "GET", "/metrics")[0] == 401
+        assert send_raw(served, "GET", "/metrics")[0] == 401
         served.node.acl.put_policy("anonymous", EVERYTHING)
-        assert raw(served, "GET", "/metrics")[0] == 401
-        assert raw(served, "GET", "/livez")[0] == 200
-        status, _, text = raw(served, "GET", "/metrics", Authorization=f"Bearer {token}")
+        assert send_raw(served, "GET", "/metrics")[0] == 401
+        assert send_raw(served, "GET", "/livez")[0] == 200
+        status, _, text = send_raw(served, "GET", "/metrics", Authorization=f"Bearer {token}")
         assert status == 200 and b'task="shop"' in text and b"heroctl_raft_has_quorum 1" in text
         assert b"payroll" not in text
 
@@ -169,7 +169,7 @@ def test_conflict_names_only_objects_that_the_token_may_read(occupied: ServedNod
         for token in (narrow, reader):
             headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
             data = None if body is None else json.dumps(body).encode()
-            answer = raw(occupied, method, path, data, **headers)[2].decode()
+            answer = send_raw(occupied, method, path, data, **headers)[2].decode()
             assert '"reason":"conflict"' in answer, path
             assert ("payroll" in answer) == (token is reader), answer
 

@@ -12,7 +12,6 @@ from typing import Any, Final
 import pytest
 from openapi_python_client import Config, generate
 from openapi_python_client.config import ConfigFile, MetaType
-from test_server_permissions import BODIES
 
 from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
@@ -20,6 +19,7 @@ from heroctl_core.state.extensions import CallStamp, Changes, Extension
 from heroctl_core.state.table_view import TableView
 from tests.harness.default_tier import PINNED_TIME
 from tests.harness.in_memory.memory_node import MemoryReport, ServedNode, serve
+from tests.harness.samples.route_requests import BODIES
 
 DOCUMENT: Final[dict[str, Any]] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 OPERATIONS: Final = {

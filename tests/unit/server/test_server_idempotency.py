@@ -8,7 +8,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core import Client, CommandRejected
 from heroctl_core.catalogue.records.backup_records import RunState
@@ -16,6 +15,7 @@ from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from tests.harness.default_tier import PINNED_TIME
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
 
 KEY = "8e03978e-40d5-43e8-bc93-6894a57f9324"
 YESTERDAY = f"{int(PINNED_TIME.timestamp() * 1000) - 86_400_000:012x}" + "0" * 20
@@ -23,7 +23,7 @@ YESTERDAY = f"{int(PINNED_TIME.timestamp() * 1000) - 86_400_000:012x}" + "0" * 2
 
 def write(served: ServedNode, token: str, key: str, method: str, path: str, body: Any) -> Any:
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    status, _, data = raw(
+    status, _, data = send_raw(
         served, method, path, json.dumps(body).encode(), Idempotency_Key=key, **headers
     )
     return status, json.loads(data)

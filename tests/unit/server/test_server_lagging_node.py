@@ -6,38 +6,20 @@ import json
 from http.client import IncompleteRead
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core.server import pages
-from heroctl_core.state.machine import StateMachine
+from tests.harness.in_memory.lagging_node import READ, WEB, copy_state, send_write
 from tests.harness.in_memory.memory_node import ServedNode
-
-READ = {"resource": "job", "name": "web", "actions": ["read"]}
-WEB = {"spec": {"image": "web:1"}}
-
-
-def write(served: ServedNode, method: str, path: str, body: object, token: str) -> int:
-    """Send one write and return its HTTP status."""
-    headers = {"Authorization": f"Bearer {token}", "Content_Type": "application/json"}
-    return raw(served, method, path, json.dumps(body).encode(), **headers)[0]
-
-
-def copy_state(served: ServedNode) -> StateMachine:
-    """Return a state machine with a copy of the node's current rows."""
-    now = served.node.replicator.machine
-    copy = StateMachine()
-    view = now.view()
-    copy.load(view.rows(), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
-    return copy
+from tests.harness.raw_http import send_raw
 
 
 def test_valid_token_is_accepted_by_a_node_that_just_started(served: ServedNode) -> None:
     """The node checks the token again after it has caught up."""
     token = served.token()
     served.node.replicator.fall_behind()
-    assert raw(served, "GET", "/v1/jobs", Authorization=f"Bearer {token}")[0] == 200
+    assert send_raw(served, "GET", "/v1/jobs", Authorization=f"Bearer {token}")[0] == 200
     served.node.replicator.fall_behind()
-    assert write(served, "PUT", "/v1/jobs/web", WEB, token) == 200
+    assert send_write(served, "PUT", "/v1/jobs/web", WEB, token) == 200
     assert served.node.jobs.get("web").spec == WEB["spec"]
 
 
@@ -48,13 +30,13 @@ def test_node_without_its_state_checks_a_token_only_after_catching_up(served: Se
     unfinished = copy_state(served)
     unfinished.is_incomplete = True
     replicator.fall_behind(unfinished)
-    assert raw(served, "GET", "/v1/jobs?consistency=stale", **headers)[0] == 503
+    assert send_raw(served, "GET", "/v1/jobs?consistency=stale", **headers)[0] == 503
     replicator.go_read_only()
-    status, _, body = raw(served, "GET", "/v1/status", **headers)
+    status, _, body = send_raw(served, "GET", "/v1/status", **headers)
     assert (status, json.loads(body)["reason"]) == (503, "no_leader")
-    assert raw(served, "GET", "/metrics")[0] == 200
+    assert send_raw(served, "GET", "/metrics")[0] == 200
     replicator.go_normal()
-    assert raw(served, "GET", "/v1/jobs", **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/jobs", **headers)[0] == 200
 
 
 def test_newly_granted_permissions_apply_on_a_lagging_node(served: ServedNode) -> None:
@@ -62,17 +44,17 @@ def test_newly_granted_permissions_apply_on_a_lagging_node(served: ServedNode) -
     before = copy_state(served)
     served.node.acl.put_policy("test", [READ | {"actions": ["read", "write"]}])
     served.node.replicator.fall_behind(before)
-    assert write(served, "PUT", "/v1/jobs/web", WEB, token) == 200
+    assert send_write(served, "PUT", "/v1/jobs/web", WEB, token) == 200
     served.node.replicator.fall_behind(before)
     put = {"action": "put", "kind": "job", "name": "web", **WEB}
-    assert write(served, "POST", "/v1/transaction", {"operations": [put]}, token) == 200
-    assert write(served, "DELETE", "/v1/jobs/web", None, token) == 403
+    assert send_write(served, "POST", "/v1/transaction", {"operations": [put]}, token) == 200
+    assert send_write(served, "DELETE", "/v1/jobs/web", None, token) == 403
 
 
 def test_anonymous_policy_applies_on_a_lagging_node(served: ServedNode) -> None:
     served.node.acl.put_policy("anonymous", [READ | {"name": "*"}])
     served.node.replicator.fall_behind()
-    assert raw(served, "GET", "/v1/jobs")[0] == 200
+    assert send_raw(served, "GET", "/v1/jobs")[0] == 200
 
 
 @pytest.mark.parametrize("path", ["/v1/jobs/web", "/v1/watch", "/v1/snapshot"])
@@ -82,22 +64,22 @@ def test_node_that_cannot_catch_up_returns_503(served: ServedNode, path: str) ->
     replicator = served.node.replicator
     replicator.fall_behind()
     replicator.go_read_only()
-    status, _, body = raw(served, "GET", path, **headers)
+    status, _, body = send_raw(served, "GET", path, **headers)
     assert status == 503
     assert (
         "the token is not valid, but this node may be out of date: " in json.loads(body)["detail"]
     )
     replicator.go_normal()
-    assert raw(served, "GET", "/v1/jobs", **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/jobs", **headers)[0] == 200
     replicator.go_read_only()
-    assert raw(served, "GET", "/v1/jobs?consistency=stale", **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/jobs?consistency=stale", **headers)[0] == 200
 
 
 def test_wrong_token_gets_401_after_the_node_catches_up(served: ServedNode) -> None:
     served.token()
     served.node.replicator.fall_behind()
     headers = {"Authorization": f"Bearer heroctl_{'a' * 16}_{'b' * 43}"}
-    assert raw(served, "GET", "/v1/jobs", **headers)[0] == 401
+    assert send_raw(served, "GET", "/v1/jobs", **headers)[0] == 401
 
 
 def hide_job_behind_the_node(served: ServedNode, *, is_revoked: bool) -> dict[str, str]:
@@ -131,7 +113,7 @@ def test_read_shows_nothing_written_after_access_ended(
     served: ServedNode, path: str, headers: dict[str, str], denied_status: int, is_revoked: bool
 ) -> None:
     authorization = hide_job_behind_the_node(served, is_revoked=is_revoked)
-    status, _, body = raw(served, "GET", path, **headers, **authorization)
+    status, _, body = send_raw(served, "GET", path, **headers, **authorization)
     assert b"confidential" not in body
     assert status == (401 if is_revoked else denied_status)
 
@@ -143,7 +125,7 @@ def test_bulk_read_shows_nothing_written_after_access_ended(
     headers = hide_job_behind_the_node(served, is_revoked=is_revoked)
     headers["Content_Type"] = "application/json"
     request = {"operations": [{"action": "get", "kind": "job", "name": "web"}]}
-    status, _, body = raw(served, "POST", "/v1/read", json.dumps(request).encode(), **headers)
+    status, _, body = send_raw(served, "POST", "/v1/read", json.dumps(request).encode(), **headers)
     assert b"confidential" not in body
     assert status == (401 if is_revoked else 200)
 
@@ -155,7 +137,7 @@ def test_first_page_of_a_stream_shows_nothing_written_after_access_ended(
     monkeypatch.setattr(pages, "PAGE_ITEMS", 1)
     headers = hide_job_behind_the_node(served, is_revoked=is_revoked)
     with pytest.raises((IncompleteRead, ConnectionError)) as aborted:
-        raw(served, "GET", "/v1/jobs", X_Heroctl_Rows="100", **headers)
+        send_raw(served, "GET", "/v1/jobs", X_Heroctl_Rows="100", **headers)
     assert b"confidential" not in getattr(aborted.value, "partial", b"")
 
 
@@ -165,7 +147,7 @@ def test_snapshot_is_not_sent_after_access_ended(served: ServedNode, is_revoked:
     everything = {"resource": "*", "name": "*", "actions": ["*"]}
     token = served.token(everything)
     headers = {"Authorization": f"Bearer {token}"}
-    assert raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)[0] == 200
     before = copy_state(served)
     if is_revoked:
         [stored] = node.acl.tokens.list()
@@ -173,5 +155,5 @@ def test_snapshot_is_not_sent_after_access_ended(served: ServedNode, is_revoked:
     else:
         node.acl.put_policy("test", [everything, READ | {"effect": "deny"}])
     node.replicator.fall_behind(before)
-    status, _, _ = raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)
+    status, _, _ = send_raw(served, "GET", "/v1/snapshot?unencrypted=1", **headers)
     assert status == (401 if is_revoked else 403)

@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from test_server_api import WEB, raw
 
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import Overloaded
@@ -17,8 +16,8 @@ from heroctl_core.server.http import connection, listeners
 from heroctl_core.server.http.auth import RequestRateLimiter
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
-
-LONG_S = 10.0
+from tests.harness.raw_http import connect, send_raw
+from tests.harness.samples.documents import WEB
 
 
 @pytest.fixture
@@ -30,12 +29,6 @@ def limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedN
     limit = Limits(api_connections=16, api_requests_per_s=20, api_strangers_per_s=5)
     with serve(tmp_path, limit=limit) as node:
         yield node
-
-
-def connect(served: ServedNode) -> socket.socket:
-    """Open a connection without sending anything."""
-    host, port = served.address.split(":")
-    return socket.create_connection((host, int(port)), timeout=LONG_S)
 
 
 def test_rate_limiter_allows_a_burst_and_refills_per_caller() -> None:
@@ -79,11 +72,11 @@ def test_new_limits_apply_immediately(served: ServedNode) -> None:
 
 def test_invalid_tokens_are_rate_limited_per_address(limited: ServedNode) -> None:
     token = limited.token()
-    tries = [raw(limited, "GET", "/v1/jobs", Authorization=f"Bearer {n}") for n in range(30)]
+    tries = [send_raw(limited, "GET", "/v1/jobs", Authorization=f"Bearer {n}") for n in range(30)]
     codes = [status for status, _, _ in tries]
     assert codes[:5] == [401] * 5 and 429 in codes
     assert next(h["Retry-After"] for status, h, _ in tries if status == 429) == "1"
-    assert raw(limited, "GET", "/v1/jobs", Authorization=f"Bearer {token}")[0] == 200
+    assert send_raw(limited, "GET", "/v1/jobs", Authorization=f"Bearer {token}")[0] == 200
 
 
 def test_connection_over_the_limit_gets_429(limited: ServedNode) -> None:
@@ -92,7 +85,7 @@ def test_connection_over_the_limit_gets_429(limited: ServedNode) -> None:
         assert late.recv(4096).startswith(b"HTTP/1.1 429 ")
     for client in held:
         client.close()
-    wait(lambda: raw(limited, "GET", "/livez")[0] == 200)
+    wait(lambda: send_raw(limited, "GET", "/livez")[0] == 200)
 
 
 def open_request(served: ServedNode, token: str | None, what: str, more: str = "") -> socket.socket:
@@ -118,7 +111,7 @@ def test_oldest_idle_connection_of_the_greediest_caller_is_evicted(served: Serve
         open_request(served, greedy, "PUT /v1/jobs/a", BODY_FOLLOWS),
     ]
     oldest, *rest = [open_request(served, greedy, "GET /v1/jobs") for _ in range(13)]
-    assert raw(served, "GET", "/livez")[0] == 200
+    assert send_raw(served, "GET", "/livez")[0] == 200
     assert oldest.recv(1) == b""
     for client in (*kept, *rest):
         client.setblocking(False)
@@ -130,7 +123,7 @@ def test_stalled_upload_is_evicted_if_no_connection_is_idle(served: ServedNode) 
     token = served.token()
     served.server.set_limits(Limits(api_connections=16))
     oldest, *_ = [open_request(served, token, "PUT /v1/jobs/a", BODY_FOLLOWS) for _ in range(16)]
-    assert raw(served, "GET", "/livez")[0] == 200
+    assert send_raw(served, "GET", "/livez")[0] == 200
     assert oldest.recv(1) == b""
 
 
@@ -139,12 +132,12 @@ def test_watch_connections_are_not_evicted(served: ServedNode) -> None:
     token = served.token()
     served.server.set_limits(Limits(api_connections=16))
     watching = [open_request(served, token, "GET /v1/watch") for _ in range(15)]
-    assert raw(served, "GET", "/v1/watch", Authorization=f"Bearer {token}")[0] == 429
-    assert raw(served, "GET", "/livez")[0] == 200
+    assert send_raw(served, "GET", "/v1/watch", Authorization=f"Bearer {token}")[0] == 429
+    assert send_raw(served, "GET", "/livez")[0] == 200
     served.server.set_limits(Limits(api_connections=15))
-    wait(lambda: raw(served, "GET", "/livez")[0] == 429)
+    wait(lambda: send_raw(served, "GET", "/livez")[0] == 429)
     watching[0].close()
-    wait(lambda: raw(served, "GET", "/livez")[0] == 200)
+    wait(lambda: send_raw(served, "GET", "/livez")[0] == 200)
 
 
 @pytest.mark.slow
@@ -176,7 +169,7 @@ def test_client_that_never_reads_is_disconnected(limited: ServedNode) -> None:
 
 
 def test_overlong_request_line_gets_a_problem_document(served: ServedNode) -> None:
-    status, headers, body = raw(served, "GET", "/v1/jobs?prefix=" + "x" * 9000)
+    status, headers, body = send_raw(served, "GET", "/v1/jobs?prefix=" + "x" * 9000)
     assert (status, headers["Content-Type"]) == (400, "application/problem+json")
     assert "longer than 8190 bytes" in json.loads(body)["detail"]
 
@@ -188,15 +181,15 @@ def test_request_is_logged_once_without_names_or_values(
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     with caplog.at_level("DEBUG", "heroctl.api"):
         body = json.dumps(WEB).encode()
-        _, given_id_headers, _ = raw(
+        _, given_id_headers, _ = send_raw(
             served, "PUT", "/v1/jobs/hunter2", body, X_Request_Id="abc-1", **headers
         )
-        _, new_id_headers, _ = raw(
+        _, new_id_headers, _ = send_raw(
             served, "GET", "/v1/jobs?prefix=hunter2", X_Request_Id="a b", **headers
         )
-        raw(served, "GET", "/livez")
-        raw(served, "GET", "/v1/jobs/missing", **headers)
-        raw(served, "GET", "/livez")  # A request is logged after its response has been sent.
+        send_raw(served, "GET", "/livez")
+        send_raw(served, "GET", "/v1/jobs/missing", **headers)
+        send_raw(served, "GET", "/livez")  # A request is logged after its response has been sent.
     records = [vars(record) for record in caplog.records if record.name == "heroctl.api"]
     put, get, _, missing = records[:4]
     assert [record["levelname"] for record in (put, get, missing)] == ["DEBUG", "DEBUG", "INFO"]

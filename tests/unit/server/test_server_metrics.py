@@ -7,17 +7,17 @@ import math
 import re
 import time
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.errors import CommandRejected, HeroctlError
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes, Mode
 from heroctl_core.server.metrics import FAMILIES, collect_process_metrics
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.paths import ROOT
+from tests.harness.raw_http import send_raw
 
 
 def test_metrics_are_written_and_queried(served: ServedNode) -> None:
@@ -106,10 +106,10 @@ def test_status_and_health_checks_reflect_the_node_mode(served: ServedNode) -> N
     assert (status["mode"], status["leader"], status["role"]) == ("NORMAL", "memory", "leader")
     assert status["members"][0]["is_leader"] is True
     for path in ("/livez", "/readyz"):
-        assert raw(served, "GET", path)[0] == 200
+        assert send_raw(served, "GET", path)[0] == 200
     served.node.replicator.go_read_only()
-    assert raw(served, "GET", "/livez")[0] == 200
-    status_code, _, body = raw(served, "GET", "/readyz")
+    assert send_raw(served, "GET", "/livez")[0] == 200
+    status_code, _, body = send_raw(served, "GET", "/readyz")
     assert status_code == 503 and json.loads(body)["reason"] == "read_only"
 
 
@@ -120,8 +120,8 @@ def test_node_is_not_ready_until_it_has_applied_its_log(
     raft_status = served.node.replicator.status()
     starting = replace(raft_status, mode=Mode.STARTING, last_contact_s=math.inf)
     monkeypatch.setattr(served.node.replicator, "status", lambda: starting)
-    assert raw(served, "GET", "/livez")[0] == 200
-    code, _, body = raw(served, "GET", "/readyz")
+    assert send_raw(served, "GET", "/livez")[0] == 200
+    code, _, body = send_raw(served, "GET", "/readyz")
     assert code == 503 and "has not applied its log yet" in json.loads(body)["detail"]
     assert json.loads(body)["reason"] == "not_applied" and b"force" not in body
 
@@ -132,7 +132,7 @@ def test_raft_counters_appear_in_metrics_and_status(
     counts = {"leader_changes": 3, "failed_installs": 2, "peers_cut_off": 7}
     raft_status = replace(served.node.replicator.status(), **counts)
     monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
-    lines = raw(served, "GET", "/metrics")[2].decode().splitlines()
+    lines = send_raw(served, "GET", "/metrics")[2].decode().splitlines()
     status = served.client().get("/v1/status").body
     for name, count in counts.items():
         assert f"# TYPE heroctl_raft_{name}_total counter" in lines
@@ -147,7 +147,7 @@ def test_clock_skew_appears_in_metrics_and_status(
     members = tuple(replace(member, clock_ahead_s=-90.5) for member in raft_status.members)
     raft_status = replace(raft_status, state_ahead_s=3600.0, members=members)
     monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
-    lines = raw(served, "GET", "/metrics")[2].decode().splitlines()
+    lines = send_raw(served, "GET", "/metrics")[2].decode().splitlines()
     assert {"heroctl_state_ahead_seconds 3600.0", "heroctl_clock_ahead_seconds -90.5"} <= set(lines)
     status = served.client().get("/v1/status").body
     assert status["state_ahead_s"] == 3600.0
@@ -156,7 +156,7 @@ def test_clock_skew_appears_in_metrics_and_status(
 
 def test_every_metric_has_help_and_type_lines(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
-    status, headers, body = raw(served, "GET", "/metrics")
+    status, headers, body = send_raw(served, "GET", "/metrics")
     assert (status, headers["Content-Type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
     lines = body.decode().splitlines()
     assert "heroctl_raft_has_quorum 1" in lines
@@ -174,7 +174,7 @@ def test_commit_latency_histogram_is_cumulative(
     counts = tuple(range(len(COMMIT_BOUNDS_S) + 1))
     raft_status = replace(served.node.replicator.status(), commits=CommitTimes(counts, 1.5))
     monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
-    lines = raw(served, "GET", "/metrics")[2].decode().splitlines()
+    lines = send_raw(served, "GET", "/metrics")[2].decode().splitlines()
     assert "# TYPE heroctl_raft_commit_seconds histogram" in lines
     assert 'heroctl_raft_commit_seconds_bucket{le="0.005"} 3' in lines  # 0 + 1 + 2
     assert f'heroctl_raft_commit_seconds_bucket{{le="+Inf"}} {sum(counts)}' in lines
@@ -192,6 +192,6 @@ def test_process_metrics_are_plausible() -> None:
 
 
 def test_documented_metrics_match_the_exported_ones() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference/alerts-and-metrics.md").read_text("utf-8")
+    page = (ROOT / "docs/reference/alerts-and-metrics.md").read_text("utf-8")
     page = page.partition("## Prometheus metrics")[2].partition("\n## ")[0]
     assert set(re.findall(r"^\| `(\w+)`", page, re.MULTILINE)) == FAMILIES.keys()

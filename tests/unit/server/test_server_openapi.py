@@ -7,12 +7,13 @@ import re
 from typing import Any
 
 import pytest
-from test_server_api import DOCUMENTS, WEB, raw
 
 from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.server.routes import ROUTES
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
+from tests.harness.samples.documents import DOCUMENTS, WEB
 
 WRITES = [route for route in ROUTES if "additionalProperties" in route.body]
 
@@ -107,28 +108,29 @@ def test_etag_is_the_revision_and_supports_conditional_requests(served: ServedNo
     headers = {"Authorization": f"Bearer {token}"}
     json_headers = {**headers, "Content-Type": "application/json"}
     body = json.dumps(WEB).encode()
-    status, response_headers, _ = raw(served, "PUT", "/v1/jobs/web", body, **json_headers)
+    status, response_headers, _ = send_raw(served, "PUT", "/v1/jobs/web", body, **json_headers)
     tag = response_headers["ETag"]
     assert (status, tag) == (200, f'"{served.node.jobs.get("web").revision}"')
-    assert raw(served, "GET", "/v1/jobs/web", **headers)[1]["ETag"] == tag
-    status, _, data = raw(served, "GET", "/v1/jobs/web", If_None_Match=tag, **headers)
+    assert send_raw(served, "GET", "/v1/jobs/web", **headers)[1]["ETag"] == tag
+    status, _, data = send_raw(served, "GET", "/v1/jobs/web", If_None_Match=tag, **headers)
     assert (status, data) == (304, b"")
     codes = [
-        raw(served, "PUT", "/v1/jobs/web", body, If_Match=tag, **json_headers)[0] for _ in range(2)
+        send_raw(served, "PUT", "/v1/jobs/web", body, If_Match=tag, **json_headers)[0]
+        for _ in range(2)
     ]
     assert codes == [200, 409]
     served.node.jobs.put_status("web", {"running": 1})
     tag = f'"{served.node.jobs.get("web").revision}"'
-    assert raw(served, "GET", "/v1/jobs/web", If_None_Match=tag, **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/jobs/web", If_None_Match=tag, **headers)[0] == 200
 
 
 def test_heartbeat_prevents_a_304_response(served: ServedNode) -> None:
     """A heartbeat changes the node's representation but not its revision."""
     headers = {"Authorization": f"Bearer {served.token()}"}
     tag = f'"{served.node.nodes.put("n1", address="10.0.0.1").revision}"'
-    assert raw(served, "GET", "/v1/nodes/n1", If_None_Match=tag, **headers)[0] == 304
+    assert send_raw(served, "GET", "/v1/nodes/n1", If_None_Match=tag, **headers)[0] == 304
     served.node.nodes.heartbeat("n1")
-    assert raw(served, "GET", "/v1/nodes/n1", If_None_Match=tag, **headers)[0] == 200
+    assert send_raw(served, "GET", "/v1/nodes/n1", If_None_Match=tag, **headers)[0] == 200
 
 
 def test_unsupported_if_match_is_rejected(served: ServedNode) -> None:

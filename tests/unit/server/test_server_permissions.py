@@ -7,10 +7,8 @@ import re
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from test_server_api import WEB, raw
 
 from heroctl_cli.main import run
 from heroctl_core.catalogue.access_control.authorization import Rule
@@ -18,9 +16,12 @@ from heroctl_core.config.model import Limits
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.permissions import ACTIONS, RESOURCES
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.paths import ROOT
+from tests.harness.raw_http import send_raw
+from tests.harness.samples.route_requests import BODIES, EVERYTHING, QUERIES
 
-PAGE = (Path(__file__).parents[3] / "docs/how-to/access-control.md").read_text("utf-8")
-HTTP_PAGE = (Path(__file__).parents[3] / "docs/reference/http.md").read_text("utf-8")
+PAGE = (ROOT / "docs/how-to/access-control.md").read_text("utf-8")
+HTTP_PAGE = (ROOT / "docs/reference/http.md").read_text("utf-8")
 SECTION = HTTP_PAGE.partition("## Permissions by route")[2]
 CALLS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+) \|$", SECTION, re.MULTILINE)
 # A table row with KIND applies to each of these paths and its resource.
@@ -34,52 +35,6 @@ TABLE = [
     for kind, resource in (KINDS.items() if "KIND" in path else [("", "")])
 ]
 PERMISSION_PATTERN = re.compile(r"`(\w+)` on `(\w+)`")
-EVERYTHING = Rule("*", "*", ("*",))
-
-# These bodies are valid, so that a call can fail only on permissions.
-BODIES: dict[str, Any] = {
-    "/v1/jobs/NAME": WEB,
-    "/v1/node-status/NAME": {"status": {}},
-    "/v1/job-status/NAME": {"status": {}},
-    "/v1/node-heartbeat/NAME": {"ttl_s": 30},
-    "/v1/job-logs/NAME": {"machine": "x", "id": "00" * 16},
-    "/v1/node-logs/NAME": {"job": "x", "id": "00" * 16, "offset": 0, "data": ""},
-    "/v1/secrets/NAME": {"value": "x"},
-    "/v1/settings/NAME": {"value": None},
-    "/v1/ingress/NAME": {"host": "x.example.org", "job": "web", "port": 80},
-    "/v1/nodes/NAME": {"address": "10.0.0.1"},
-    "/v1/acl/policies/NAME": {"rules": []},
-    "/v1/acl/roles/NAME": {"policies": []},
-    "/v1/acl/tokens/NAME": {"policies": []},
-    "/v1/backup/retention/NAME": {"delete": []},
-    "/v1/locks/NAME": {"lease": "00" * 16, "holder": "web-1", "ttl_s": 15},
-    "/v1/lock-renewals": {"leases": {"00" * 16: "x"}},
-    "/v1/lock-holds/NAME": {"holder": "web-1", "ttl_s": 15},
-    "/v1/lock-hold-renewals/NAME": {"holder": "web-1"},
-    "/v1/lock-turns": {"session": "00" * 8, "lock": "x"},
-    "/v1/lock-withdrawals": {"waiters": {"00" * 16: "x"}},
-    "/v1/task-pause/NAME": {"paused": True},
-    "/v1/task-claim/NAME": {
-        "cron": "0 3 * * *",
-        "zone": "UTC",
-        "on_lost": "leave",
-        "runner": "x",
-        "fence": 1,
-    },
-    "/v1/task-end/NAME": {"due_ms": 1, "attempt": 1, "fence": 1, "state": "done"},
-    "/v1/extensions/NAME": {"payload": ""},
-    "/v1/metrics": {"series": "x", "samples": []},
-    "/v1/backup/findings/NAME": {"found": [], "disproved": []},
-    "/v1/cluster/key/finish": {"key_ids": ["x"]},
-    "/v1/backup/key-copies": {"key_id": "x"},
-    "/v1/alerts/acknowledge": {"name": "x"},
-    "/v1/values": {"secrets": ["x"]},
-    "/v1/batch": {"writes": []},
-    "/v1/transaction": {"operations": [{"action": "delete", "kind": "job", "name": "x"}]},
-}
-QUERIES = {"/v1/acl/can": "?token=x&action=read&resource=job&name=x"}
-QUERIES["/v1/acl/who"] = "?action=read&resource=job&name=x"
-QUERIES["/v1/lock-leases/NAME"] = f"?lease={'00' * 16}"
 
 
 @pytest.fixture
@@ -104,9 +59,9 @@ def call_route(served: ServedNode, token: str | None, method: str, path: str) ->
     if method in ("PUT", "POST"):
         headers["Content_Type"] = "application/json"
         body = json.dumps(BODIES.get(path, {})).encode()
-    return raw(served, method, path.replace("NAME", "x") + QUERIES.get(path, ""), body, **headers)[
-        0
-    ]
+    return send_raw(
+        served, method, path.replace("NAME", "x") + QUERIES.get(path, ""), body, **headers
+    )[0]
 
 
 def test_permission_table_lists_every_route_once() -> None:

@@ -7,14 +7,14 @@ import threading
 from concurrent.futures import Future
 
 import pytest
-from test_server_api import raw
-from test_server_lagging_node import copy_state
 
 from heroctl_core.catalogue.access_control import allocations
 from heroctl_core.errors import Denied, NoLeader, NotApplied
 from heroctl_core.server.http import barriers
 from heroctl_core.server.http.pool import EventLoopInbox
+from tests.harness.in_memory.lagging_node import copy_state
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
 
 
 class ManualBarriers:
@@ -129,7 +129,7 @@ def test_point_read_checks_permissions_and_needs_no_thread(
     token = served.token({"resource": "job", "name": "web", "actions": ["read"]})
     threads = set(threading.enumerate())
     path = f"/v1/jobs/web?consistency={consistency}"
-    assert raw(served, "GET", path, Authorization=f"Bearer {token}")[0] == 200
+    assert send_raw(served, "GET", path, Authorization=f"Bearer {token}")[0] == 200
     with pytest.raises(Denied):
         served.client(token).secrets.get("db", consistency=consistency)
     assert set(threading.enumerate()) <= threads

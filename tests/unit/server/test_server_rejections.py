@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from test_server_api import DOCUMENTS, WEB, raw
 
 from heroctl_core import Client, build_path
 from heroctl_core.errors import (
@@ -22,6 +21,8 @@ from heroctl_core.errors import (
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
+from tests.harness.samples.documents import DOCUMENTS, WEB
 
 
 @pytest.mark.parametrize("name", ["../x", "a/../b", "", ".", "x" * 254, "a\x00b", "/a"])
@@ -110,7 +111,7 @@ def test_invalid_json_gets_a_problem_document(
     served: ServedNode, body: bytes, message: str
 ) -> None:
     token = served.token()
-    status, headers, reply = raw(
+    status, headers, reply = send_raw(
         served, "PUT", "/v1/jobs/web", body,
         Content_Type="application/json", Authorization=f"Bearer {token}",
     )  # fmt: skip
@@ -123,7 +124,7 @@ def test_invalid_json_gets_a_problem_document(
 
 def test_other_content_types_get_415(served: ServedNode) -> None:
     token = served.token()
-    status, _, reply = raw(
+    status, _, reply = send_raw(
         served, "PUT", "/v1/jobs/web", b"spec: {}",
         Content_Type="application/yaml", Authorization=f"Bearer {token}",
     )  # fmt: skip
@@ -142,7 +143,7 @@ def test_invalid_header_is_rejected(served: ServedNode, header: str, value: str)
         "Content-Type": "application/json",
         "Authorization": "Bearer " + token,
     }
-    status, _, reply = raw(served, "PUT", "/v1/jobs/w", json.dumps(WEB).encode(), **headers)
+    status, _, reply = send_raw(served, "PUT", "/v1/jobs/w", json.dumps(WEB).encode(), **headers)
     assert status == 400 and header in json.loads(reply)["detail"]
 
 
@@ -173,7 +174,7 @@ def test_overload_is_rejected_while_health_checks_succeed(served: ServedNode) ->
         assert served.client().get("/v1/jobs").body["items"] == []
         policies = [pool.submit(write, i) for i in range(70, 140)]
         assert turned_away.wait(10)
-        assert raw(served, "GET", "/livez")[0] == 200
+        assert send_raw(served, "GET", "/livez")[0] == 200
         served.node.replicator.close()
         assert "overloaded" in {future.result() for future in policies}
         assert {future.result() for future in jobs} == {"outcome_unknown"}
@@ -201,7 +202,7 @@ def test_nonblocking_route_does_not_block_the_event_loop(
         pending = pool.submit(served.client().request, route.method, path, body=body)
         while not served.node.replicator._stalled:
             assert not pending.done()
-        assert raw(served, "GET", "/livez")[0] == 200
+        assert send_raw(served, "GET", "/livez")[0] == 200
         served.node.replicator.close()
         if route.path == "/v1/batch":
             assert pending.result(10).body["items"][0]["reason"] == OutcomeUnknown.reason
@@ -214,7 +215,7 @@ def test_unknown_route_gets_a_problem_document(served: ServedNode) -> None:
         served.client().get("/v1/nothing")
     with pytest.raises(CommandRejected, match="no route DELETE /v1/status"):
         served.client().request("DELETE", "/v1/status")
-    status, headers, _ = raw(served, "DELETE", "/v1/jobs")
+    status, headers, _ = send_raw(served, "DELETE", "/v1/jobs")
     assert (status, headers["Allow"]) == (405, "GET, HEAD")
 
 

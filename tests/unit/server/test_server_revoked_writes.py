@@ -10,15 +10,15 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from test_server_api import raw
-from test_server_lagging_node import READ, WEB, copy_state, write
 
 from heroctl_core import Actor, Denied
 from heroctl_core.catalogue.access_control import revocation
 from heroctl_core.raft.health.freshness import AGE_TOLERANCE_S
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
+from tests.harness.in_memory.lagging_node import READ, WEB, copy_state, send_write
 from tests.harness.in_memory.memory_node import MemoryNode, ServedNode
+from tests.harness.raw_http import send_raw
 
 LEASE = "ab" * 16
 EXEMPT: dict[str, Any] = {
@@ -66,7 +66,7 @@ def revoke_behind_the_node(served: ServedNode, how: str = "deleted") -> str:
 
 
 def send(served: ServedNode, route: Route, body: object, token: str) -> int:
-    return write(served, route.method, re.sub("{.*}", "web", route.path), body, token)
+    return send_write(served, route.method, re.sub("{.*}", "web", route.path), body, token)
 
 
 def test_accepted_age_and_its_tolerance_add_up_to_the_promised_limit() -> None:
@@ -93,7 +93,7 @@ def test_exempt_routes_and_the_operator_do_not_wait(
 ) -> None:
     token = served.token()
     lock = {"lease": LEASE, "holder": "me", "ttl_s": 60}
-    assert write(served, "PUT", "/v1/locks/web", lock, token) == 200
+    assert send_write(served, "PUT", "/v1/locks/web", lock, token) == 200
     checks: list[None] = []
     guard = served.node.acl._revocations
     monkeypatch.setattr(guard, "is_state_recent", lambda: checks.append(None))
@@ -108,10 +108,10 @@ def test_exempt_routes_and_the_operator_do_not_wait(
 def test_each_kind_of_revocation_stops_a_write(served: ServedNode, how: str, path: str) -> None:
     token = revoke_behind_the_node(served, how)
     if path == "single":
-        assert write(served, "PUT", "/v1/jobs/web", WEB, token) in (401, 403)
+        assert send_write(served, "PUT", "/v1/jobs/web", WEB, token) in (401, 403)
     elif path == "batch":
         batch = {"writes": [{"method": "PUT", "path": "/v1/jobs/web", "body": WEB}]}
-        assert write(served, "POST", "/v1/batch", batch, token) in (200, 401)
+        assert send_write(served, "POST", "/v1/batch", batch, token) in (200, 401)
     else:
         actor = served.node.acl.authenticate(token)
         with pytest.raises(Denied):
@@ -122,7 +122,7 @@ def test_each_kind_of_revocation_stops_a_write(served: ServedNode, how: str, pat
 def test_valid_token_writes_after_the_node_has_caught_up(served: ServedNode) -> None:
     token = served.token()
     served.node.replicator.fall_behind(copy_state(served), lag_s=2)
-    assert write(served, "PUT", "/v1/jobs/web", WEB, token) == 200
+    assert send_write(served, "PUT", "/v1/jobs/web", WEB, token) == 200
 
 
 @pytest.mark.parametrize("request_line", ["PUT /v1/jobs/web", "POST /v1/snapshot"])
@@ -147,8 +147,8 @@ def test_node_that_falls_behind_during_the_body_catches_up(
 def test_values_are_not_sent_after_the_read_has_brought_a_revocation(served: ServedNode) -> None:
     token = revoke_behind_the_node(served)
     selection = {"secrets": ["db"]}
-    assert write(served, "POST", "/v1/values?consistency=stale", selection, token) == 200
-    assert write(served, "POST", "/v1/values", selection, token) == 401
+    assert send_write(served, "POST", "/v1/values?consistency=stale", selection, token) == 200
+    assert send_write(served, "POST", "/v1/values", selection, token) == 401
 
 
 def test_deleted_anonymous_policy_stops_writes(served: ServedNode) -> None:
@@ -159,7 +159,7 @@ def test_deleted_anonymous_policy_stops_writes(served: ServedNode) -> None:
     node.acl.delete_policy("anonymous")
     node.replicator.fall_behind(before, lag_s=2)
     body = json.dumps(WEB).encode()
-    assert raw(served, "PUT", "/v1/jobs/web", body, Content_Type="application/json")[0] == 401
+    assert send_raw(served, "PUT", "/v1/jobs/web", body, Content_Type="application/json")[0] == 401
     with pytest.raises(Denied):
         node.jobs.put("web", {}, actor=actor)
 

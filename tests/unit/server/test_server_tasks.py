@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.raw_http import send_raw
 
 CLAIM = {
     "cron": "0 * * * *",
@@ -107,7 +107,7 @@ def test_task_metrics_escape_the_task_name(served: ServedNode) -> None:
     served.client().request(
         "POST", build_path("task-claim", 'say "hi"'), body={**CLAIM, "fence": 2}
     )
-    text = raw(served, "GET", "/metrics")[2].decode()
+    text = send_raw(served, "GET", "/metrics")[2].decode()
     assert 'heroctl_task_last_success_timestamp_seconds{task="say \\"hi\\""} 0' in text
     assert 'heroctl_task_next_run_timestamp_seconds{task="say \\"hi\\""} ' in text
 

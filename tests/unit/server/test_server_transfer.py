@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, Damaged, FileFault, RecoveryError, Unreachable
@@ -26,6 +25,7 @@ from heroctl_core.responses.restores import FILE_KEY_HEADER
 from heroctl_core.server import restores
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.in_memory.memory_node import KEY, ServedNode
+from tests.harness.raw_http import send_raw
 
 T = TypeVar("T")
 
@@ -80,13 +80,13 @@ def test_concurrent_snapshot_downloads_are_limited(
             slow.sendall(head.encode())
         while len(list_spool(served)) < 7:
             os.sched_yield()
-        assert raw(served, "GET", "/v1/snapshot", Authorization=bearer)[0] == 429
+        assert send_raw(served, "GET", "/v1/snapshot", Authorization=bearer)[0] == 429
         other, late = (f"Bearer {create(name, ['test']).text}" for name in ("other", "late"))
         last = held.enter_context(socket.create_connection((host, int(port)), timeout=10))
         last.sendall(head.replace(bearer, other).encode())
         while len(list_spool(served)) < 8:
             os.sched_yield()
-        assert raw(served, "GET", "/v1/snapshot", Authorization=late)[0] == 429
+        assert send_raw(served, "GET", "/v1/snapshot", Authorization=late)[0] == 429
         may_end.set()
         assert served.client().download("/v1/snapshot", None, io.BytesIO()).size_bytes
 
@@ -178,7 +178,7 @@ def test_token_cannot_force_a_bootstrap(served: ServedNode) -> None:
     """Only the local operator can, regardless of the token's policies."""
     served.node.replicator.go_normal()
     token = served.token()
-    status, _, body = raw(
+    status, _, body = send_raw(
         served, "POST", "/v1/restore", b"archive", Authorization=f"Bearer {token}"
     )
     assert status == 403 and json.loads(body)["reason"] == "denied"

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from test_server_api import raw
 
 from heroctl_core.errors import CommandRejected, ConfigError, UsageError
 from heroctl_core.responses.restores import FILE_KEY_HEADER
@@ -17,6 +16,7 @@ from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.raw_http import send_raw
 from tests.harness.samples.api_examples import NAME, JsonPath, example_body, replace_at, seed, walk
 
 SECRET = "hunter2"
@@ -143,7 +143,7 @@ def test_odd_header_is_no_server_error(
     served: ServedNode, path: str, header: dict[str, str], status: int
 ) -> None:
     headers = {"Authorization": f"Bearer {served.token()}", "Content-Type": "application/json"}
-    answer = raw(served, "POST", path, b"{}", **headers, **header)
+    answer = send_raw(served, "POST", path, b"{}", **headers, **header)
     assert answer[0] == status, json.loads(answer[2])
 
 

@@ -11,7 +11,6 @@ import subprocess
 import tracemalloc
 from collections.abc import Callable, Iterator
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -20,9 +19,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, NotAnArchive, Truncated, UsageError
 from heroctl_core.snapshot.archive import Section, open_archive, outline
 from heroctl_core.snapshot.sections import RecordEncoder
-
-if TYPE_CHECKING:
-    from conftest import Workshop
+from tests.harness.backups.archives import Workshop
 
 
 def test_rows_and_manifest_round_trip(workshop: Workshop) -> None:

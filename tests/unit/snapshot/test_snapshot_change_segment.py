@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -34,6 +33,7 @@ from heroctl_core.snapshot.change_segment import (
 )
 from heroctl_core.state.secrets import KEYRING_KEY
 from heroctl_core.state.tables import row_digest
+from tests.harness.paths import VECTORS
 from tests.harness.work import measure_peak_bytes
 
 KEY = BackupKey(b"k" * 32)
@@ -71,7 +71,7 @@ def test_segment_round_trips_and_header_needs_no_key() -> None:
 
 
 def test_segment_from_the_first_release_is_readable() -> None:
-    stored = Path(__file__).parents[2] / "vectors" / "releases" / "changes-1.piece"
+    stored = VECTORS / "releases" / "changes-1.piece"
     assert decode_segment(stored.read_bytes(), [KEY]) == SEGMENT
 
 

@@ -8,7 +8,7 @@ import os
 import resource
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -16,9 +16,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, FileFault, NoKey, NotAnArchive, UsageError, WrongKey
 from heroctl_core.snapshot.archive import Section, open_archive, outline
 from heroctl_core.snapshot.manifest import ManifestHeader
-
-if TYPE_CHECKING:
-    from conftest import Workshop
+from tests.harness.backups.archives import Workshop
 
 OTHER = BackupKey(bytes(32), source="other.key")
 

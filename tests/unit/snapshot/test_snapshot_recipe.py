@@ -8,7 +8,7 @@ import subprocess
 import sys
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -17,16 +17,16 @@ from heroctl_core.base.codec import pack, unpack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.metrics import BLOCK_MS
+from tests.harness.backups.archives import Workshop
+from tests.harness.paths import ROOT, VECTORS
 
 pytestmark = pytest.mark.process
 
-if TYPE_CHECKING:
-    from conftest import Workshop
 
-RELEASES = Path(__file__).parents[2] / "vectors" / "releases"
+RELEASES = VECTORS / "releases"
 # These cover steps, a steady rise, a fall, and values with no short decimal form.
 VALUES = (0.0, 5.0, 11.0, 17.0, 23.25, 300.0, 7.0, 8.0, -2.5, 1 / 3, 1e300, 4.0)
-DOCUMENT = Path(__file__).parents[3] / "docs/reference/archive-format.md"
+DOCUMENT = ROOT / "docs/reference/archive-format.md"
 
 
 @pytest.fixture

@@ -6,16 +6,13 @@ import resource
 import signal
 import subprocess
 import sys
-from typing import TYPE_CHECKING
 
 import pytest
 
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import Damaged, FileFault, NoKey, UsageError, WrongKey
 from heroctl_core.snapshot.archive import FileKeys, open_archive, outline, rewrap
-
-if TYPE_CHECKING:
-    from conftest import Workshop
+from tests.harness.backups.archives import Workshop
 
 NEW = BackupKey(bytes(32), source="new.key")
 

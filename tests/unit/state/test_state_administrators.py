@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import combinations
 
 import pytest
-from test_state_rules import HASH, NOW_MS, RULE, Sender
 
 from heroctl_core.base.codec import pack
 from heroctl_core.state.acl_commands import (
@@ -20,6 +19,7 @@ from heroctl_core.state.acl_commands import (
 from heroctl_core.state.commands import Command
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
+from tests.harness.in_memory.command_sender import HASH, NOW_MS, RULE, CommandSender
 
 EVERYTHING = {"resource": "*", "name": "*", "actions": ["*"], "effect": "allow"}
 ACL = {"resource": "acl", "name": "*", "actions": ["write"], "effect": "allow"}
@@ -29,9 +29,9 @@ LAST_ADMIN_MESSAGE = (
 )
 
 
-def cluster() -> Sender:
+def cluster() -> CommandSender:
     """Return a state in which `root` is an administrator by role and `ci` may write jobs."""
-    return Sender(
+    return CommandSender(
         PutPolicy("all", [EVERYTHING]),
         PutPolicy("no-acl", [NO_ACL]),
         PutPolicy("jobs", [RULE]),
@@ -70,7 +70,7 @@ def test_last_administrator_cannot_lose_its_permissions(command: Command) -> Non
 def test_only_one_of_the_last_two_administrators_can_be_deleted() -> None:
     """An administrator token that expires does not count."""
     for order in ("ab", "ba"):
-        sender = Sender(PutPolicy("all", [EVERYTHING]))
+        sender = CommandSender(PutPolicy("all", [EVERYTHING]))
         for accessor in "ab":
             sender.send(PutToken(accessor, accessor, HASH, ["all"]))
         sender.send(PutToken("e", "expires", HASH, ["all"], expires_ms=NOW_MS + 1))
@@ -90,7 +90,7 @@ def test_deleting_the_only_token_allows_a_new_bootstrap() -> None:
 
 def test_tokens_change_freely_until_an_administrator_exists() -> None:
     """An operator may create other tokens over the socket before the first administrator."""
-    sender = Sender(PutPolicy("jobs", [RULE]), PutToken("c1", "ci", HASH, ["jobs"]))
+    sender = CommandSender(PutPolicy("jobs", [RULE]), PutToken("c1", "ci", HASH, ["jobs"]))
     assert isinstance(sender.send(PutToken("c1", "ci", HASH, [])), Applied)
     sender.send(PutToken("c2", "cj", HASH, ["jobs"]))
     sender.send(PutPolicy("jobs", [EVERYTHING]))  # This makes cj an administrator.
@@ -112,7 +112,7 @@ def test_version_1_commands_keep_their_original_effect() -> None:
     assert isinstance(send(5, 7, ["b", "x", HASH, [], None, None]), Applied)
     backup = {**EVERYTHING, "resource": "backup"}
     assert not isinstance(send(6, 5, ["b", [backup], None]), Applied)
-    assert isinstance(Sender().send(PutPolicy("b", [backup])), Applied)
+    assert isinstance(CommandSender().send(PutPolicy("b", [backup])), Applied)
 
 
 def test_policy_or_role_in_use_cannot_be_deleted() -> None:
@@ -146,7 +146,7 @@ def test_invalid_field_is_named_in_the_rejection(command: Command, message: str)
 
 
 def test_second_bootstrap_is_rejected() -> None:
-    sender = Sender()
+    sender = CommandSender()
     assert isinstance(sender.send(Bootstrap("f", HASH)), Applied)
     again = Bootstrap("f", b"x" * 32)
     assert sender.refused(again) == ("conflict", "the first token has already been created")
@@ -177,7 +177,7 @@ def test_no_pair_of_commands_removes_both_administrators() -> None:
         [DeleteToken("b"), PutRole("rb", []), PutPolicy("pb", [])],
     ]
     for first, second in combinations([item for both in removals for item in both], 2):
-        sender = Sender()
+        sender = CommandSender()
         for name in "ab":
             sender.send(PutPolicy(f"p{name}", [EVERYTHING]))
             sender.send(PutRole(f"r{name}", [f"p{name}"]))

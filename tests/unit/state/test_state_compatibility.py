@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import runpy
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,10 +13,9 @@ from heroctl_core.state import compatibility, rules
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS
 from heroctl_core.state.commands import Transaction, command
 from heroctl_core.version import RELEASE
-from tests.harness.checkouts import ROOT
+from tests.harness.paths import ROOT, VECTORS
 from tests.harness.releases import LATEST, RELEASES, read_schema
 
-VECTORS = Path(__file__).parents[2] / "vectors"
 SCRIPT = runpy.run_path(str(VECTORS / "command_versions.py"))
 RELEASED: dict[str, dict[str, int]] = json.loads((VECTORS / "command_versions.json").read_text())
 RELEASED_SCHEMA = max(write["schema"] for write in RELEASED.values())

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.base.codec import unpack
 from heroctl_core.state.acl_commands import DeletePolicy, DeleteToken, PutPolicy, PutToken
 from heroctl_core.state.commands import (
     Command,
@@ -20,39 +19,11 @@ from heroctl_core.state.commands import (
     PutNode,
     PutSecret,
 )
-from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.names import find_name_error
-from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
+from heroctl_core.state.outcome import Applied
+from tests.harness.in_memory.command_sender import HASH, NOW_MS, RULE, CommandSender
 
-NOW_MS = 1_700_000_000_000
-RULE = {"resource": "job", "name": "web-*", "actions": ["write", "read"], "effect": "allow"}
 SPEC = {"host": "shop.example.org", "path": "/", "job": "web", "port": 8080, "tls": True}
-HASH = b"h" * 32
-
-
-class Sender:
-    def __init__(self, *commands: Command) -> None:
-        self.machine = StateMachine()
-        self.sent = 0
-        for command in commands:
-            assert isinstance(self.send(command), Applied)
-
-    def send(self, command: Command) -> Outcome:
-        self.sent += 1
-        envelope = Envelope(self.sent.to_bytes(16), NOW_MS, "operator", "test", command)
-        return self.machine.apply(encode(envelope), Stamp(self.sent, NOW_MS))
-
-    def refused(self, command: Command) -> tuple[str, str]:
-        outcome = self.send(command)
-        assert isinstance(outcome, Rejected)
-        return outcome.reason, outcome.message
-
-    def row(self, kind: str, key: str) -> dict[str, Any]:
-        row = self.machine.get(kind, key)
-        assert row is not None
-        fields: dict[str, Any] = unpack(row)
-        return fields
 
 
 def web() -> PutJob:
@@ -113,7 +84,7 @@ def test_name_validation_reports_the_reason(name: object, fault: str | None) -> 
     ],
 )
 def test_every_command_validates_its_name(command: Command) -> None:
-    reason, message = Sender(web()).refused(command)
+    reason, message = CommandSender(web()).refused(command)
     assert reason == "invalid"
     assert message.endswith("name '../x' has \"..\" in it")
 
@@ -131,7 +102,7 @@ def test_every_command_validates_its_name(command: Command) -> None:
 def test_second_put_updates_the_row_and_keeps_its_creation(
     command: Command, key: tuple[str, str]
 ) -> None:
-    sender = Sender(web(), command)
+    sender = CommandSender(web(), command)
     assert sender.row(*key)["version"] == 1
     sender.send(command)
     row = sender.row(*key)
@@ -149,7 +120,7 @@ def test_second_put_updates_the_row_and_keeps_its_creation(
     ],
 )
 def test_second_delete_is_not_found(put: Command, delete: Command, key: tuple[str, str]) -> None:
-    sender = Sender(web(), put)
+    sender = CommandSender(web(), put)
     assert sender.send(delete) == Applied(3)
     assert sender.machine.get(*key) is None
     reason, message = sender.refused(delete)
@@ -158,14 +129,14 @@ def test_second_delete_is_not_found(put: Command, delete: Command, key: tuple[st
 
 
 def test_labels_are_stored_in_canonical_order() -> None:
-    one = Sender(PutJob("web", b"\x80", {"a": "1", "b": "2"}))
-    two = Sender(PutJob("web", b"\x80", {"b": "2", "a": "1"}))
+    one = CommandSender(PutJob("web", b"\x80", {"a": "1", "b": "2"}))
+    two = CommandSender(PutJob("web", b"\x80", {"b": "2", "a": "1"}))
     assert one.machine.get("jobs", "web") == two.machine.get("jobs", "web")
 
 
 @pytest.mark.parametrize("labels", [None, [], {"a": 1}, {"": "x"}])
 def test_labels_must_map_text_to_text(labels: Any) -> None:
-    sender = Sender()
+    sender = CommandSender()
     assert sender.refused(PutJob("web", b"\x80", labels))[0] == "invalid"
     assert sender.refused(PutSecret("db", b"s", labels))[0] == "invalid"
     assert sender.refused(PutNode("n", "10.0.0.1", labels, {}))[0] == "invalid"
@@ -173,7 +144,7 @@ def test_labels_must_map_text_to_text(labels: Any) -> None:
 
 @pytest.mark.parametrize("sealed", [b"", None, "text"])
 def test_blobs_must_be_non_empty_bytes(sealed: Any) -> None:
-    sender = Sender()
+    sender = CommandSender()
     assert sender.refused(PutJob("web", sealed, {}))[0] == "invalid"
     assert sender.refused(PutSecret("db", sealed, {}))[0] == "invalid"
     assert sender.refused(PutKeyring(sealed))[0] == "invalid"
@@ -181,11 +152,11 @@ def test_blobs_must_be_non_empty_bytes(sealed: Any) -> None:
 
 def test_ingress_requires_an_existing_job() -> None:
     expected = ("invalid", "ingress shop: job web does not exist")
-    assert Sender().refused(PutIngress("shop", SPEC)) == expected
+    assert CommandSender().refused(PutIngress("shop", SPEC)) == expected
 
 
 def test_job_used_by_an_ingress_cannot_be_deleted() -> None:
-    sender = Sender(web(), PutJob("api", b"\x80", {}))
+    sender = CommandSender(web(), PutJob("api", b"\x80", {}))
     sender.send(PutIngress("shop", SPEC))
     sender.send(PutIngress("b2b", {**SPEC, "path": "/b2b"}))
     assert sender.refused(DeleteJob("web")) == ("conflict", "job web is used by ingress b2b")
@@ -197,7 +168,7 @@ def test_job_used_by_an_ingress_cannot_be_deleted() -> None:
 
 
 def test_references_survive_a_load() -> None:
-    sender = Sender(web(), PutPolicy("ci", [RULE]), PutToken("t1", "ci", HASH, ["ci"]))
+    sender = CommandSender(web(), PutPolicy("ci", [RULE]), PutToken("t1", "ci", HASH, ["ci"]))
     sender.send(PutIngress("shop", SPEC))
     rows = list(sender.machine.view().rows())
     sender.machine.load(rows, revision=9, epoch=1, time_ms=NOW_MS)
@@ -220,24 +191,24 @@ def test_references_survive_a_load() -> None:
 def test_invalid_policy_rule_is_rejected_with_its_number(
     change: dict[str, Any], message: str
 ) -> None:
-    reason, actual = Sender().refused(PutPolicy("ci", [RULE, {**RULE, **change}]))
+    reason, actual = CommandSender().refused(PutPolicy("ci", [RULE, {**RULE, **change}]))
     assert reason == "invalid"
     assert actual.startswith("policy ci, rule 2")
     assert message in actual
 
 
 def test_rule_actions_are_sorted_and_deduplicated() -> None:
-    sender = Sender(PutPolicy("ci", [{**RULE, "actions": ["write", "read", "read"]}]))
+    sender = CommandSender(PutPolicy("ci", [{**RULE, "actions": ["write", "read", "read"]}]))
     assert sender.row("acl", "policy/ci")["rules"] == [{**RULE, "actions": ["read", "write"]}]
 
 
 def test_token_requires_existing_policies() -> None:
     expected = ("invalid", "token t1: policy ci does not exist")
-    assert Sender().refused(PutToken("t1", "x", HASH, ["ci"])) == expected
+    assert CommandSender().refused(PutToken("t1", "x", HASH, ["ci"])) == expected
 
 
 def test_policy_used_by_a_token_cannot_be_deleted() -> None:
-    sender = Sender(PutPolicy("ci", [RULE]), PutPolicy("ro", [RULE]))
+    sender = CommandSender(PutPolicy("ci", [RULE]), PutPolicy("ro", [RULE]))
     sender.send(PutToken("t1", "x", HASH, ["ci", "ci"]))
     assert sender.refused(DeletePolicy("ci")) == ("conflict", "policy ci is used by token x")
     sender.send(PutToken("t1", "x", HASH, ["ro"]))
@@ -260,7 +231,7 @@ def test_policy_used_by_a_token_cannot_be_deleted() -> None:
     ],
 )
 def test_invalid_token_accessor_hash_or_expiry_is_rejected(command: Command) -> None:
-    assert Sender().refused(command)[0] == "invalid"
+    assert CommandSender().refused(command)[0] == "invalid"
 
 
 @pytest.mark.parametrize(
@@ -275,9 +246,9 @@ def test_invalid_token_accessor_hash_or_expiry_is_rejected(command: Command) -> 
 )
 def test_node_resources_must_be_finite_numbers(resources: Any, message: str) -> None:
     expected = ("invalid", f"node n: {message}")
-    assert Sender().refused(PutNode("n", "10.0.0.1", {}, resources)) == expected
+    assert CommandSender().refused(PutNode("n", "10.0.0.1", {}, resources)) == expected
 
 
 @pytest.mark.parametrize("address", ["", None, "a\nb", "x" * 254])
 def test_node_address_must_be_one_short_line(address: Any) -> None:
-    assert Sender().refused(PutNode("n", address, {}, {}))[0] == "invalid"
+    assert CommandSender().refused(PutNode("n", address, {}, {}))[0] == "invalid"

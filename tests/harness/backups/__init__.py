@@ -1,0 +1,1 @@
+"""Nodes, archives and plans for the tests of backups and restores."""

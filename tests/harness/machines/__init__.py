@@ -1,0 +1,1 @@
+"""Disposable machines, networks and containers. They need root."""

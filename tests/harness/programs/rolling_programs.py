@@ -1,0 +1,59 @@
+"""An embedded member and a client, which run unchanged on the latest release and on this one.
+
+Run one as `python -m tests.harness.programs.rolling_programs member OPTIONS_JSON` or
+`... client RECORDS WRITER...`. Each exits with 0 at SIGTERM, and with 1 at its first error.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import signal
+import sys
+from contextlib import nullcontext
+from typing import Any, Final
+
+from heroctl_core import Client, ControlPlane, __version__
+from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.programs.upgrade_programs import LEDGER, STAMPED, Book, write_until_signal
+
+# The names of the client's writers, which are also the prefixes of their keys.
+PUT: Final = "write/client"
+PUT_UNDER_LOCK: Final = "write/holder"
+CALL: Final = "call/client"
+
+
+def run_member(options_json: str) -> None:
+    """Embed a member that has the extension, with these arguments of `open`."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    with ControlPlane.open(**json.loads(options_json), extensions=[LEDGER]):
+        # signal.pause() would miss a signal that another thread takes.
+        wait(lambda: False, timeout_s=3600, every_s=0.5)
+
+
+def run_client(records: str, *names: str) -> None:
+    """Run the named writers without a retry loop, and record each acknowledged write."""
+
+    def put(key: str) -> Any:
+        return cp.settings.put(key, key, expect=0)  # A second application would be a conflict.
+
+    def put_under_lock(key: str) -> Any:
+        return cp.transaction([cp.settings.put_command(key, key, expect=0)], under=lock)
+
+    def book(key: str) -> Any:
+        return LEDGER.bind(cp).call(Book(key))
+
+    writers = {PUT: put, PUT_UNDER_LOCK: put_under_lock, CALL: book, STAMPED: book}
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+    needs_lock = PUT_UNDER_LOCK in names
+    with (
+        Client().within(DEADLINE_S) as cp,
+        cp.lock("holder", ttl_s=60, strict=True) if needs_lock else nullcontext() as lock,
+    ):
+        cp.settings.put("client-version", __version__)
+        write_until_signal(records, {name: writers[name] for name in names})
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
+    {"member": run_member, "client": run_client}[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,1 @@
+"""Real nodes together with their buckets, agents, proxies and applications."""
