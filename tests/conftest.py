@@ -28,10 +28,7 @@ from tests.harness.process_state import preserve_process_state
 _OTHER_TIERS: Final = frozenset({"process", "slow", "system", "long", "ceph"})
 # Tests in these directories, and tests that use these fixtures, are marked `process` automatically.
 # The tests in this directory itself are static checks, which scripts/check runs.
-_PROCESS_DIRECTORIES: Final = frozenset(
-    Path(__file__).parent / name for name in (".", "e2e", "smoke", "system")
-)
-_LONG_DIRECTORY: Final = Path(__file__).parent / "long"
+_PROCESS_DIRECTORIES: Final = frozenset({".", "e2e", "smoke", "system"})
 _PROCESS_FIXTURES: Final = frozenset({"killed", "rclone"})
 _VIOLATIONS: Final = pytest.StashKey[list[str]]()
 
@@ -75,9 +72,10 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Assign a test to its tier."""
-    if item.path.parent in _PROCESS_DIRECTORIES or _PROCESS_FIXTURES & set(item.fixturenames):
+    directory = _get_top_directory(item.path)
+    if directory in _PROCESS_DIRECTORIES or _PROCESS_FIXTURES & set(item.fixturenames):
         item.add_marker("process")
-    if item.path.parent == _LONG_DIRECTORY:
+    if directory == "long":
         item.add_marker("long")
     if _is_in_default_tier(item):
         item.add_marker(
@@ -95,7 +93,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     def draw_position(name: str) -> float:
         return random.Random(f"{seed} {name}").random()
 
-    items.sort(key=lambda item: (draw_position(item.path.name), draw_position(item.nodeid)))
+    items.sort(
+        key=lambda item: (draw_position(item.nodeid.partition("::")[0]), draw_position(item.nodeid))
+    )
 
 
 @pytest.hookimpl(wrapper=True)
@@ -124,6 +124,12 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     if violations := item.stash.get(_VIOLATIONS, None):
         pytest.fail(violations[0], pytrace=False)
     return result
+
+
+@cache
+def _get_top_directory(module: Path) -> str:
+    """Return the subdirectory of tests/ that contains a module, or "." if there is none."""
+    return module.parent.relative_to(Path(__file__).parent).as_posix().partition("/")[0]
 
 
 def _is_in_default_tier(item: pytest.Item) -> bool:

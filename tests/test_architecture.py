@@ -485,6 +485,52 @@ def test_only_the_polling_helper_sleeps() -> None:
     assert files == {ROOT / "tests/harness/polling.py"}
 
 
+def find_imported_tests(source: str) -> list[str]:
+    """Return the imports of test modules and of conftest.py files."""
+    statements = re.findall(r"^ *((?:from \S+ )?import (?:\([^)]*\)|.+))", source, re.MULTILINE)
+    return [text for text in statements if re.search(r"\b(test_\w+|conftest)\b", text)]
+
+
+def test_no_test_imports_another_test_module() -> None:
+    imports = [
+        f"{path.relative_to(ROOT)}: {statement}"
+        for path in (ROOT / "tests").rglob("*.py")
+        for statement in find_imported_tests(path.read_text(encoding="utf-8"))
+    ]
+    assert not imports, "\n".join(["Move shared helpers to tests/harness/.", *imports])
+
+
+@pytest.mark.parametrize(
+    ("source", "is_reported"),
+    [
+        ("from tests.unit.base.test_text import SAMPLE", True),
+        ("def f():\n    import tests.unit.base.test_text", True),
+        ("from . import (\n    test_text,\n)", True),
+        ("from .conftest import served", True),
+        ("from heroctl_core.recovery.selftest import restore_test_runner", False),
+    ],
+)
+def test_import_of_a_test_module_is_reported(source: str, is_reported: bool) -> None:
+    assert bool(find_imported_tests(source)) is is_reported
+
+
+def test_every_test_directory_is_a_package() -> None:
+    """Without `__init__.py`, pytest cannot collect two modules that have the same name."""
+    packages = {path.with_name("__init__.py") for path in (ROOT / "tests").rglob("test_*.py")}
+    assert [path for path in packages if not path.exists()] == []
+
+
+def test_unit_tests_mirror_the_directories_of_the_source() -> None:
+    unit = ROOT / "tests/unit"
+    directories = {str(path.parent.relative_to(unit)) for path in unit.rglob("test_*.py")}
+    packages = {
+        str(prefix / path.parent.relative_to(ROOT / top))
+        for top, prefix in (("heroctl_core", Path()), ("heroctl_cli", Path("cli")))
+        for path in (ROOT / top).rglob("__init__.py")
+    }
+    assert directories - packages == {"checks", "docs", "harness"}
+
+
 KNOWN = {
     "errors",
     "base.codec",

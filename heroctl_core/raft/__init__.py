@@ -20,8 +20,8 @@ Safety invariants
 1. A term has at most one leader. A node stores its vote before it sends it, and a candidate counts
    each voter once.
    - Enforced: `raft/log/entry_log.py`, `set_term`; `raft/consensus/votes.py`, `handle_vote`
-   - Tested: `tests/contract/test_contract_pysyncobj_fixed_votes.py`;
-     `tests/simulation/test_simulation_protections.py`, `vote_twice`
+   - Tested: `tests/contract/test_pysyncobj_fixed_votes.py`;
+     `tests/simulation/test_protections.py`, `vote_twice`
 2. A leader has every committed entry. No node votes for a log that is behind its own, or while it
    knows that its disk has lost acknowledged entries.
    - Enforced: `raft/consensus/votes.py`, `handle_request_vote`
@@ -29,26 +29,28 @@ Safety invariants
 3. A committed entry is never truncated or replaced, and a follower commits only entries that it has
    matched with the leader's log. A node stops if its leader contradicts a committed entry.
    - Enforced: `raft/consensus/guard.py`, `evaluate_append_entries`
-   - Tested: `tests/unit/raft/test_raft_guard.py`, `test_follower_never_loses_committed_entries`
+   - Tested: `tests/unit/raft/consensus/test_guard.py`,
+     `test_follower_never_loses_committed_entries`
 4. An acknowledged write is durable on a majority of voters. A follower responds, and the leader
    counts its own copy, only after a sync. The log drops entries only for a verified snapshot.
    - Enforced: `raft/consensus/node.py`, `run_iteration`; `raft/dumps/writer.py`, `write_dump`
-   - Tested: `tests/unit/raft/test_raft_replication.py`,
+   - Tested: `tests/unit/raft/consensus/test_replication.py`,
      `test_acknowledgement_is_sent_only_after_the_sync`;
-     `tests/unit/raft/test_raft_dump.py`, `test_snapshot_that_reads_back_differently_is_discarded`
+     `tests/unit/raft/dumps/test_writer.py`,
+     `test_snapshot_that_reads_back_differently_is_discarded`
 5. All nodes have the same state at the same index, and a resent write is applied at most once.
    - Enforced: `state/machine.py`, `apply`. `raft/health/divergence.py` stops a node that differs
      from a majority.
    - Tested: `tests/harness/simulation/invariants.py`, `check_applied`;
-     `tests/unit/raft/test_raft_exactly_once.py`
+     `tests/unit/raft/requests/test_exactly_once.py`
 6. A linearizable read sees every write that was acknowledged before it began, whatever the clocks.
    - Enforced: `raft/requests/reads.py`, `confirm_read_rounds`
-   - Tested: `tests/simulation/test_simulation_protections.py`, `read_from_a_deposed_leader`
+   - Tested: `tests/simulation/test_protections.py`, `read_from_a_deposed_leader`
 7. The majorities of consecutive configurations overlap. A change adds or removes one voter at most,
    and waits until the previous change and the leader's no-op are committed.
    - Enforced: `raft/consensus/leadership.py`, `_change_membership`;
      `raft/requests/admin_operations.py` for an operator's removal
-   - Tested: `tests/contract/test_contract_pysyncobj_fixed.py`,
+   - Tested: `tests/contract/test_pysyncobj_fixed.py`,
      `test_row_1_concurrent_changes_cannot_form_two_majorities`
 8. Different generations exchange no Raft messages. Once a majority of the old voters has left for a
    restored generation, the old one commits nothing.

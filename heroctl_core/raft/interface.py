@@ -1,7 +1,7 @@
 """The `Replicator` interface through which services use Raft, and its value types.
 
 There are two implementations: the real engine (raft/runtime.py) and an in-memory one
-(tests/harness/in_memory/replicator.py). Both pass tests/contract/test_contract_replicator.py.
+(tests/harness/in_memory/replicator.py). Both pass tests/contract/test_replicator.py.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ def commit(directory: Path, subject: str) -> str:
 def install_pure(source: Path, target: Path) -> None:
     """Build the pure-Python wheel of a source tree and install it into `target`.
 
-    Compiling would take a minute; test_property_compiled.py shows that both builds behave alike.
+    Compiling would take a minute; tests/property/test_compiled.py shows that both builds agree.
     """
     uv = Path(sys.executable).with_name("uv")
     options = ("--quiet", "--no-deps", "--python", sys.executable, "--target", target)

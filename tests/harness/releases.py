@@ -15,9 +15,9 @@ import tarfile
 from pathlib import Path
 
 from tests.harness.checkouts import install_pure, run
-from tests.harness.paths import ROOT
+from tests.harness.paths import VECTORS
 
-_ARCHIVES = ROOT / "tests" / "e2e"
+_ARCHIVES = VECTORS / "sources"
 RELEASES = {
     version: _ARCHIVES / f"release-{version}.tar.xz"
     for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")

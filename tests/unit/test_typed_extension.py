@@ -1,7 +1,8 @@
-"""Typed extensions, and snapshots to and from file objects."""
+"""Typed extensions, the reports of their calls, and snapshots to and from file objects."""
 
 from __future__ import annotations
 
+import inspect
 import io
 import json
 import tempfile
@@ -22,6 +23,7 @@ from heroctl_core import (
     ControlPlane,
     Invalid,
     Refusal,
+    Reply,
     TableView,
     Truncated,
     TypedExtension,
@@ -243,3 +245,27 @@ def test_file_in_the_wrong_mode_is_refused(tmp_path: Path) -> None:
                     cp.snapshot.restore(source, confirm_cluster="heroctl")
             with pytest.raises(UsageError, match=r"seek\(0\)"):
                 cp.snapshot.restore(read_only, confirm_cluster="heroctl")
+
+
+def apply(rows: Any, command: str, _: object) -> Any:
+    if command == "missing row":
+        return rows["nothing"]
+    if command == "library":
+        return json.loads("{")
+    return {"a": "no integer"} if command == "wrong row" else Reply({}, 5)
+
+
+@pytest.mark.process
+def test_call_shows_its_result_and_the_line_of_its_exception(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    extension = TypedExtension("t", apply, row_type=int)
+    _, first_line = inspect.getsourcelines(apply)
+    with ControlPlane.open(data_dir=tmp_path, extensions=[extension]) as cp:
+        table = extension.bind(cp)
+        assert repr(table.call("")) == "CallResult(revision=1, result=5)"
+        for command, offset in (("missing row", 2), ("library", 4), ("wrong row", 0)):
+            caplog.clear()
+            with pytest.raises(Invalid):
+                table.call(command)
+            assert f"in {__file__}, line {first_line + offset}" in caplog.text

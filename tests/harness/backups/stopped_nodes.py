@@ -8,6 +8,8 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import pytest
+
 from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.catalogue.records.declarations import FORMER_SIZE, HOLD, MISSED_WRITES, ORIGIN
 from heroctl_core.crypto.keys import BackupKey
@@ -165,3 +167,13 @@ def is_released(held: list[bytes | None]) -> bool:
     """Check whether nothing but the list refers to its only row."""
     unreferenced = [bytes(bytearray(8))]
     return sys.getrefcount(held[0]) == sys.getrefcount(unreferenced[0])
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> StoppedNode:
+    return StoppedNode(tmp_path / "data").begin().fill()
+
+
+@pytest.fixture
+def archive(node: StoppedNode, tmp_path: Path) -> Path:
+    return node.save(tmp_path / "snap.tar.gz")

@@ -1,6 +1,6 @@
 """An in-memory, single-voter Replicator for tests that need no disk or threads.
 
-It passes the same contract tests as the real engine: tests/contract/test_contract_replicator.py.
+It passes the same contract tests as the real engine: tests/contract/test_replicator.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Apply logs to a state machine and report the results, for test_property_compiled.py.
+"""Apply logs to a state machine and report the results, for tests/property/test_compiled.py.
 
 As a program, it runs with a wheel on PYTHONPATH. Each input line is a hex-encoded msgpack log.
 """

@@ -1,4 +1,4 @@
-"""A process that fills a log and prints what is durable, for test_raft_log_kill.py."""
+"""A process that fills a log and prints what is durable, until a test kills it."""
 
 from __future__ import annotations
 

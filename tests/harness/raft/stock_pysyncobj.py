@@ -2,8 +2,8 @@
 
 A `Bench` owns the clock. A `Stock` is one unmodified SyncObj whose outgoing messages wait in `sent`
 until the test delivers, repeats or drops them. Nothing runs in the background, so each defect is
-reproduced by a short, exact scenario. Use the `bench` fixture of test_contract_pysyncobj_stock.py,
-which undoes the patches to pysyncobj after each test.
+reproduced by a short, exact scenario. Use the `bench` fixture of
+tests/contract/test_pysyncobj_stock.py, which undoes the patches to pysyncobj after each test.
 """
 
 from __future__ import annotations

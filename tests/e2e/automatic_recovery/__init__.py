@@ -1,0 +1,1 @@
+"""Nodes with `recover=True`: empty disks, handovers and last uploads."""

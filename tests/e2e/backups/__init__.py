@@ -1,0 +1,1 @@
+"""Backup runs, uploads and continuous backup on real nodes."""

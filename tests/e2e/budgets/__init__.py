@@ -1,0 +1,1 @@
+"""Exact limits on the work of writes, reads, backups and restores."""

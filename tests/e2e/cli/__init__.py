@@ -1,0 +1,1 @@
+"""The server and other commands as processes: start, reload, signals and exit codes."""

@@ -1,0 +1,1 @@
+"""Clusters whose nodes stop, freeze, diverge or lose their files."""

@@ -1,0 +1,1 @@
+"""An operator follows the advice of each alert and refusal until the cluster is healthy."""

@@ -1,0 +1,1 @@
+"""Nodes inside another program: `open`, `connect`, extensions, threads and shutdown."""

@@ -1,0 +1,1 @@
+"""Members that join, leave, move or are replaced."""

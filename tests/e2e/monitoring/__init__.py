@@ -1,0 +1,1 @@
+"""The status, readiness, metrics and alerts of real nodes."""

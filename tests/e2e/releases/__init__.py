@@ -1,0 +1,1 @@
+"""Builds, installation, and upgrades from earlier releases."""

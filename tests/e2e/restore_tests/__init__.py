@@ -1,0 +1,1 @@
+"""Restore tests on a scratch node and in a staging cluster."""

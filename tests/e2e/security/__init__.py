@@ -1,0 +1,1 @@
+"""TLS between members, key changes, revocations, and secrets that must not leak."""

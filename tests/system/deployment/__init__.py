@@ -1,0 +1,1 @@
+"""Installation, upgrades and key changes under systemd, in containers and in pods."""

@@ -1,0 +1,1 @@
+"""Full and slow disks, I/O errors, clock jumps, fuzzing and aging."""

@@ -1,0 +1,1 @@
+"""Agents and ingress writers with real container engines and proxies."""

@@ -1,0 +1,1 @@
+"""The library in application servers and Patroni, with old dependencies and under pyright."""

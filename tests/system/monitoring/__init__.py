@@ -1,0 +1,1 @@
+"""Alerts and metrics with a real mail server and Prometheus."""

@@ -1,0 +1,1 @@
+"""Nodes and clients on slow or broken links, and behind a proxy."""

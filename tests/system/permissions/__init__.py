@@ -1,0 +1,1 @@
+"""Commands and nodes that run as root or as another user."""

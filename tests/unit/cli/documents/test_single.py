@@ -1,0 +1,90 @@
+"""`heroctl secret put NAME --from-file FILE` and `heroctl setting put NAME VALUE`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.in_memory.memory_node import ServedNode
+
+
+def test_file_is_stored_byte_for_byte_and_metadata_is_kept(
+    served: ServedNode, cli: Any, tmp_path: Path
+) -> None:
+    file = tmp_path / "tls.key"
+    for value in (b"\x00\xff\r\n", b"hunter2\n", b"hunter2"):
+        served.node.secrets.put("tls", b"before", metadata={"owner": "shop"})
+        file.write_bytes(value)
+        done = cli("secret", "put", "tls", "--from-file", file)
+        assert done.code == 0 and done.out.startswith("secret tls: revision "), done.err
+        assert ("newline at the end" in done.err) == value.endswith(b"\n")
+        stored = served.node.secrets.get("tls")
+        assert (stored.value, stored.metadata) == (value, {"owner": "shop"})
+    assert cli("secret", "put", "new", "--from-file", "-", stdin=b"\xfe").code == 0
+    assert served.node.secrets.get("new").value == b"\xfe"
+    assert cli("secret", "put", "new", "--from-file", file, "--expect", "0").code == 14
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("db", "NAME and --from-file must be given together"),
+        ("--from-file {file}", "NAME and --from-file must be given together"),
+        ("db --from-file {file} -f {file}", "must be given together"),
+        ("", "heroctl secret put -f FILE"),
+        ("db --from-file {file}.gone", "no such file"),
+        ("db --from-file /dev/null", "is empty"),
+    ],
+)
+def test_invalid_arguments_are_rejected(
+    served: ServedNode, cli: Any, tmp_path: Path, words: str, expected: str
+) -> None:
+    file = tmp_path / "f"
+    file.write_text("value: x")
+    done = cli("secret", "put", *words.format(file=file).split())
+    assert done.code != 0 and expected in done.err, done.err
+    assert served.node.secrets.list() == []
+
+
+def test_value_is_parsed_as_json_or_stored_as_text(served: ServedNode, cli: Any) -> None:
+    typed = {
+        "-1": -1,
+        "0.5": 0.5,
+        "true": True,
+        "null": None,
+        '"true"': "true",
+        '{"a": [1]}': {"a": [1]},
+        "on": "on",
+        "2 of 3": "2 of 3",
+        "": "",
+    }
+    for text, value in typed.items():
+        done = cli("setting", "put", "shop/limit", text, "-o", "json")
+        assert done.code == 0, done.err
+        found = served.node.settings.get("shop/limit").value
+        assert (found, type(found)) == (value, type(value))
+    assert cli("setting", "put", "shop/limit", "-5", "--expect", "0").code == 14
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["limit"], "heroctl setting put NAME VALUE, or: heroctl setting put -f FILE"),
+        ([], "NAME and VALUE must be given together"),
+        (["limit", "5", "-f", "-"], "must be given together"),
+        (["limit", "-5", "--expct", "3"], "--expct 3: unexpected extra argument"),
+        (["limit", "--expct", "3"], "no such option"),
+        (["offset", "-2h"], "no such option"),  # Printing the help would look like success.
+        (["limit", "{a: 1}"], """as text: '"{a: 1}"'"""),  # The shell removed its quotes.
+        (["release", "3.10"], """write 3.1, or store it as text: '"3.10"'"""),
+        (["limit", "9" * 30], "value of setting limit"),
+    ],
+)
+def test_ambiguous_arguments_are_rejected_with_a_hint(
+    served: ServedNode, cli: Any, words: list[str], expected: str
+) -> None:
+    done = cli("setting", "put", *words)
+    assert done.code != 0 and expected in done.err, done.err
+    assert served.node.settings.list() == []

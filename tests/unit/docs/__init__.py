@@ -1,0 +1,1 @@
+"""The manual and the examples agree with the code."""

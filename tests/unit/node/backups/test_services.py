@@ -1,0 +1,67 @@
+"""A running node repairs its backups, and warns about a key that may exist only on the nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.catalogue.records.backup_store import read_damage
+from heroctl_core.config.model import Backup, Config, Node, Raft, Storage
+from heroctl_core.control_plane import ControlPlane
+from heroctl_core.crypto.keys import generate_key_file
+from heroctl_core.errors import WrongKey
+from tests.harness.backups.repairing_node import flip_byte
+from tests.harness.polling import wait
+
+pytestmark = pytest.mark.process
+
+
+def test_status_warns_until_a_key_copy_is_confirmed(tmp_path: Path) -> None:
+    key = generate_key_file(tmp_path / "key")
+    config = Config(
+        node=Node(data_dir=tmp_path / "node"),
+        raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
+        backup=Backup(enabled=True, encryption_key_file=(tmp_path / "key",)),
+    )
+
+    def is_warned(plane: ControlPlane) -> bool:
+        plane.alerts.evaluate()
+        return any(
+            alert["name"] == "key_not_copied" for alert in plane.status().to_json()["alerts"]
+        )
+
+    with ControlPlane.open(config, bootstrap=True) as plane:
+        wait(lambda: plane.status().is_ready)  # The records are not loaded before this.
+        assert is_warned(plane)
+        with pytest.raises(WrongKey, match=f"need key {key.key_id}"):
+            plane.doctor.confirm("0" * 16, actor=OPERATOR)
+        plane.doctor.confirm(key.key_id, actor=OPERATOR)
+        assert not is_warned(plane)
+        [finding] = [f for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "key"]
+        assert "a copy was confirmed at" in finding.text
+        (tmp_path / "key").unlink()
+        generate_key_file(tmp_path / "key")
+        found = [f for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "key"]
+        assert "the node is running with a different key" in found[0].text
+
+
+def test_snapshot_that_fails_verification_is_replaced(tmp_path: Path) -> None:
+    generate_key_file(tmp_path / "key")
+    (far := tmp_path / "far").mkdir()
+    storage = (Storage("local", "far", path=far),)
+    config = Config(
+        node=Node(data_dir=tmp_path / "node"),
+        raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
+        backup=Backup(enabled=True, encryption_key_file=(tmp_path / "key",), storage=storage),
+    )
+    with ControlPlane.open(config, bootstrap=True) as plane:
+        wait(lambda: any(archive.copies["far"].opened_ms for archive in plane.backups.archives()))
+        [snapshot] = far.glob("*.tar.gz")
+        data = snapshot.read_bytes()
+        flip_byte(snapshot)
+        assert not plane.repository.verify().ok
+        wait(lambda: snapshot.read_bytes() == data)
+        wait(lambda: not read_damage(plane.backups, "far").findings)
