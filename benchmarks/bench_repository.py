@@ -35,7 +35,7 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.codec import pack_canonical
-from heroctl_core.config.values import to_json_tree
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import HeroctlError

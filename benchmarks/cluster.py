@@ -18,8 +18,8 @@ from typing import Any, Final, TypeVar
 
 from benchmarks.filled import CLUSTER, fill_directories
 from heroctl_core import Client
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Limits, Log, Node, Raft, Tls
-from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto import pki

@@ -31,9 +31,9 @@ from python_page import python_page
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal.sections import SectionedGroup
 from heroctl_core.client.intermediaries import NODE_KEYS
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.options import REQUIRED, Key
-from heroctl_core.config.values import to_json_tree
 from heroctl_core.server.route import Retry, Route
 from heroctl_core.server.routes import ROUTES
 

@@ -21,6 +21,7 @@ from heroctl_core.base.json_text import HIDDEN
 from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.config.flatten import flatten_config, to_json_tree, to_json_value
 from heroctl_core.config.keys import build_json_schema
 from heroctl_core.config.load import (
     LoadedConfig,
@@ -30,7 +31,6 @@ from heroctl_core.config.load import (
 )
 from heroctl_core.config.model import SHARED_BLOCKS, Config
 from heroctl_core.config.shared import describe_overrides, extract_shared_config, serialize_blocks
-from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import ArchiveError, HeroctlError, NotFound, Unreachable, UsageError
 from heroctl_core.node.keys.files import find_missing_key

@@ -18,9 +18,9 @@ import click
 from heroctl_core.base import portable
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.base.group_access import IDENTITY_FILE
+from heroctl_core.config.flatten import diff_configs, merge_reloadable
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Config
-from heroctl_core.config.values import diff_configs, merge_reloadable
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, NodeFault, RecoveryError, UsageError
 from heroctl_core.interpreter import dedicate_process, freeze_gc, suspend_gc

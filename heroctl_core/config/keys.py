@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+from .flatten import to_json_tree
 from .model import Config
 from .options import REQUIRED, Key, list_keys
-from .values import to_json_tree
 
 _SCHEMA_DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _JSON_TYPES: Final = {bool: "boolean", int: "integer"}

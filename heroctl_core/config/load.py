@@ -21,8 +21,9 @@ from ..base.json_text import Path as KeyPath
 from ..base.secret_files import is_secret_file_exposed
 from ..base.text import check_name
 from ..errors import ConfigError
-from . import model, values
+from . import model
 from .documents import read_documents, read_text_file
+from .flatten import flatten_config
 from .options import list_keys
 from .peers import derive_node_name, find_own_address, name_peers
 from .secret_paths import SECRET_KEYS, is_secret_path
@@ -446,7 +447,7 @@ def collect_config_warnings(config: model.Config, *, is_shared: bool = False) ->
     """
     warnings = [
         f"{key} is {HIDDEN}, the placeholder from heroctl config show: set the real secret"
-        for key, value in values.flatten_config(config)
+        for key, value in flatten_config(config)
         if value == model.Secret(HIDDEN)
     ]
     backup = config.backup

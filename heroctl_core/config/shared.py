@@ -16,9 +16,9 @@ from ..base.json_text import HIDDEN
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import decrypt_with_key, encrypt_with_key
 from ..errors import ConfigError
+from .flatten import flatten_config, to_json_tree
 from .model import SHARED_BLOCKS, AlertChannel, Backup, Config, Secret
 from .options import list_keys
-from .values import flatten_config, to_json_tree
 
 if TYPE_CHECKING:
     from ..responses.cluster import SharedBlocksJson

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from ..base.clock import SystemClock
 from ..base.files import wrap_os_errors
+from ..config.flatten import merge_reloadable
 from ..config.load import list_unset_keys, load, load_for_command
 from ..config.model import Config
-from ..config.values import merge_reloadable
 from ..crypto.keys import BackupKey
 from ..errors import HeroctlError, NoKey
 from ..responses.cluster import ConfigCheckJson

@@ -25,9 +25,9 @@ from ...catalogue.records.declarations import (
 from ...catalogue.records.record_types import ConfigDigest
 from ...catalogue.rotation import KeyringSource
 from ...catalogue.write_gate import WriteGate
+from ...config.flatten import compute_config_digest
 from ...config.model import Backup, Config
 from ...config.retention_policy import RetentionPolicy
-from ...config.values import compute_config_digest
 from ...errors import HeroctlError, NotApplied
 from ...raft.datadir.directory import DataDirectory
 from ...raft.interface import Mode, Replicator
@@ -123,7 +123,7 @@ class NodeBackups:
         if not self._config.backup.enabled:
             return
         # Import the archive code and croniter only when backups are enabled.
-        from .threads import open_continuous_backup_service, open_scheduler
+        from .assembly import open_continuous_backup_service, open_scheduler
 
         self._scheduler = open_scheduler(
             self._config,
@@ -156,7 +156,7 @@ class NodeBackups:
         if failed_to_start or _get_backup_settings(config) != _get_backup_settings(self._config):
             self.close()
             if self._config.backup.enabled:
-                from .threads import mark_former_destinations  # This import is slow.
+                from .assembly import mark_former_destinations  # This import is slow.
 
                 mark_former_destinations(self._replicator, self._config, config.backup.storage)
             self._config = config
@@ -171,7 +171,7 @@ class NodeBackups:
     @property
     def restore_tests(self) -> RestoreTests:
         """The restore test service for the latest configuration."""
-        from .threads import open_restore_tests
+        from .assembly import open_restore_tests
 
         with self._lock:
             if self._restore_tests is None:

@@ -20,8 +20,8 @@ from ...base.secret_files import check_is_path_not_secret, read_secret
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.declarations import FILE_REPORTS
 from ...catalogue.records.record_types import FileReport
+from ...config.flatten import flatten_config
 from ...config.model import Config
-from ...config.values import flatten_config
 from ...errors import FileFault, HeroctlError, NotApplied
 from ...raft.interface import Member, Replicator
 from ...version import __version__

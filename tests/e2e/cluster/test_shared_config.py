@@ -17,10 +17,10 @@ import heroctl_core
 from heroctl_core import ControlPlane
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.records.declarations import CONFIG_DIGESTS
+from heroctl_core.config.flatten import merge_reloadable
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Backup, Config, Storage
 from heroctl_core.config.shared import SharedConfig
-from heroctl_core.config.values import merge_reloadable
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError, StorageError, WrongKey
 from heroctl_core.node.restores import offline

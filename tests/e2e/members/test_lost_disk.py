@@ -10,8 +10,8 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.model import Cluster, Config, Raft, Tls
-from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import RecoveryError
 from tests.harness.sites.three_nodes import ThreeNodes

@@ -18,7 +18,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.config.values import to_json_tree
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ArchiveError, RecoveryError
 from tests.harness.forked import ForkedCluster, run_command

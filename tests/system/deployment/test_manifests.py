@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 from heroctl_core.base.clock import SystemClock
+from heroctl_core.config.flatten import flatten_config
 from heroctl_core.config.load import LoadedConfig, load_with_origins
-from heroctl_core.config.values import flatten_config
 from heroctl_core.node.keys.loading import read_credentials
 from tests.harness.machines.compose import resolve_project
 from tests.harness.machines.install_page import prepare_deployment

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.base.text import check_name
+from heroctl_core.config.flatten import merge_reloadable
 from heroctl_core.config.load import load
 from heroctl_core.config.peers import derive_node_name, find_own_address
-from heroctl_core.config.values import merge_reloadable
 from tests.harness.config_files import list_config_errors, write_config
 
 KEY = "backup: {encryption_key_file: /etc/example.key}\n"

@@ -5,6 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+from heroctl_core.config.flatten import (
+    ConfigChange,
+    compute_config_digest,
+    diff_configs,
+    flatten_config,
+    merge_reloadable,
+    to_json_value,
+)
 from heroctl_core.config.model import (
     Backup,
     Config,
@@ -17,14 +25,6 @@ from heroctl_core.config.model import (
     Secret,
     Storage,
     Tls,
-)
-from heroctl_core.config.values import (
-    ConfigChange,
-    compute_config_digest,
-    diff_configs,
-    flatten_config,
-    merge_reloadable,
-    to_json_value,
 )
 
 CERTIFICATES = Tls(Path("/a/ca.crt"), Path("/a/n.crt"), Path("/a/n.key"))

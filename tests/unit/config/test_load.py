@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.config import load, model, values
+from heroctl_core.config import flatten, load, model
 from heroctl_core.config.shared import SharedConfig, serialize_blocks
 from heroctl_core.errors import ConfigError
 from tests.harness.config_files import list_config_errors, write_config
@@ -177,7 +177,7 @@ def test_variable_is_converted_to_the_type_of_its_key(
     monkeypatch.setenv("HERO_TEST", value)
     loaded = load.load_with_origins(write_config(tmp_path, text.format("'${HERO_TEST}'")))
     (key,) = [k for k, origin in loaded.origins.items() if origin.startswith("environment")]
-    found = dict(values.flatten_config(loaded.config))
+    found = dict(flatten.flatten_config(loaded.config))
     assert found[key.replace("storage.", "storage[0].")] == read
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.config import model
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.load import load
 from heroctl_core.config.secret_paths import SECRET_KEYS
-from heroctl_core.config.values import to_json_tree
 from heroctl_core.errors import ConfigError
 
 S3 = "backup: {storage: {type: s3, %s}}"

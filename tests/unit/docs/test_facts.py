@@ -14,9 +14,9 @@ import pytest
 from pysyncobj import SyncObj
 
 from heroctl_core.config import model
+from heroctl_core.config.flatten import merge_reloadable
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.load import load_with_origins
-from heroctl_core.config.values import merge_reloadable
 from heroctl_core.raft.consensus import pysyncobj_adapter
 from tests.harness.paths import ROOT
 

@@ -13,8 +13,8 @@ from heroctl_core import ControlPlane
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
-from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError

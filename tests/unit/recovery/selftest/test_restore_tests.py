@@ -16,7 +16,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Backup, NamedCluster, RestoreTest, Storage
 from heroctl_core.errors import OutcomeUnknown
-from heroctl_core.node.backups import threads as backup_threads
+from heroctl_core.node.backups import assembly
 from heroctl_core.recovery.applying.online_target import StagingCluster
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
@@ -71,14 +71,14 @@ def test_concurrent_callers_share_one_restore_test_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     both = Barrier(2)
-    opened = backup_threads.open_restore_tests
+    opened = assembly.open_restore_tests
 
     def open_slowly(*args: object) -> RestoreTests:
         with suppress(BrokenBarrierError):
             both.wait(0.2)
         return opened(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(backup_threads, "open_restore_tests", open_slowly)
+    monkeypatch.setattr(assembly, "open_restore_tests", open_slowly)
     with ControlPlane.open(data_dir=tmp_path) as plane:
         found: list[RestoreTests] = []
         threads = [Thread(target=lambda: found.append(plane.restore_tests)) for _ in range(2)]
