@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -13,6 +13,7 @@ from typing import Final
 from ...backup.conflicts.collisions import CollisionCheck
 from ...backup.conflicts.missed_writes import MissedWriteCheck
 from ...backup.conflicts.timeline_monitor import Advance, TimelineMonitor
+from ...backup.conflicts.timeline_survey import TimelineSurveyor
 from ...backup.continuous.member_uploads import MemberUploads
 from ...backup.continuous.segment_writer import SegmentWriter
 from ...backup.continuous.sender import SegmentSender
@@ -75,134 +76,169 @@ def open_scheduler(
     check_not_replaced: Callable[[str], None] = lambda _: None,
 ) -> Scheduler:
     """Build the backup scheduler that `config` describes, without starting it."""
-    block = config.backup
-    node = config.node.name
-    closing = threading.Event()
-    urgency = Urgency()
-    tally = BackupCounters()
     with wrap_os_errors(data_dir.backups):
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
     local = open_local_storage(config, data_dir)
-    locations = {entry.name: open_location(entry) for entry in block.storage}
-    storages = [location.snapshots for location in locations.values()]
-    surveyor = open_timeline_surveyor(config, replicator, [local, *storages], keys)
-    monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
+    destinations = {entry.name: open_location(entry) for entry in config.backup.storage}
+    locations = [*destinations.values()]
+    storages = [local, *(location.snapshots for location in locations)]
+    surveyor = open_timeline_surveyor(config, replicator, storages, keys)
+    monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=config.node.name)
     collisions = CollisionCheck(
-        replicator,
-        backups,
-        [*locations.values()],
-        config.cluster.name,
-        keys,
-        clock,
-        check_not_replaced,
+        replicator, backups, locations, config.cluster.name, keys, clock, check_not_replaced
     )
-
-    def prepare_snapshot(run: Run) -> None:
-        collisions.check_before_run(run)
-        monitor.prepare_snapshot(run)
-
-    runner = Runner(
-        replicator,
-        backups,
-        snapshots,
-        clock,
-        tally,
-        node=node,
-        spool_dir=data_dir.spool,
+    return _SchedulerBuilder(
+        config=config,
+        replicator=replicator,
+        backups=backups,
+        snapshots=snapshots,
+        keys=keys,
+        data_dir=data_dir,
+        clock=clock,
         local=local,
-        destinations=[entry.name for entry in storages],
-        prepare=prepare_snapshot,
-    )
-    schedule = Schedule(block.schedule, block.timezone)
-    update_records = partial(
-        update_destination_records, replicator, backups, block.storage, node, locations.values()
-    )
-    planner = RunPlanner(
-        replicator,
-        backups,
-        runner,
-        schedule,
-        block.jitter_s,
-        update_records,
-        # The target of restore tests would store the data of the tested cluster.
-        follows_restores=not config.drill.may_be_wiped,
-    )
+        destinations=destinations,
+        surveyor=surveyor,
+        monitor=monitor,
+        collisions=collisions,
+    ).build()
 
-    def has_moved(name: str) -> bool:
-        return name in list_moved_destinations(backups, block.storage)
 
-    def build_destination_tasks(storage: BackupStorage) -> DestinationTasks:
-        location = _guard_directory(locations.get(storage.name, Location(storage)))
-        uploads = SnapshotUploader(
-            replicator,
-            backups,
-            location.snapshots,
-            keys,
-            clock,
-            tally,
-            node=node,
-            directory=data_dir.backups,
-            spool_dir=data_dir.spool,
-            collisions=collisions,
-            is_closing=closing.is_set,
-            is_hurried=urgency.is_active,
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class _SchedulerBuilder:
+    """The objects that a scheduler's threads share, and the steps that build their tasks."""
+
+    config: Config
+    replicator: Replicator
+    backups: Backups
+    snapshots: SnapshotSaver
+    keys: Sequence[BackupKey]
+    data_dir: DataDirectory
+    clock: Clock
+    local: BackupStorage  # The node's own backup directory.
+    destinations: Mapping[str, Location]
+    surveyor: TimelineSurveyor
+    monitor: TimelineMonitor
+    collisions: CollisionCheck
+    closing: threading.Event = field(default_factory=threading.Event)
+    urgency: Urgency = field(default_factory=Urgency)
+    counters: BackupCounters = field(default_factory=BackupCounters)
+
+    def build(self) -> Scheduler:
+        """Build the planner of runs, and the uploads, retention and repair of each location."""
+        planner = self._build_planner(self._build_runner())
+        # The local backup directory is included because archives found there after a restore must
+        # be read once.
+        locations = [Location(self.local), *self.destinations.values()]
+        tasks = [self._build_destination_tasks(location.snapshots) for location in locations]
+        tasks += [self._build_repair_tasks(location, locations) for location in locations]
+        return Scheduler(
+            planner, tasks, self.closing, self.counters, self.monitor.request_check, self.urgency
         )
+
+    def _build_runner(self) -> Runner:
+        def prepare_snapshot(run: Run) -> None:
+            self.collisions.check_before_run(run)
+            self.monitor.prepare_snapshot(run)
+
+        return Runner(
+            self.replicator,
+            self.backups,
+            self.snapshots,
+            self.clock,
+            self.counters,
+            node=self.config.node.name,
+            spool_dir=self.data_dir.spool,
+            local=self.local,
+            destinations=[location.snapshots.name for location in self.destinations.values()],
+            prepare=prepare_snapshot,
+        )
+
+    def _build_planner(self, runner: Runner) -> RunPlanner:
+        block = self.config.backup
+        update_records = partial(
+            update_destination_records,
+            self.replicator,
+            self.backups,
+            block.storage,
+            self.config.node.name,
+            self.destinations.values(),
+        )
+        return RunPlanner(
+            self.replicator,
+            self.backups,
+            runner,
+            Schedule(block.schedule, block.timezone),
+            block.jitter_s,
+            update_records,
+            # The target of restore tests would store the data of the tested cluster.
+            follows_restores=not self.config.drill.may_be_wiped,
+        )
+
+    def _build_destination_tasks(self, storage: BackupStorage) -> DestinationTasks:
+        """Build the uploads, retention and checks of a destination or the local directory."""
+        replicator = self.replicator
+        backups = self.backups
+        location = _guard_directory(self.destinations.get(storage.name, Location(storage)))
+        has_moved = partial(self._has_moved, storage.name)
+        uploader = self._build_uploader(location.snapshots)
         retention = open_retention(
-            config,
-            replicator,
-            backups,
-            storage,
-            surveyor,
-            has_moved=partial(has_moved, storage.name),
+            self.config, replicator, backups, storage, self.surveyor, has_moved=has_moved
         )
-        periodic_tasks: list[Callable[[], object]] = [
-            uploads.upload_pending,
-            monitor.check_due,
+        tasks: list[Callable[[], object]] = [
+            uploader.upload_pending,
+            self.monitor.check_due,
             retention.prune_due,
         ]
         if location.is_directory:
-            periodic_tasks.append(
-                partial(publish_visibility, replicator, backups, location.snapshots, node)
-            )
-        if storage.name in locations:
-            periodic_tasks.append(
-                MissedWriteCheck(replicator, backups, location, keys, clock).check_due
-            )
-            if not block.continuous:  # Otherwise the uploader of change segments checks.
-                periodic_tasks.append(partial(collisions.check_if_due, storage.name))
-        return DestinationTasks(storage.name, periodic_tasks, partial(has_moved, storage.name))
+            node = self.config.node.name
+            tasks.append(partial(publish_visibility, replicator, backups, location.snapshots, node))
+        if storage.name in self.destinations:
+            missed_writes = MissedWriteCheck(replicator, backups, location, self.keys, self.clock)
+            tasks.append(missed_writes.check_due)
+            # With continuous backup, the uploader of change segments checks for collisions.
+            if not self.config.backup.continuous:
+                tasks.append(partial(self.collisions.check_if_due, storage.name))
+        return DestinationTasks(storage.name, tasks, has_moved)
 
-    repaired = [Location(local), *locations.values()]
+    def _build_uploader(self, storage: BackupStorage) -> SnapshotUploader:
+        return SnapshotUploader(
+            self.replicator,
+            self.backups,
+            storage,
+            self.keys,
+            self.clock,
+            self.counters,
+            node=self.config.node.name,
+            directory=self.data_dir.backups,
+            spool_dir=self.data_dir.spool,
+            collisions=self.collisions,
+            is_closing=self.closing.is_set,
+            is_hurried=self.urgency.is_active,
+        )
 
-    def build_repair_tasks(location: Location) -> DestinationTasks:
+    def _build_repair_tasks(
+        self, location: Location, all_locations: Sequence[Location]
+    ) -> DestinationTasks:
         repair = SelfRepair(
-            config,
-            replicator,
-            backups,
-            clock,
-            ObjectReader(keys, data_dir.spool, closing.is_set),
+            self.config,
+            self.replicator,
+            self.backups,
+            self.clock,
+            ObjectReader(self.keys, self.data_dir.spool, self.closing.is_set),
             location,
-            [other for other in repaired if other is not location],
-            key_ids=lambda: snapshots.key_ids.split(","),
-            unsent_dir=data_dir.backups / _UNSENT_DIR,
+            [other for other in all_locations if other is not location],
+            key_ids=lambda: self.snapshots.key_ids.split(","),
+            unsent_dir=self.data_dir.backups / _UNSENT_DIR,
         )
         # A repair has its own thread, so that it delays no upload. A conflict must be known first.
         return DestinationTasks(
             f"{location.name} (repair)",
-            [monitor.check_due, repair.run_due],
-            partial(has_moved, location.name),
+            [self.monitor.check_due, repair.run_due],
+            partial(self._has_moved, location.name),
         )
 
-    # The local backup directory is included because archives found there after a restore must be
-    # read once.
-    return Scheduler(
-        planner,
-        [*map(build_destination_tasks, (local, *storages)), *map(build_repair_tasks, repaired)],
-        closing,
-        tally,
-        monitor.request_check,
-        urgency,
-    )
+    def _has_moved(self, name: str) -> bool:
+        return name in list_moved_destinations(self.backups, self.config.backup.storage)
 
 
 def _guard_directory(location: Location) -> Location:
