@@ -208,47 +208,24 @@ def make_plan(
     `peers` are the nodes that responded at `peer_addresses`.
     """
     head = archive.header
-    cluster_id = choose_cluster_id(head, target_facts)
     if _is_first_copy(head, target_facts, stored):
         options = replace(options, others_destroyed=True)
-    foreign = target_facts.cluster_id not in (None, cluster_id)  # The old peers cannot rejoin.
+    origin = _choose_origin(archive, target_facts)
+    peer_groups = _group_peers(peers, head, target_facts, origin, options)
+    stored = _keep_open_claims(stored, target_facts, origin, options)
+    generation = _choose_generation_number(archive, target_facts, peer_groups.of_cluster, stored)
     time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
-    # A forced bootstrap declares that the quorum is lost, and must work beside frozen nodes.
-    frozen = [peer for peer in peers if peer.is_silent and options.force_bootstrap]
-    # A peer that could not be queried may serve this cluster too.
-    own_ids = (head.cluster_id, target_facts.cluster_id, cluster_id)
-    cluster_peers = [
-        peer
-        for peer in peers
-        if peer not in frozen and (peer.problem or peer.cluster_id in own_ids)
-    ]
-    # These nodes join the restored one by themselves. A node without a cluster id is empty.
-    running = [p for p in peers if not p.problem and (p in cluster_peers or not p.cluster_id)]
-    parent_lineage = head.lineage if foreign else _choose_parent_lineage(target_facts, archive)
-    parent = EMPTY if foreign else _choose_old_members_to_fence(target_facts, parent_lineage)
-    needs_confirmation = not (options.online or options.rehearsal or target_facts.is_rehearsal)
-    claims = find_open_claims(stored, cluster_id, parent_lineage) if needs_confirmation else ()
-    stored = replace(stored, claims=claims)
     revived = () if options.revoke_tokens else revived
-    generation = _choose_generation_number(archive, target_facts, cluster_peers, stored)
-    start_instruction, _ = get_start_stop_instructions(archive, target_facts, options)
-    newer_backup_warnings = _warn_about_newer_backup(head, stored, options)
-    latest_warning = None
-    if newer_backup_warnings and not options.newest:
-        latest_warning = newer_backup_warnings[0]
-    member_warnings = []
-    if foreign and not options.online:
-        member_warnings = _warn_about_remaining_members(target_facts)
     plan = RestorePlan(
         archive=archive,
         present=target_facts,
         options=options,
         restore_id=restore_id,
         now_ms=now_ms,
-        lineage=(*parent_lineage, (generation, restore_id)),
-        cluster_id=cluster_id,
+        lineage=(*origin.lineage, (generation, restore_id)),
+        cluster_id=origin.cluster_id,
         cluster_name=target_facts.cluster_name or head.cluster_name,
-        parent=parent,
+        parent=origin.members,
         revision=_choose_start_revision(archive, target_facts, stored, options, now_ms),
         stored=stored,
         epoch=max(head.epoch, target_facts.epoch) + 1,
@@ -256,32 +233,114 @@ def make_plan(
         losses=losses,
         revived_tokens=len(revived),
         revived=revived,
-        warnings=(
-            *warnings,
-            *find_warnings(archive, target_facts),
-            *(f"{peer.address} is assumed to be down: {peer.problem}" for peer in frozen),
-            *stored.warnings,
-            *describe_open_claims(claims),
-            *newer_backup_warnings,
-            *time_warnings,
-            *member_warnings,
-            *_warn_about_survivors(head, target_facts, cluster_peers, options),
+        warnings=warnings,
+        refusals=find_reasons_to_refuse_restore(
+            archive, target_facts, peer_groups.of_cluster, options
         ),
-        refusals=find_reasons_to_refuse_restore(archive, target_facts, cluster_peers, options),
-        nodes=_describe_restore_effect_per_node(target_facts, parent, foreign=foreign),
+        nodes=_describe_restore_effect_per_node(target_facts, origin),
         next_steps=_build_next_steps(
-            target_facts,
-            parent,
-            options,
-            start_instruction,
-            running,
-            peer_addresses,
-            foreign=foreign,
+            archive, target_facts, origin, options, peer_groups.running, peer_addresses
         ),
-        _latest_warning=latest_warning,
     )
+    plan = _add_warnings(plan, origin, peer_groups, time_warnings)
     plan = _adapt_plan_to_online_restore(plan) if options.online else plan
     return replace(plan, next_steps=(*plan.next_steps, *list_held_job_steps(plan)))
+
+
+@dataclass(frozen=True, slots=True)
+class _GenerationOrigin:
+    """What the new generation continues.
+
+    Attributes:
+        cluster_id: The id of the restored cluster.
+        lineage: The generations before the new one.
+        members: The old members, which must not run next to the new generation.
+        changes_cluster: Whether the target had another cluster id, so its peers cannot rejoin.
+    """
+
+    cluster_id: str
+    lineage: Lineage
+    members: Configuration
+    changes_cluster: bool
+
+
+def _choose_origin(archive: ArchiveFacts, target_facts: TargetFacts) -> _GenerationOrigin:
+    cluster_id = choose_cluster_id(archive.header, target_facts)
+    if target_facts.cluster_id not in (None, cluster_id):
+        return _GenerationOrigin(cluster_id, archive.header.lineage, EMPTY, changes_cluster=True)
+    lineage = _choose_parent_lineage(target_facts, archive)
+    members = _choose_old_members_to_fence(target_facts, lineage)
+    return _GenerationOrigin(cluster_id, lineage, members, changes_cluster=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _PeerGroups:
+    """The probed peers, by what they mean for a restore. The last two groups can overlap.
+
+    Attributes:
+        frozen: The silent peers that are assumed to be down.
+        of_cluster: The other peers that serve this cluster, or may do so.
+        running: The peers that join the restored node by themselves.
+    """
+
+    frozen: Sequence[ProbedPeer]
+    of_cluster: Sequence[ProbedPeer]
+    running: Sequence[ProbedPeer]
+
+
+def _group_peers(
+    peers: Sequence[ProbedPeer],
+    head: ManifestHeader,
+    target_facts: TargetFacts,
+    origin: _GenerationOrigin,
+    options: RestoreOptions,
+) -> _PeerGroups:
+    # A forced bootstrap declares that the quorum is lost, and must work beside frozen nodes.
+    frozen = [peer for peer in peers if peer.is_silent and options.force_bootstrap]
+    own_ids = (head.cluster_id, target_facts.cluster_id, origin.cluster_id)
+    # A peer that could not be queried may serve this cluster too.
+    of_cluster = [p for p in peers if p not in frozen and (p.problem or p.cluster_id in own_ids)]
+    # A node without a cluster id is empty.
+    running = [p for p in peers if not p.problem and (p in of_cluster or not p.cluster_id)]
+    return _PeerGroups(frozen, of_cluster, running)
+
+
+def _keep_open_claims(
+    stored: StoredEnds,
+    target_facts: TargetFacts,
+    origin: _GenerationOrigin,
+    options: RestoreOptions,
+) -> StoredEnds:
+    """Return `stored` with only its open claims, or none if the restore needs no confirmation."""
+    if options.online or options.rehearsal or target_facts.is_rehearsal:
+        return replace(stored, claims=())
+    return replace(stored, claims=find_open_claims(stored, origin.cluster_id, origin.lineage))
+
+
+def _add_warnings(
+    plan: RestorePlan, origin: _GenerationOrigin, peers: _PeerGroups, time_warnings: Sequence[str]
+) -> RestorePlan:
+    """Add the warnings about the archive, the destinations, the time and the other nodes."""
+    head = plan.archive.header
+    newer_backup_warnings = _warn_about_newer_backup(head, plan.stored, plan.options)
+    latest_warning = None
+    if newer_backup_warnings and not plan.options.newest:
+        latest_warning = newer_backup_warnings[0]
+    member_warnings = []
+    if origin.changes_cluster and not plan.options.online:
+        member_warnings = _warn_about_remaining_members(plan.present)
+    warnings = (
+        *plan.warnings,
+        *find_warnings(plan.archive, plan.present),
+        *(f"{peer.address} is assumed to be down: {peer.problem}" for peer in peers.frozen),
+        *plan.stored.warnings,
+        *describe_open_claims(plan.stored.claims),
+        *newer_backup_warnings,
+        *time_warnings,
+        *member_warnings,
+        *_warn_about_survivors(head, plan.present, peers.of_cluster, plan.options),
+    )
+    return replace(plan, warnings=warnings, _latest_warning=latest_warning)
 
 
 def _is_first_copy(head: ManifestHeader, target_facts: TargetFacts, stored: StoredEnds) -> bool:
@@ -500,19 +559,16 @@ def _list_other_nodes(target_facts: TargetFacts, parent: Configuration) -> list[
 
 
 def _describe_restore_effect_per_node(
-    target_facts: TargetFacts, parent: Configuration, *, foreign: bool
+    target_facts: TargetFacts, origin: _GenerationOrigin
 ) -> dict[str, str]:
-    """Describe what the restore does to each known node, by node name.
-
-    `foreign` means that the archive comes from another cluster, so the old peers will not rejoin.
-    """
+    """Describe what the restore does to each known node, by node name."""
     local_outcome = "gets the restored state and is the only voter until others join"
     peer_outcome = "quarantines its data and joins as a new member"
-    if foreign:
+    if origin.changes_cluster:
         peer_outcome = "stays in its old cluster until its data directory is moved away"
     return {
         target_facts.node_name: local_outcome,
-        **dict.fromkeys(_list_other_nodes(target_facts, parent), peer_outcome),
+        **dict.fromkeys(_list_other_nodes(target_facts, origin.members), peer_outcome),
     }
 
 
@@ -526,30 +582,29 @@ _DEV_OTHERS_DESTROYED_STEP: Final = f"then, to resume backups: {_DEV_RESUME} --o
 
 
 def _build_next_steps(
+    archive: ArchiveFacts,
     target_facts: TargetFacts,
-    parent: Configuration,
+    origin: _GenerationOrigin,
     options: RestoreOptions,
-    start: str,
     running: Sequence[ProbedPeer],
     peer_addresses: Collection[str],
-    *,
-    foreign: bool,
 ) -> tuple[str, ...]:
     """Return the commands that the operator must run on each node afterwards, in order."""
     is_rehearsal = options.rehearsal or target_facts.is_rehearsal
     if options._dev_command and not (running or is_rehearsal):
-        return _build_dev_cluster_steps(target_facts, parent, options)
+        return _build_dev_cluster_steps(target_facts, origin.members, options)
     node = target_facts.node_name
     if node == Node().name and (options.in_service or target_facts.is_alone):
         node = "this machine"  # The owner of an embedded node has never seen the default name.
-    prefix = "then: move its data directory away, " if foreign else "then: "
+    prefix = "then: move its data directory away, " if origin.changes_cluster else "then: "
+    start, _ = get_start_stop_instructions(archive, target_facts, options)
     own_start = format_own_start_instruction(start, options)
     steps = [] if target_facts.runs else [f"on {node}, first: {own_start}"]
     # A node without an address elects itself immediately and may have no socket.
     if not target_facts.is_alone:
         steps.append(f"on {node}: heroctl status # wait for a leader")
-    others = _list_other_nodes(target_facts, parent)
-    joining = {peer.name for peer in running if not (foreign and peer.cluster_id)}
+    others = _list_other_nodes(target_facts, origin.members)
+    joining = {peer.name for peer in running if not (origin.changes_cluster and peer.cluster_id)}
     steps += [f"on {name}, {prefix}{start}" for name in others if name not in joining]
     has_unknown_others = target_facts.is_empty and not is_rehearsal
     if has_unknown_others and options.in_service and not (running or peer_addresses):
