@@ -1,4 +1,19 @@
-"""`heroctl config`: validate and show server.yaml, and share its backup and alert settings."""
+"""`heroctl config`: validate and show server.yaml, and share its backup and alert settings.
+
+A node's effective configuration has two sources. Its own settings come from server.yaml and the
+environment. The shared configuration is the `backup` and `alerts` blocks that the cluster stores as
+one sealed row. It travels in the backups, so that a recovery needs only the key and the bucket.
+A node's own settings take precedence (`config/shared.py`, `apply_shared_config`).
+
+- `check` and `show` need no running node. They read server.yaml and the data directory's copy of
+  the shared configuration.
+- `check` also reads the key and TLS files, or it would accept a configuration that cannot start.
+  It asks a running node to check too, because root can read files that the service cannot.
+- `share` and `show --shared` use the Unix socket of the local node.
+- `share` replaces the whole shared configuration, so it refuses a file that omits a current
+  setting. A file with only a new schedule would otherwise turn backups off and drop their
+  destinations.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +60,8 @@ if TYPE_CHECKING:
     from heroctl_core.responses.cluster import SharedBlocksJson, SharedConfigJson
 
 _SHARE_TIMEOUT_S: Final = 120.0  # The node tests the new destinations first.
-_KIT_KEYS: Final = (
+# A recovery kit needs these settings to reach a destination, so a change to one outdates the kit.
+_KIT_DESTINATION_KEYS: Final = (
     "path",
     "bucket",
     "prefix",
@@ -57,6 +73,8 @@ _KIT_KEYS: Final = (
     "proxy_url",
 )
 
+_OriginRow = tuple[str, Any, str]  # The key, value and origin that `show --origin` prints.
+
 
 @click.command(
     "check",
@@ -66,14 +84,15 @@ _KIT_KEYS: Final = (
 )
 @config_option
 @output.add_output_option
-def _validate_config_file(path: Path) -> None:
+def _check_config(path: Path) -> None:
     node_result = local_node_check.request_check(path)
     # Only the node can tell whether the service has a variable that this command does not have.
     loaded = load_with_origins(path, allow_unset=node_result is not None)
     for warning in loaded.warnings:
         output.warn(warning)
-    if missing := find_missing_key(loaded.config):
-        raise missing
+    # A key file that was overwritten would otherwise go unnoticed until the next start.
+    if key_error := find_missing_key(loaded.config):
+        raise key_error
     config = local.add_shared_config(loaded.config)
     for key in (*config.backup.encryption_key_file, config.secrets.key_file):
         if key is not None:
@@ -82,13 +101,13 @@ def _validate_config_file(path: Path) -> None:
     warnings = [*credentials.warnings] if credentials else []
     warnings += filter(None, map(describe_loopback_alias, (config.raft.listen, config.api.listen)))
     warnings += [text for text in collect_config_warnings(config) if text not in loaded.warnings]
-    warnings += _describe_overrides(loaded.config)
+    warnings += _describe_overridden_shared_settings(loaded.config)
     warnings += node_result["warnings"] if node_result else []
     for warning in warnings:
         output.warn(warning)
-    if node_result and (restart := local_node_check.require_reloadable(path, node_result)):
-        output.warn(restart)
-        warnings.append(restart)
+    if node_result and (restart_warning := local_node_check.require_reloadable(path, node_result)):
+        output.warn(restart_warning)
+        warnings.append(restart_warning)
     result: dict[str, Any] = {"file": os.fspath(path), "warnings": [*loaded.warnings, *warnings]}
     lines = [f"{path}: ok"]
     if config.backup.enabled:
@@ -106,7 +125,7 @@ def _validate_config_file(path: Path) -> None:
     output.print_result(result, text=lambda: output.print_line("\n".join(lines)))
 
 
-def _describe_overrides(config: Config) -> list[str]:
+def _describe_overridden_shared_settings(config: Config) -> list[str]:
     """Name the shared settings that the node's own configuration displaces."""
     if not config.cluster.shared:
         return []
@@ -140,9 +159,9 @@ def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bo
     loaded = _load_effective_config(path)
     if origin:
         rows = [
-            _describe_config_path(context, path),
-            *_list_environment_variables(),
-            *_list_config_value_origins(loaded),
+            _build_config_path_row(context, path),
+            *_list_environment_rows(),
+            *_list_config_value_rows(loaded),
         ]
         output.print_result(
             [dict(zip(("key", "value", "origin"), row, strict=True)) for row in rows],
@@ -154,6 +173,7 @@ def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bo
 
 def _load_effective_config(path: Path) -> LoadedConfig:
     """Load server.yaml and add the values, and their origin, of the shared configuration."""
+    # A variable that only the service has must not make this command fail.
     loaded = load_with_origins(path, allow_unset=True)
     config = local.add_shared_config(loaded.config)
     own = dict(flatten_config(loaded.config))
@@ -180,14 +200,11 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
     for warning in loaded.warnings:
         output.warn(warning)
     with _connect_to_local_node(context, path) as client:
-        before = _fetch_shared_blocks(client)
-        keys = [f"backup.{key}" for key in before["backup"]]
-        keys += ["alerts"] if before["alerts"] else []
-        omitted = [key for key in keys if key not in loaded.config._named_keys]
+        current = _fetch_shared_blocks(client)
+        omitted = _list_omitted_settings(current, loaded.config)
         # Scripts that share a file after `init` may not know that it turns restore tests on.
-        if "backup.test_restore" in omitted and before["backup"]["test_restore"] == {
-            "enabled": True
-        }:
+        has_tests_from_init = current["backup"].get("test_restore") == {"enabled": True}
+        if has_tests_from_init and "backup.test_restore" in omitted:
             omitted.remove("backup.test_restore")
             if loaded.config.backup.enabled and loaded.config.backup.storage:
                 blocks["backup"]["test_restore"] = {"enabled": True}
@@ -199,14 +216,8 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
             )
         api = TypedApi(client.within(_SHARE_TIMEOUT_S))
         result = _print_and_remove_warnings(api.put_shared_config(blocks))
-    for storage in loaded.config.backup.storage:
-        # Unlike Path.is_dir, this does not raise if a parent directory is inaccessible.
-        if storage.path is not None and not os.path.isdir(storage.path):  # noqa: PTH112
-            output.warn(
-                f"{storage.name}: directory {storage.path} does not exist or is inaccessible; "
-                "mount its disk, or create the directory on every node"
-            )
-    if is_kit_outdated := _list_locations(before) != _list_locations(result):
+    _warn_about_missing_directories(loaded.config)
+    if is_kit_outdated := _list_kit_destinations(current) != _list_kit_destinations(result):
         output.warn(
             "the recovery kit is outdated, because the destinations have changed: replace it with "
             "heroctl key kit FILE"
@@ -216,6 +227,24 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
         {**result, "is_kit_outdated": is_kit_outdated},
         text=lambda: output.print_line(f"shared {file} with {members}"),
     )
+
+
+def _list_omitted_settings(current: SharedBlocksJson, replacement: Config) -> list[str]:
+    """Return the keys of the current shared configuration that its replacement does not name."""
+    keys = [f"backup.{key}" for key in current["backup"]]
+    keys += ["alerts"] if current["alerts"] else []
+    return [key for key in keys if key not in replacement._named_keys]
+
+
+def _warn_about_missing_directories(config: Config) -> None:
+    """Warn about each destination whose path may be mistyped, or on a disk that is not mounted."""
+    for storage in config.backup.storage:
+        # Unlike Path.is_dir, this does not raise if a parent directory is inaccessible.
+        if storage.path is not None and not os.path.isdir(storage.path):  # noqa: PTH112
+            output.warn(
+                f"{storage.name}: directory {storage.path} does not exist or is inaccessible; "
+                "mount its disk, or create the directory on every node"
+            )
 
 
 def _connect_to_local_node(context: click.Context, path: Path) -> Client:
@@ -241,9 +270,12 @@ def _fetch_shared_blocks(client: Client) -> SharedBlocksJson:
         return {"backup": {}, "alerts": [], "members": {}}
 
 
-def _list_locations(shared: SharedBlocksJson) -> set[tuple[str | None, ...]]:
+def _list_kit_destinations(shared: SharedBlocksJson) -> set[tuple[str | None, ...]]:
     """Return what a recovery kit says about each destination of a shared configuration."""
-    return {tuple(map(entry.get, _KIT_KEYS)) for entry in shared["backup"].get("storage", ())}
+    return {
+        tuple(map(entry.get, _KIT_DESTINATION_KEYS))
+        for entry in shared["backup"].get("storage", ())
+    }
 
 
 def _print_and_remove_warnings(shared: SharedConfigJson) -> SharedBlocksJson:
@@ -252,7 +284,7 @@ def _print_and_remove_warnings(shared: SharedConfigJson) -> SharedBlocksJson:
     return {"backup": shared["backup"], "alerts": shared["alerts"], "members": shared["members"]}
 
 
-def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any, str]:
+def _build_config_path_row(context: click.Context, path: Path) -> _OriginRow:
     source = context.get_parameter_source("path")
     origins = {
         ParameterSource.COMMANDLINE: "flag",
@@ -261,14 +293,14 @@ def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any,
     return "--config", str(path), origins.get(source, "default") if source else "default"
 
 
-def _list_environment_variables() -> Iterator[tuple[str, Any, str]]:
+def _list_environment_rows() -> Iterator[_OriginRow]:
     """Yield a row for each HEROCTL_* environment variable, with secrets hidden."""
     for name, value in sorted(os.environ.items()):
         if name.startswith("HEROCTL_") and name != "HEROCTL_CONFIG":
             yield name, HIDDEN if name == "HEROCTL_TOKEN" else redact(value), "environment"
 
 
-def _list_config_value_origins(loaded_config: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
+def _list_config_value_rows(loaded_config: LoadedConfig) -> Iterator[_OriginRow]:
     """Yield the key, value and origin of every configuration value."""
     for key, value in flatten_config(loaded_config.config):
         origin = loaded_config.origins.get(key) or loaded_config.origins.get(key.replace("[0]", ""))
@@ -283,5 +315,5 @@ def _print_config_schema() -> None:
 command = click.Group(
     "config",
     help="Validate, show and share the server configuration (server.yaml).",
-    commands=[_validate_config_file, _print_config_schema, _share_config, _show_config],
+    commands=[_check_config, _print_config_schema, _share_config, _show_config],
 )

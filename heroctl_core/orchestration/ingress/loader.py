@@ -1,5 +1,23 @@
 """Decide what a proxy loads, so that one bad route or upstream affects only its own job.
 
+A route sends a host and path to one port of a job. An upstream is the address of a replica that
+serves that port, and a pool is all upstreams of one job and port. `RoutingTable` is what the
+cluster wants, and `LoadedRoutes` is what the proxy serves. The two can differ, because a proxy
+accepts or rejects its file as a whole: one TLS route without a certificate would otherwise freeze
+the upstreams of every site.
+
+Each call of `RouteLoader.converge` takes four steps:
+
+1. Postpone a route's move to a port or job that has no ready replica (`_find_postponed_moves`).
+   The site would answer 503 during the rollout, and for good if the rollout failed.
+2. Leave out new upstreams that refuse connections, and keep those that they replace
+   (`_choose_upstreams`). A replica can be ready on its machine, but unreachable from the proxy.
+3. Load all routes together (`_load_routes`). If that fails, load the last good routes with the
+   current upstreams, and add the changed routes one by one. A rejected route keeps its previous
+   definition, and is retried later. If the last good routes fail too, the proxy is at fault.
+4. Return a `ProxyRecord`. The scheduler stops a replaced replica only after every registered proxy
+   has confirmed its withdrawal, so the record must never claim more than was loaded.
+
 The loader has no clock and does no input or output except through `Proxy`.
 """
 
@@ -49,7 +67,10 @@ class _Failure:
     retry_s: float
 
 
-def _back_off(earlier: _Failure | None, message: str, now_s: float, minimum_s: float) -> _Failure:
+def _schedule_retry(
+    earlier: _Failure | None, message: str, now_s: float, minimum_s: float
+) -> _Failure:
+    """Return a failure whose next retry waits as long as it has lasted, within limits."""
     since_s = earlier.since_s if earlier else now_s
     return _Failure(message, since_s, now_s + min(max(now_s - since_s, minimum_s), _MAX_RETRY_S))
 
@@ -68,8 +89,9 @@ class RouteLoader:
         self.loaded = loaded
         self.error: HeroctlError | None = None
         self.retry_s = math.inf
-        self._revision = 0
-        self._unconfirmed: dict[str, RouteFailure] = {}  # the exceptions to that revision
+        self._confirmed_revision = 0
+        self._unconfirmed_routes: dict[str, RouteFailure] = {}  # The exceptions to that revision.
+        # The key includes the definition, so a corrected route is tried immediately.
         self._rejected: dict[tuple[str, RouteEntry], _Failure] = {}
         self._unreachable: dict[Upstream, _Failure] = {}
 
@@ -84,13 +106,13 @@ class RouteLoader:
 
         `refused` has a reason for each route whose current definition must not be loaded.
         """
-        reasons = {**self._find_early_moves(table), **(refused or {})}
+        reasons = {**self._find_postponed_moves(table), **(refused or {})}
         routes = table.routes
         self._rejected = {key: self._rejected[key] for key in routes.items() & self._rejected}
         pools = self._choose_upstreams(table, now_s)
         try:
             self._load_routes(routes, routes.keys() - reasons, pools, now_s)
-            self._revision = revision
+            self._confirmed_revision = revision
             self.error = None
             failures = (*self._rejected.values(), *self._unreachable.values())
             self.retry_s = min((failure.retry_s for failure in failures), default=math.inf)
@@ -98,16 +120,20 @@ class RouteLoader:
             self.error = error
             self.retry_s = now_s + _PROXY_RETRY_S
         reasons |= {name: failure.message for (name, _), failure in self._rejected.items()}
-        if shadowed := self._find_shadowed():
+        if shadowed := self._find_shadowed_routes():
             self.retry_s = min(self.retry_s, now_s + _PROXY_RETRY_S)
-        errors = self._describe_routes(table, shadowed | reasons)
+        errors = self._collect_route_failures(table, shadowed | reasons)
+        # After a failed load the revision stays, so its exceptions must stay too. Otherwise the
+        # scheduler could stop a replica that the proxy still uses.
         if self.error is None:
-            self._unconfirmed = {name: e for name, e in errors.items() if e.is_unconfirmed}
-        errors |= self._unconfirmed
+            self._unconfirmed_routes = {name: e for name, e in errors.items() if e.is_unconfirmed}
+        errors |= self._unconfirmed_routes
         jobs = tuple(sorted({job for job, _ in self.loaded.pools})) if self.loaded else ()
-        return ProxyRecord(self._revision, self.error.message if self.error else None, errors, jobs)
+        return ProxyRecord(
+            self._confirmed_revision, self.error.message if self.error else None, errors, jobs
+        )
 
-    def _find_shadowed(self) -> dict[str, str]:
+    def _find_shadowed_routes(self) -> dict[str, str]:
         """Return a reason for each loaded route whose host another site of the proxy serves."""
         if self.error or self.loaded is None:
             return {}
@@ -120,7 +146,7 @@ class RouteLoader:
             if (route.host.lower(), route.tls) in hosts
         }
 
-    def _find_early_moves(self, table: RoutingTable) -> dict[str, str]:
+    def _find_postponed_moves(self, table: RoutingTable) -> dict[str, str]:
         """Return a reason for each route that has moved to a port or job which nothing serves."""
         reasons = {}
         for name, old in (self.loaded or LoadedRoutes()).routes.items():
@@ -138,33 +164,39 @@ class RouteLoader:
         """Return the upstreams of each job and port, without new ones that refuse connections."""
         loaded = self.loaded or LoadedRoutes()
         routes = (*table.routes.values(), *loaded.routes.values())
-        wanted = {route.target: table.find_upstreams(route) for route in routes}
-        new = {
-            u for key, pool in wanted.items() for u in pool if u not in loaded.pools.get(key, ())
+        pools = {route.target: table.find_upstreams(route) for route in routes}
+        new_upstreams = {
+            u for key, pool in pools.items() for u in pool if u not in loaded.pools.get(key, ())
         }
+        self._probe_upstreams(new_upstreams, now_s)
+        # A job without a ready replica is served by those that once were ready, because a slow
+        # health check must not take a working site offline.
+        last_resort_targets = {route.target for route in routes if table.find_last_resort(route)}
+        for (job, port), pool in pools.items():
+            usable = [u for u in pool if u not in self._unreachable]
+            if (job, port) in last_resort_targets:
+                pools[job, port] = usable
+            elif failing_machines := {u.machine for u in pool if u in self._unreachable}:
+                previous = [
+                    u for u in loaded.pools.get((job, port), ()) if not table.is_reused(u, job)
+                ]
+                kept = [u for u in previous if u.machine in failing_machines]
+                # If the job is moving, all that is left may be on the machines that it leaves.
+                pools[job, port] = sorted({*usable, *kept}) or previous
+        return pools
+
+    def _probe_upstreams(self, upstreams: Collection[Upstream], now_s: float) -> None:
+        """Record which upstreams refuse connections. One that has failed waits for its retry."""
         earlier = self._unreachable
         self._unreachable = {}
-        for upstream in sorted(new):
+        for upstream in sorted(upstreams):
             if (failure := earlier.get(upstream)) and now_s < failure.retry_s:
                 self._unreachable[upstream] = failure
             elif not self._proxy.accepts(upstream.address, upstream.port):
                 message = f"cannot connect to {upstream} on {upstream.machine}"
-                self._unreachable[upstream] = _back_off(
+                self._unreachable[upstream] = _schedule_retry(
                     failure, message, now_s, _MIN_UPSTREAM_RETRY_S
                 )
-        lapsed = {route.target for route in routes if table.find_last_resort(route)}
-        for (job, port), pool in wanted.items():
-            usable = [u for u in pool if u not in self._unreachable]
-            if (job, port) in lapsed:
-                wanted[job, port] = usable
-            elif failing := {u.machine for u in pool if u in self._unreachable}:
-                previous = [
-                    u for u in loaded.pools.get((job, port), ()) if not table.is_reused(u, job)
-                ]
-                kept = [u for u in previous if u.machine in failing]
-                # If the job is moving, all that is left may be on the machines that it leaves.
-                wanted[job, port] = sorted({*usable, *kept}) or previous
-        return wanted
 
     def _load_routes(
         self, routes: Mapping[str, RouteEntry], allowed: set[str], pools: Pools, now_s: float
@@ -174,16 +206,18 @@ class RouteLoader:
         try:
             self._load(routes, accepted, pools)
         except HeroctlError as error:
-            changed = self._fall_back(routes, accepted, pools, error, now_s)
+            changed = self._load_last_good_routes(routes, accepted, pools, error, now_s)
             accepted -= changed
             for name in sorted(changed):
-                self._add_route(name, routes, accepted, pools, now_s)
+                self._try_add_route(name, routes, accepted, pools, now_s)
         # One failed retry is enough for a pass, because new upstreams have to wait for it.
-        for (name, _), failure in sorted(self._rejected.items(), key=_order_by_retry):
-            if failure.retry_s > now_s or not self._add_route(name, routes, accepted, pools, now_s):
+        for (name, _), failure in sorted(self._rejected.items(), key=_get_retry_order):
+            if failure.retry_s > now_s:
+                break
+            if not self._try_add_route(name, routes, accepted, pools, now_s):
                 break
 
-    def _fall_back(
+    def _load_last_good_routes(
         self,
         routes: Mapping[str, RouteEntry],
         names: set[str],
@@ -191,7 +225,10 @@ class RouteLoader:
         cause: HeroctlError,
         now_s: float,
     ) -> set[str]:
-        """Load the last good routes with the current upstreams, and return the changed ones."""
+        """Load the last good routes with the current upstreams, and return the changed ones.
+
+        If it is unknown what the proxy last loaded, guess that the routes without TLS are good.
+        """
         if self.loaded is None:  # Routes without TLS need nothing from the proxy's own settings.
             changed = {name for name in names if routes[name].tls}
         else:
@@ -202,7 +239,7 @@ class RouteLoader:
         try:
             self._load(routes, names - changed, pools)
         except MixedAnswers:
-            self._ban({name: routes[name] for name in changed}, cause, now_s)
+            self._reject_without_retry({name: routes[name] for name in changed}, cause, now_s)
             raise
         except HeroctlError:
             if self.loaded is not None:
@@ -211,7 +248,7 @@ class RouteLoader:
             return set()
         return changed
 
-    def _add_route(
+    def _try_add_route(
         self,
         name: str,
         routes: Mapping[str, RouteEntry],
@@ -227,16 +264,18 @@ class RouteLoader:
             try:
                 self._load(routes, accepted, pools)
             except MixedAnswers:
-                self._ban({name: routes[name]}, error, now_s)
+                self._reject_without_retry({name: routes[name]}, error, now_s)
                 raise
-            self._rejected[key] = _back_off(earlier, error.message, now_s, _MIN_ROUTE_RETRY_S)
+            self._rejected[key] = _schedule_retry(earlier, error.message, now_s, _MIN_ROUTE_RETRY_S)
             return False
         self._rejected.pop(key, None)
         accepted.add(name)
         return True
 
-    def _ban(self, routes: Mapping[str, RouteEntry], cause: HeroctlError, now_s: float) -> None:
-        """Never retry routes that have split the proxy, or they would again after its restart."""
+    def _reject_without_retry(
+        self, routes: Mapping[str, RouteEntry], cause: HeroctlError, now_s: float
+    ) -> None:
+        """Never retry routes that caused `MixedAnswers`, which would recur after a restart."""
         failure = _Failure(f"restart the writer to try again: {cause.message}", now_s, math.inf)
         self._rejected |= dict.fromkeys(routes.items(), failure)
 
@@ -249,9 +288,10 @@ class RouteLoader:
         self._proxy.load(build_sites(loaded)[0])
         self.loaded = loaded
 
-    def _describe_routes(
+    def _collect_route_failures(
         self, table: RoutingTable, reasons: Mapping[str, str]
     ) -> dict[str, RouteFailure]:
+        """Return why each route is not served as declared, by name."""
         loaded = self.loaded or LoadedRoutes()
         failures = {
             name: RouteFailure(table.routes[name].job, reason)
@@ -268,6 +308,6 @@ class RouteLoader:
         return failures
 
 
-def _order_by_retry(item: tuple[tuple[str, RouteEntry], _Failure]) -> tuple[float, str]:
+def _get_retry_order(item: tuple[tuple[str, RouteEntry], _Failure]) -> tuple[float, str]:
     (name, _), failure = item
     return failure.retry_s, name
