@@ -478,6 +478,19 @@ def test_every_package_is_a_layer() -> None:
     assert inner == set(INNER_LAYERS)
 
 
+@pytest.mark.parametrize("package", ["alerts", "controller", "locks", "raft", "tasks"])
+def test_package_docstring_refers_to_existing_code(package: str) -> None:
+    """A reference is a quoted path, which a comma and a quoted name in that file may follow."""
+    core = ROOT / "heroctl_core"
+    docstring = (core / package / "__init__.py").read_text(encoding="utf-8")
+    references = re.findall(r"`([\w/]+\.py)`(?:,\s+`(\w+)`)?", docstring)
+    assert references
+    for path, name in references:
+        root = ROOT if path.startswith("tests/") else core
+        source = (root / path).read_text(encoding="utf-8")
+        assert re.search(rf"\b{name}\b", source), f"{path} has no {name}"
+
+
 def test_only_the_polling_helper_sleeps() -> None:
     """Only the polling helper, which has a deadline, may sleep."""
     sleeps = re.compile(r"time\.sleep\(|Event\(\)\.wait\(\d")
