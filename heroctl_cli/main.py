@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
-from heroctl_core.toolkit.interpreter import suspend_gc
-from heroctl_core.toolkit.kinds import KINDS
-from heroctl_core.toolkit.text import HIDDEN
+from heroctl_core.interpreter import suspend_gc
+from heroctl_core.kinds import KINDS
 
 from .terminal import output, streams, sudo
 from .terminal.sections import SectionedGroup, Sections

@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from heroctl_core import Client, ServerSentEvent
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.variables import encode_value
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
     CommandRejected,
@@ -33,9 +35,7 @@ from heroctl_core.errors import (
     UsageError,
     WatchEnded,
 )
-from heroctl_core.toolkit.kinds import KINDS
-from heroctl_core.toolkit.text import shell_quote
-from heroctl_core.toolkit.variables import encode_value
+from heroctl_core.kinds import KINDS
 
 from .cluster import connection
 from .cluster.names import add_name_argument

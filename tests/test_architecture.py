@@ -83,13 +83,11 @@ OFFLINE_CLI = (
 # The rest of the CLI and the orchestrator import only these, which docs/reference/stability.md
 # declares public.
 PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*", "orchestration")
-# The CLI also shares these private modules with the core, because both are released together.
-SHARED_WITH_CLI = (
-    "responses.*",
-    "client.typed_api",
-    "client.blocking.backup_procedures",
-    "released_messages",
-)
+# The CLI also shares the base layer and these private modules with the core, because both are
+# released together.
+SHARED_WITH_CLI = ("responses.*", "client.typed_api", "client.blocking.backup_procedures")
+# The toolkit is closed. Its released names must stay, so a new one would raise this number.
+TOOLKIT_NAME_COUNT = 112
 # The client's methods that take a path and return untyped JSON.
 RAW_CLIENT_METHODS = ("request", "get", "download", "upload", "stream_events")
 CLIENT_EXPRESSION = re.compile(r"(client|\b(within|connect\w*)\(.*\))$")
@@ -295,7 +293,7 @@ def _get_orchestrator_part(module: str) -> str | None:
 def _may_cli_import(module: str, target: str) -> bool:
     if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI):
         return get_layer(target) not in ("state", "raft")
-    return _matches(target, (*PUBLIC_MODULES, *SHARED_WITH_CLI))
+    return get_layer(target) == "base" or _matches(target, (*PUBLIC_MODULES, *SHARED_WITH_CLI))
 
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:
@@ -355,6 +353,40 @@ def test_cli_does_not_use_private_attributes_of_a_client() -> None:
     private = re.compile(r"(\bclient|\bconnect\(.*\))\._[a-z]")
     users = {module for module, (_, source) in read_sources().items() if private.search(source)}
     assert [module for module in users if module.startswith("heroctl_cli.")] == []
+
+
+def test_toolkit_gains_no_name() -> None:
+    """Publishing a name fails here, and leaving it unpublished fails in test_public_api.py."""
+    surface = (ROOT / "docs/reference/surface.txt").read_text(encoding="utf-8")
+    count = surface.count("python heroctl_core.toolkit.")
+    assert count == TOOLKIT_NAME_COUNT, "the toolkit is closed: put helpers of the CLI into base/"
+
+
+def iter_imported_names(source: str) -> Iterator[tuple[str, str]]:
+    """Yield the module, without leading dots, and the local name of each `from` import."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ImportFrom) and node.module:
+            yield from ((node.module, alias.asname or alias.name) for alias in node.names)
+
+
+def test_cli_does_not_import_base_helpers_through_the_toolkit() -> None:
+    sources = read_sources()
+    base_helpers = {
+        (f"heroctl_core.{module}", name)
+        for module, (_, source) in sources.items()
+        if get_layer(module) == "toolkit"
+        for origin, name in iter_imported_names(source)
+        if origin in sources and get_layer(origin) == "base"
+    }
+    whole_modules = {tuple(module.rsplit(".", 1)) for module, _ in base_helpers}
+    uses = [
+        f"{module} imports {name} from {origin}: import helpers of the base layer directly"
+        for module, (_, source) in sources.items()
+        if get_layer(module) == "heroctl_cli" and "toolkit" in source
+        for origin, name in iter_imported_names(source)
+        if (origin, name) in base_helpers | whole_modules
+    ]
+    assert not uses, "\n" + "\n".join(uses)
 
 
 def find_raw_requests(source: str) -> list[int]:
@@ -625,6 +657,7 @@ def test_forbidden_import_is_reported(module: str, line: str, message: str) -> N
         ("catalogue.resources.jobs", "from ...raft.interface import Mode"),
         ("control_plane", "from .raft.consensus.pysyncobj_adapter import Engine"),
         ("heroctl_cli.commands.job", "from heroctl_core import Client"),
+        ("heroctl_cli.commands.job", "from heroctl_core.base.codec import pack"),
         (
             "heroctl_cli.commands.restore",
             "from heroctl_core.node.restores.offline import open_restore",

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
-from heroctl_core.toolkit.text import format_count, shell_quote
 
 from ..cluster import connection, local
 from ..cluster.long_requests import wait_for_node

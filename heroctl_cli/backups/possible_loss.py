@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.toolkit.text import redact
+from heroctl_core.base.redaction import redact
 
 from ..terminal import output
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from heroctl_core.toolkit.text import format_count
+from heroctl_core.base.formatting import format_count
 
 if TYPE_CHECKING:
     from heroctl_core.responses.restores import PlanJson, RevivedTokenJson

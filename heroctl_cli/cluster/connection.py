@@ -17,11 +17,11 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core import Answer, Client
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.client.typed_api import SendRead, TypedApi
 from heroctl_core.errors import ConfigError, NotApplied, NotFound, Unreachable, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
 from heroctl_core.toolkit import discovery
-from heroctl_core.toolkit.text import shell_quote
 
 from ..terminal.output import CliSettings, add_output_option, warn
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
-from heroctl_core.toolkit.text import format_age
+from heroctl_core.base.formatting import format_age
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import ActiveAlertJson, StatusJson

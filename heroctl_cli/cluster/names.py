@@ -18,8 +18,8 @@ import click
 from click.shell_completion import CompletionItem
 
 from heroctl_core import Client
+from heroctl_core.base import portable
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
-from heroctl_core.toolkit import portable
 
 from ..documents import reading
 from . import connection

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from heroctl_core.toolkit.text import format_size
+from heroctl_core.base.formatting import format_size
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import StatusJson

@@ -11,9 +11,9 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
+from heroctl_core.base import portable
+from heroctl_core.base.text import check_name
 from heroctl_core.errors import UsageError
-from heroctl_core.toolkit import portable
-from heroctl_core.toolkit.values import check_name
 
 from ..cluster import connection
 from ..terminal import signals

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from heroctl_core import limits
-from heroctl_core.toolkit.text import format_count
+from heroctl_core.base.formatting import format_count
 
 from ..cluster import connection
 from ..documents import reading

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.base.formatting import format_age, shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import NotFound, RecoveryError
-from heroctl_core.toolkit.text import format_age, shell_quote
 
 from ..backups.restores import read_confirmation
 from ..cluster import connection

@@ -9,9 +9,9 @@ from typing import Final, NoReturn
 
 import click
 
+from heroctl_core.base import portable
 from heroctl_core.errors import HeroctlError, TooLarge, UsageError
 from heroctl_core.limits import KIB
-from heroctl_core.toolkit import portable
 
 from ..cluster import connection
 from ..values.environment import add_mapping_options, assign_variables, parse_sources

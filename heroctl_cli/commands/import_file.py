@@ -11,13 +11,13 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core.base.files import write_atomic
+from heroctl_core.base.formatting import format_count
+from heroctl_core.base.text import TextParseError
+from heroctl_core.base.variables import check_prefix
 from heroctl_core.errors import ConfigError, UsageError
 from heroctl_core.toolkit.documents import dump_yaml as dump
 from heroctl_core.toolkit.documents import parse_foreign_documents, read_text_file, read_text_stream
-from heroctl_core.toolkit.files import write_atomic
-from heroctl_core.toolkit.text import format_count
-from heroctl_core.toolkit.values import TextParseError
-from heroctl_core.toolkit.variables import check_prefix
 
 from ..cluster import connection
 from ..documents.reading import LoadedDocuments, ResourceDocument

@@ -56,8 +56,8 @@ def write_ingress(
     https_port: int,
 ) -> None:
     """Write a proxy's configuration once, or until a signal arrives."""
+    from heroctl_core.base.text import check_name
     from heroctl_core.orchestration import IngressWriter, Listeners
-    from heroctl_core.toolkit.values import check_name
 
     from ..terminal import logs
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
+from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.errors import HeroctlError, NotApplied, Unreachable
 from heroctl_core.orchestration import read_job_status
 from heroctl_core.toolkit.jobs import (
@@ -18,7 +19,6 @@ from heroctl_core.toolkit.jobs import (
     is_run_by_heroctl,
     parse_job_spec,
 )
-from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
 from ..cluster.heartbeats import MAX_HEARTBEAT_GAP_S, HeartbeatCheck

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.errors import Conflict, UsageError
 from heroctl_core.toolkit.jobs import derive_status, is_run_by_heroctl
-from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
 from ..cluster.job_status import RESTART_VARIABLE, get_managed_job

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.toolkit.text import format_count
+from heroctl_core.base.formatting import format_count
 
 from ..cluster import connection
 from ..terminal import output

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from heroctl_core import Client, Lock, limits
+from heroctl_core.base import portable
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown, UsageError
-from heroctl_core.toolkit import portable
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from heroctl_core.base.clock import parse_duration_s, rfc3339
+from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.toolkit.clock import parse_duration_s, rfc3339
-from heroctl_core.toolkit.text import format_count
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core.base.formatting import format_count, format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
-from heroctl_core.toolkit.text import format_count, format_latency
 
 from ..cluster import connection
 from ..cluster.joining import JOIN_ALERT, describe_recent_joins, is_waiting_to_join

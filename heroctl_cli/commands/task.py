@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from heroctl_core import Client
+from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
-from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument

@@ -15,10 +15,12 @@ from typing import Final, Literal
 import click
 
 from heroctl_core import ActiveRun, Client, HeroctlError, Lock, UsageError
+from heroctl_core.base import portable
+from heroctl_core.base.clock import parse_duration_s
+from heroctl_core.base.schedule import find_cron_error
+from heroctl_core.base.user import describe_process
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.toolkit import portable
-from heroctl_core.toolkit.clock import parse_duration_s
-from heroctl_core.toolkit.schedules import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S, find_cron_error
+from heroctl_core.toolkit.schedules import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
 from ..cluster import connection
 from ..terminal import output, signals, under_lock
@@ -154,7 +156,7 @@ def _check_permissions(client: Client, name: str) -> None:
     Neither request changes anything, because no holder has this lease or this fencing token.
     """
     api = TypedApi(client)
-    runner = portable.describe_process()
+    runner = describe_process()
     api.renew_locks({_NO_LEASE: f"task/{name}"})
     api.claim_task(
         name, cron="0 0 1 1 *", zone="UTC", on_lost="leave", runner=runner, fence=_NO_FENCE

@@ -13,9 +13,9 @@ from typing import Final
 
 import click
 
+from heroctl_core.base import portable
+from heroctl_core.base.files import write_atomic
 from heroctl_core.errors import HeroctlError
-from heroctl_core.toolkit import portable
-from heroctl_core.toolkit.files import write_atomic
 
 from ..cluster import connection
 from ..terminal import output, signals, streams

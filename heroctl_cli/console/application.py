@@ -13,8 +13,8 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from heroctl_core import Client
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
-from heroctl_core.toolkit.clock import SystemClock
 
 from . import guards
 from .cluster import ClusterApi

@@ -8,8 +8,8 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Final
 
+from heroctl_core.base import formatting as base_formatting
 from heroctl_core.responses.resources import SeriesJson
-from heroctl_core.toolkit import text
 
 from .formatting import format_number
 
@@ -91,7 +91,7 @@ def drop_empty_charts(lines: Sequence[LineChart | None]) -> tuple[LineChart, ...
 
 def format_seconds(value: float) -> str:
     """Format a duration in seconds, or in a larger unit from two minutes on."""
-    return f"{value:.0f} s" if value < 120 else text.format_age(int(value))
+    return f"{value:.0f} s" if value < 120 else base_formatting.format_age(int(value))
 
 
 def format_milliseconds(value: float) -> str:
@@ -106,5 +106,5 @@ def format_count(value: float) -> str:
 
 def format_size(value: float) -> str:
     """Format a size in bytes, omitting the decimal place from 100 units on."""
-    amount, unit = text.format_size(int(value)).split(" ")
+    amount, unit = base_formatting.format_size(int(value)).split(" ")
     return f"{float(amount):.0f} {unit}" if float(amount) >= 100 else f"{amount} {unit}"

@@ -6,8 +6,8 @@ import re
 from datetime import UTC, datetime
 from urllib.parse import quote, urlencode
 
-from heroctl_core.toolkit.schedules import Schedule, find_cron_error
-from heroctl_core.toolkit.text import format_age
+from heroctl_core.base.formatting import format_age
+from heroctl_core.base.schedule import Schedule, find_cron_error
 
 _DAY_MS = 86_400_000
 _LONG_WORD = re.compile(r"([!-~]{19,})")  # Other scripts have their own rules for wrapping.

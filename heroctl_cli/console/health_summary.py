@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from heroctl_core.base.formatting import format_age, format_count
 from heroctl_core.responses.cluster import ActiveAlertJson, MemberJson, StatusJson
-from heroctl_core.toolkit.text import format_age, format_count
 
 from ..cluster.joining import is_waiting_to_join
 from .formatting import format_since_time

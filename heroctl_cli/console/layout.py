@@ -6,8 +6,8 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
+from heroctl_core.base.formatting import format_count
 from heroctl_core.responses.cluster import StatusJson
-from heroctl_core.toolkit.text import format_count
 
 from .health_summary import filter_alerts, summarize_health
 from .page import StatusBadge

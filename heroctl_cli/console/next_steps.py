@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.responses.backups import BackupStatusJson
 from heroctl_core.responses.cluster import ActiveAlertJson, StatusJson
-from heroctl_core.toolkit.clock import rfc3339
 from heroctl_core.toolkit.names import parse_archive_name
 
 from . import facts

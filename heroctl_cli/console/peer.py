@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-from heroctl_core.toolkit import portable
+from heroctl_core.base import portable
 
 Address = tuple[str, int]
 # An IPv6 socket can connect to an IPv4 address.

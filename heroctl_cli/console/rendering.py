@@ -12,7 +12,7 @@ from typing import Any
 
 import jinja2
 
-from heroctl_core.toolkit.text import format_count, format_size
+from heroctl_core.base.formatting import format_count, format_size
 
 from ..terminal import output
 from . import formatting

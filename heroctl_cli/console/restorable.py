@@ -9,11 +9,11 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from heroctl_core import Client
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import HeroctlError
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.responses.backups import TimelineReportJson
-from heroctl_core.toolkit.clock import rfc3339
 
 _MAX_AGE_MS: Final = 300_000
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Final, Literal
 
+from heroctl_core.base.formatting import format_age, shell_quote
 from heroctl_core.errors import HeroctlError
+from heroctl_core.kinds import EXTRA_SECTIONS
 from heroctl_core.responses.backups import DestinationJson, RestoreTestJson
 from heroctl_core.responses.restores import LossJson, PlanJson
-from heroctl_core.toolkit.kinds import EXTRA_SECTIONS
-from heroctl_core.toolkit.text import format_age, shell_quote
 
 from ..backups.revived_tokens import describe_revived_tokens
 from .cluster import ClusterApi

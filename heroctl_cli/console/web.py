@@ -18,9 +18,9 @@ from threading import Thread
 from typing import Any, Final, cast
 
 from heroctl_core import Client
+from heroctl_core.base.file_limit import EXHAUSTED, accept_failures
 from heroctl_core.errors import Busy
 from heroctl_core.limits import MIB
-from heroctl_core.toolkit.file_limit import EXHAUSTED, accept_failures
 
 from .application import ConsoleApplication, ConsoleResponse
 from .guards import HEADERS, ConsoleSession

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 from heroctl_core import Client, limits, released_messages
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
+from heroctl_core.kinds import TRANSACTIONAL_KINDS
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
-from heroctl_core.toolkit.kinds import TRANSACTIONAL_KINDS
 
 from ..cluster.job_status import RESTART_VARIABLE
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
 from heroctl_core import Client, limits, parse_problem
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.toolkit.text import format_count
 
 from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core import limits
+from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import ConfigError
-from heroctl_core.toolkit.text import format_count
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
 _SUFFIX_PATTERN: Final = re.compile(r"\.(ya?ml|json)", re.IGNORECASE)

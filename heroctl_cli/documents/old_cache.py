@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from heroctl_core.toolkit.portable import IS_WINDOWS
+from heroctl_core.base.portable import IS_WINDOWS
 
 _FILE_NAME: Final = re.compile(r"[0-9a-f]{32}(\.partial)?")
 _FILE_START: Final = re.compile(rb"\d{1,10}\n[0-9a-f]{64} \[")  # a checksum, then the first entry

@@ -12,9 +12,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final, Literal
 
-from heroctl_core.toolkit.clock import to_unix_ms
-from heroctl_core.toolkit.text import HIDDEN
-from heroctl_core.toolkit.values import diff_fields, from_base64, is_same_json
+from heroctl_core.base.clock import to_unix_ms
+from heroctl_core.base.json_text import diff_fields, is_same_json
+from heroctl_core.base.redaction import HIDDEN
+from heroctl_core.base.text import from_base64
 
 from ..terminal.output import escape_to_single_line
 from .reading import KINDS, ResourceDocument

@@ -14,11 +14,14 @@ from typing import Any, Final
 import click
 
 from heroctl_core import Client, limits
+from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.json_text import load as load_json
+from heroctl_core.base.json_text import looks_like_json
+from heroctl_core.base.secret_files import check_is_path_not_secret
+from heroctl_core.base.text import TextParseError
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.toolkit.files import check_is_path_not_secret, wrap_os_errors
 from heroctl_core.toolkit.jobs import describe_unsharing, is_shared_with_job
-from heroctl_core.toolkit.text import shell_quote
-from heroctl_core.toolkit.values import TextParseError, load_json, looks_like_json
 
 from ..cluster import connection
 from ..terminal import output

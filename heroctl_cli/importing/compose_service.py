@@ -8,9 +8,9 @@ import shlex
 from collections.abc import Sequence
 from typing import Any, Final
 
+from heroctl_core.base.redaction import redact
 from heroctl_core.limits import KIB, MIB
 from heroctl_core.toolkit.jobs import parse_job_spec
-from heroctl_core.toolkit.text import redact
 
 from .compose_variables import SECRET_VARIABLE, ComposeVariables
 from .conversion import Conversion, MalformedInput, require_list, require_mapping, require_text

@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from heroctl_core.toolkit.text import describe_type
-from heroctl_core.toolkit.values import from_base64
+from heroctl_core.base.formatting import describe_type
+from heroctl_core.base.text import from_base64
 
 
 class MalformedInput(ValueError):

@@ -13,8 +13,8 @@ from typing import Final
 
 from dotenv.parser import Binding, parse_stream
 
-from heroctl_core.toolkit import variables
-from heroctl_core.toolkit.values import describe_character, find_stray_character
+from heroctl_core.base import variables
+from heroctl_core.base.text import describe_character, find_stray_character
 
 from ..values.environment import format_mapping_option
 from .conversion import Conversion, MalformedInput

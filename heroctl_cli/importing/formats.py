@@ -7,9 +7,9 @@ from enum import Enum
 from pathlib import PurePath
 from typing import Any, Final
 
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.text import TextParseError
 from heroctl_core.toolkit.documents import parse_foreign_documents
-from heroctl_core.toolkit.text import shell_quote
-from heroctl_core.toolkit.values import TextParseError
 
 from .env_file import is_env_file
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from heroctl_core.toolkit.variables import derive_variable_name
+from heroctl_core.base.variables import derive_variable_name
 
 from .conversion import (
     Conversion,

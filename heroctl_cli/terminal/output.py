@@ -18,8 +18,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from heroctl_core.base.redaction import redact
 from heroctl_core.errors import HeroctlError, UsageError
-from heroctl_core.toolkit.text import redact
 
 from . import streams
 from .status_line import STATUS_LINE

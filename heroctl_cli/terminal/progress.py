@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar, cast
 
 import click
 
-from heroctl_core.toolkit.text import format_size as size_in_bytes
+from heroctl_core.base.formatting import format_size as size_in_bytes
 
 from . import output
 from .status_line import STATUS_LINE

@@ -8,7 +8,7 @@ import os
 import sys
 from typing import Any, Final, TextIO
 
-from heroctl_core.toolkit import portable
+from heroctl_core.base import portable
 
 from .status_line import STATUS_LINE
 

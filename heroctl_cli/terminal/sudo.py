@@ -6,8 +6,9 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.redaction import redact
 from heroctl_core.errors import HeroctlError
-from heroctl_core.toolkit.text import redact, shell_quote
 
 _KEPT_PREFIXES: Final = ("HEROCTL_", "AWS_")
 

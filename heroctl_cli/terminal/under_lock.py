@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from heroctl_core import Lock
+from heroctl_core.base import portable
+from heroctl_core.base.portable import seconds_since_boot
 from heroctl_core.errors import LockLost
-from heroctl_core.toolkit import portable
-from heroctl_core.toolkit.clock import seconds_since_boot
 
 from . import launch, output, signals
 

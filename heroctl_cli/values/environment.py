@@ -8,9 +8,10 @@ from typing import Any, TypeVar
 
 import click
 
+from heroctl_core.base import variables
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.redaction import HIDDEN, is_plain_word
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.toolkit import variables
-from heroctl_core.toolkit.text import HIDDEN, is_plain_word, shell_quote
 
 from .selection import Selector, StoredValue
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from heroctl_core.base.files import write_atomic
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.toolkit.files import write_atomic
-from heroctl_core.toolkit.text import shell_quote
 
 from .selection import Selector
 

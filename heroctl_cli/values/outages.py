@@ -11,9 +11,9 @@ from typing import Any, Final, TypeVar
 import click
 
 from heroctl_core import Client
+from heroctl_core.base.formatting import format_age
 from heroctl_core.client.typed_api import fetch_cluster_id
 from heroctl_core.errors import HeroctlError, NoLeader, NotApplied, ReadOnly, Unreachable
-from heroctl_core.toolkit.text import format_age
 
 from ..cluster import connection
 from ..terminal import output

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from heroctl_core.toolkit import portable
+from heroctl_core.base import portable
 
 from ..terminal import launch, output, signals
 from .changes import ChangeMonitor

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from heroctl_core import Client
-from heroctl_core.toolkit import variables
+from heroctl_core.base import variables
+from heroctl_core.toolkit.variables import fetch_stale_value_documents, fetch_value_documents
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,7 @@ class StoredValue:
 
 def read_values(client: Client, selectors: Iterable[Selector]) -> list[StoredValue]:
     """Read the selected values with one request, omitting those that do not exist."""
-    documents = variables.fetch_value_documents(client, _build_selection(selectors))
+    documents = fetch_value_documents(client, _build_selection(selectors))
     return [_parse_document(document) for document in documents]
 
 
@@ -56,7 +57,7 @@ def read_stale_values(
     client: Client, selectors: Iterable[Selector]
 ) -> tuple[list[StoredValue], float]:
     """Read the selected values without a quorum, and return them with their age in seconds."""
-    documents, age_s = variables.fetch_stale_value_documents(client, _build_selection(selectors))
+    documents, age_s = fetch_stale_value_documents(client, _build_selection(selectors))
     return [_parse_document(document) for document in documents], age_s
 
 

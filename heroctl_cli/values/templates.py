@@ -14,9 +14,9 @@ from typing import Any, Final
 import jinja2
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
+from heroctl_core.base.redaction import HIDDEN
+from heroctl_core.base.variables import check_prefix
 from heroctl_core.errors import CommandRejected, ConfigError, HeroctlError, NotApplied, Unreachable
-from heroctl_core.toolkit.text import HIDDEN
-from heroctl_core.toolkit.variables import check_prefix
 
 from .selection import Selector, StoredValue
 

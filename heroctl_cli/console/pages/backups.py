@@ -8,6 +8,7 @@ from typing import Final
 from urllib.parse import urlencode
 
 from heroctl_core import Client
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import UsageError
 from heroctl_core.responses.backups import (
@@ -17,7 +18,6 @@ from heroctl_core.responses.backups import (
     ScheduleJson,
 )
 from heroctl_core.responses.cluster import StatusJson
-from heroctl_core.toolkit.text import format_count
 
 from .. import copies, recovery
 from ..cluster import ClusterApi, call_if_permitted

@@ -11,8 +11,8 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from heroctl_core import Client
+from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.responses.resources import JobJson
-from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.responses.resources import JobJson
-from heroctl_core.toolkit.clock import rfc3339
 from heroctl_core.toolkit.jobs import JobStatus
 
 from ..cluster import ClusterApi

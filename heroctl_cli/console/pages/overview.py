@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from heroctl_core import Client
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.formatting import format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import Conflict
 from heroctl_core.responses.backups import BackupStatusJson, RestoreTestJson, ScheduleJson
 from heroctl_core.responses.cluster import AuditRecordJson, MemberJson, StatusJson
 from heroctl_core.responses.common import ListJson
 from heroctl_core.responses.resources import SeriesJson
-from heroctl_core.toolkit.clock import rfc3339
-from heroctl_core.toolkit.text import format_latency
 
 from ...cluster.lock_pause import describe_lock_pause
 from ...cluster.sizes import describe_needed_memory, describe_state_size

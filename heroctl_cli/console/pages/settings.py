@@ -8,6 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from heroctl_core import Client
+from heroctl_core.base.json_text import load as load_json
+from heroctl_core.base.text import TextParseError
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 from heroctl_core.responses.resources import SettingJson
 from heroctl_core.toolkit.jobs import (
@@ -16,7 +18,6 @@ from heroctl_core.toolkit.jobs import (
     PROXIES_PREFIX,
     RUNNING_PREFIX,
 )
-from heroctl_core.toolkit.values import TextParseError, load_json
 
 from ...terminal.output import escape_control_characters
 from ..cluster import ClusterApi

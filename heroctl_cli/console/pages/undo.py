@@ -9,12 +9,12 @@ from itertools import pairwise
 from typing import Final
 
 from heroctl_core import limits
+from heroctl_core.base.formatting import quote_last_argument, shell_quote
 from heroctl_core.errors import CommandRejected
+from heroctl_core.kinds import KINDS
 from heroctl_core.responses.cluster import AuditRecordJson
 from heroctl_core.responses.resources import MetaJson
 from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX
-from heroctl_core.toolkit.kinds import KINDS
-from heroctl_core.toolkit.text import quote_last_argument, shell_quote
 
 from ...commands.audit import format_actor
 from ..cluster import ClusterApi, call_if_permitted
