@@ -20,9 +20,11 @@ def describe_other_history(
     """Return why nothing may be deleted or replaced at `location`, or None. Never blocks."""
     if (collision := read_collision(replicator, backups, destinations)) is not None:
         return f"{collision.destination}: {collision.text}"
+    # Backups continue in all other situations, and would fill the disk that the Raft log needs.
+    if location.startswith(LOCAL_PREFIX):
+        return None
     missed = MISSED_WRITES.read(backups)
-    # Backups continue despite missed writes, and would fill the disk that the Raft log needs.
-    if missed is not None and missed.describe() and not location.startswith(LOCAL_PREFIX):
+    if missed is not None and missed.describe():
         return missed.describe()
     conflict = CONFLICT.read(backups)
     if conflict is not None and conflict.get("holds_retention"):

@@ -285,6 +285,24 @@ def test_nothing_happens_in_a_cluster_that_may_not_write(
     assert not segment.exists() and node.node.revision == revision
 
 
+@pytest.mark.parametrize("has_collision", [False, True])
+def test_only_a_collision_stops_repair_in_the_nodes_directory(
+    node: RepairingNode, *, has_collision: bool
+) -> None:
+    snapshot = get_snapshot_file(node, "backups")
+    intact = snapshot.read_bytes()
+    flip_byte(snapshot)
+    node.report(snapshot.name, node.own.name)
+    CONFLICT.write(node.backups, {"text": "a rival", "holds_retention": True})
+    missed = MissedWrites("old", "ab", 1, 1, 9, {}, is_continuous=True, checked={"far": 5})
+    MISSED_WRITES.write(node.backups, missed)
+    if has_collision:
+        restore_id = node.node.replicator.status().lineage[-1].restore_id
+        record_collision(node.backups, Collision("far", "a clone", 1), restore_id, epoch=1)
+    node.repair(DAY_S)
+    assert (snapshot.read_bytes() != intact) == has_collision
+
+
 def test_deleted_snapshot_stays_deleted_even_if_a_round_runs_meanwhile(
     node: RepairingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
