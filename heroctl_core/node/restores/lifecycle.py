@@ -239,7 +239,6 @@ class Lifecycle(Service):
             OutcomeUnknown: It is not known whether the restore was committed.
         """
         from ...recovery.applying.restore import make_archive_source, prepare_restore
-        from ...recovery.planning.initial_records import build_missed_writes_record
 
         actor = self._catalogue.writer.confirm_actor(actor)
         check_permission(actor, "restore", "snapshot", "*")
@@ -264,26 +263,44 @@ class Lifecycle(Service):
             if options.dry_run:
                 return self._store_plan_for_confirmation(prepared.plan)
             plan = prepared.plan
-            if plan.is_foreign and not plan.refusals and self._get_latest_config().backup.enabled:
-                # Record the origin before the commit, because the leader takes a snapshot right
-                # after it.
-                source_id = plan.archive.header.cluster_id
-                origin = RestoreOrigin(epoch=plan.present.epoch + 1, source=source_id)
-                ORIGIN.write(self._catalogue.backups, origin)
-                if (missed := build_missed_writes_record(plan)) is not None:
-                    MISSED_WRITES.write(self._catalogue.backups, missed)
+            deferred = self._record_foreign_restore(plan)
             try:
                 report = prepared.execute()
             finally:
                 target.abort()
-        self._settle_recovered_writes(plan)
+        self._update_missed_writes(plan, deferred)
         return report
 
-    def _settle_recovered_writes(self, plan: RestorePlan) -> None:
-        """End the alert about missed writes if the restore has brought them back."""
+    def _record_foreign_restore(self, plan: RestorePlan) -> MissedWrites | None:
+        """Write the records of a restore of another cluster, and return the one that must wait.
+
+        They precede the commit, because the leader takes a snapshot right after it. But an open
+        record of missed writes is replaced only afterwards, or a failed restore would erase it.
+        """
+        from ...recovery.planning.initial_records import build_missed_writes_record
+
+        config = self._get_latest_config().backup
+        if not plan.is_foreign or plan.refusals or not config.enabled:
+            return None
+        backups = self._catalogue.backups
+        source_id = plan.archive.header.cluster_id
+        ORIGIN.write(backups, RestoreOrigin(epoch=plan.present.epoch + 1, source=source_id))
+        missed = build_missed_writes_record(plan)
+        earlier = MISSED_WRITES.read(backups)
+        destinations = [entry.name for entry in config.storage]
+        if earlier is not None and earlier.is_open(plan.present.epoch, destinations):
+            return missed
+        if missed is not None:
+            MISSED_WRITES.write(backups, missed)
+        return None
+
+    def _update_missed_writes(self, plan: RestorePlan, deferred: MissedWrites | None) -> None:
+        """Write the `deferred` record, or end the alert if the restore brought the writes back."""
         head = plan.archive.header
 
         def update(missed: MissedWrites | None) -> MissedWrites | None:
+            if deferred is not None:
+                return deferred
             return missed and missed.apply_restore(head.cluster_id, head.revision)
 
         current = MISSED_WRITES.read(self._catalogue.backups)
