@@ -197,7 +197,9 @@ def verify_download(download: Download, descriptor: int) -> None:
 @click.option(
     "--accept-older",
     is_flag=True,
-    help="Run even if the newest backup is ahead of the cluster's state.",
+    help="Keep the cluster's state, and give up every other history in the backups: writes that a "
+    "rollback lost or a restore missed, other timelines, and an earlier cluster. Retention may "
+    "then delete them. This can take effect even if the run fails.",
 )
 @progress.add_progress_option
 @connection.add_connection_options

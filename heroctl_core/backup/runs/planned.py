@@ -200,7 +200,8 @@ class Planned(Service):
         Blocks until the request is committed, not until the run ends.
 
         Args:
-            accept_older: Store the snapshot even if a destination has a backup of a newer state.
+            accept_older: Keep the cluster's state, and give up every other history in the backups,
+                including newer writes. This can take effect even if the run fails.
             request_id: An idempotency key. Repeating it returns the run that it first requested.
             actor: The caller, who needs `write` permission on `backup`.
 

@@ -36,7 +36,8 @@ class BackupActions(Service):
         earlier writes. Only `within` limits the time of a run that makes progress.
 
         Args:
-            accept_older: Store the snapshot even if a destination has a backup of a newer state.
+            accept_older: Keep the cluster's state, and give up every other history in the backups,
+                including newer writes. This can take effect even if the run fails.
             actor: The caller, who needs `write` and `read` permission on `backup`.
 
         Returns:

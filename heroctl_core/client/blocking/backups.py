@@ -155,7 +155,8 @@ class Backups(RemoteService):
         This is `heroctl backup run`. Only `within` limits the time of a run that makes progress.
 
         Args:
-            accept_older: Store the snapshot even if a destination has a backup of a newer state.
+            accept_older: Keep the cluster's state, and give up every other history in the backups,
+                including newer writes. This can take effect even if the run fails.
 
         Raises:
             PartialCopy: A destination has not stored the snapshot. The upload is retried.
