@@ -1,9 +1,36 @@
 """Select the timeline and the snapshot from which a restore starts. This module does no I/O.
 
-A timeline is the history of one cluster between two offline restores: a cluster id and the last
-entry of its lineage. Destinations hold several after a recovery, a rehearsal or a reinstallation.
-Each selection rule is one function, and `select_timeline` applies them in order. Upload times are
-never used, because copying a bucket changes them.
+Each snapshot, and the end of each change segment, is a `TimelinePoint`. A `Timeline` has the points
+of one cluster between two offline restores, which share a cluster id and the last entry of their
+lineage. Destinations hold several after a recovery, a rehearsal or a reinstallation:
+
+    generation 1  o--o--o--o              generation 1  o--o--o--o--o--o--o
+    generation 2            o--o--o       generation 2            o--o
+    A recovery: 2 is selected.            A rehearsal beside production: a conflict.
+
+Taking the highest generation would let one rehearsal take over `--latest`. A timeline therefore
+loses only if there is evidence that it has ended, and an unclear result raises `TimelineConflict`
+for the operator to decide. `select_timeline` applies these rules to a `StateQuery`, in order:
+
+1. `filter_requested_points` keeps what the operator named. A name can also pick one history of a
+   reverted disk, so that the writes that only the backups have can be restored.
+2. `has_snapshot_before_target` finds the candidates, because a restore starts from a snapshot.
+3. `find_running_timeline` prefers the timeline of the query's running cluster, and skips to rule 8.
+4. `find_pruned_timelines` adds those whose early snapshots were deleted. Otherwise a rehearsal
+   would become the only candidate for `--at`. If such a timeline wins, nothing is selected.
+5. `find_surviving_timelines` drops those that have ended. One is *replaced* if another recorded it
+   as given up, after a restore or `--accept-older`, and it has not grown since. Without a record,
+   as after a forced bootstrap, it is *superseded* if it stopped when a later one started.
+6. `break_timeline_tie` prefers an ancestor of the running cluster or, for a past target, of the
+   latest state. Exactly one timeline must remain.
+7. `find_rival_timelines_without_snapshots` lets change segments alone cause a conflict. Otherwise a
+   rehearsal would win once production's snapshots were lost.
+8. `refuse_reverted_timeline` looks for two histories within the winner. It checks the starting
+   snapshot as well as the last point: once a reverted disk's segments have overtaken the abandoned
+   snapshot, a restore would start from that snapshot and silently skip them.
+
+Upload times are never used, because copying a bucket changes them. The points are not
+authenticated; recovery/source/selection.py verifies the snapshots on which the result depends.
 """
 
 from __future__ import annotations
