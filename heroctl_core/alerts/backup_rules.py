@@ -279,9 +279,17 @@ def check_timeline_conflict(facts: AlertFacts) -> ProblemsBySubject:
 def check_missed_writes(facts: AlertFacts) -> ProblemsBySubject:
     """Report that a destination has writes which the last restore could not see."""
     missed = facts.backups.missed_writes if facts.backups else None
-    if missed is None or (text := missed.describe()) is None:
+    if facts.backups is None or missed is None or (text := missed.describe()) is None:
         return {}
-    return {"": AlertProblem(text, argument=str(missed.last_revision + 1))}
+    problem = AlertProblem(text, argument=str(missed.last_revision + 1))
+    holders = {name for name, found in missed.checked.items() if found == missed.last_revision}
+    if holders.isdisjoint(facts.backups.destinations):
+        advice = (
+            f"the destination was removed, so add {max(holders)} to backup.storage again to see "
+            "these writes; then either return to the state with them, or give them up"
+        )
+        problem = replace(problem, advice=advice)
+    return {"": problem}
 
 
 def find_missing_copies(facts: AlertFacts) -> ProblemsBySubject:

@@ -21,6 +21,7 @@ from heroctl_core.catalogue.records.backup_records import (
     Verdict,
 )
 from heroctl_core.catalogue.records.collisions import Collision
+from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.limits import BACKUP_RECORDS
 from heroctl_core.values.alerts import Severity
 from tests.harness.paths import ROOT
@@ -87,6 +88,19 @@ def test_collision_is_the_only_advice_and_offers_the_restore_first() -> None:
         f"{found.advice}: heroctl snapshot restore --latest --online --dest far; "
         "or: heroctl backup run --accept-older"
     )
+
+
+@pytest.mark.parametrize(("near_revision", "needs_far"), [(0, True), (4, True), (5, False)])
+def test_missed_writes_at_a_removed_destination_advise_adding_it_again(
+    near_revision: int, *, needs_far: bool
+) -> None:
+    checked = {"near": near_revision, "far": 5}
+    missed = MissedWrites("prod", "ab", 1, 1, 9, {}, is_continuous=True, checked=checked)
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), missed_writes=missed)
+    alerts = {alert.name: alert for alert in evaluate_rules(replace(CALM, backups=backups))}
+    found = alerts["restore_missed_writes"]
+    assert ("add far to backup.storage again" in found.advice) == needs_far
+    assert found.action.endswith("--before 6; or: heroctl backup run --accept-older")
 
 
 def test_timeline_conflict_is_an_alert() -> None:
