@@ -39,7 +39,7 @@ def test_importing_an_entry_point_does_not_load_the_state_machine(name: str) -> 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # The walk reads every alias.
 def test_every_reachable_name_was_published_deliberately() -> None:
-    script = runpy.run_path(str(ROOT / "scripts/public_surface.py"))
+    script = runpy.run_path(str(ROOT / "scripts/generators/public_surface.py"))
     if unlisted := script["find_unlisted"](script["read_list"](), script["surface"]()):
         pytest.fail("\n".join([script["UNLISTED_ADVICE"], *unlisted]), pytrace=False)
 

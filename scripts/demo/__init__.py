@@ -1,1 +1,1 @@
-"""Helpers for the demos that scripts/run and scripts/rebuild start."""
+"""The demos: scripts/run starts recovery.py, and scripts/rebuild starts rebuild.py."""

@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 def check_rebuild_demo(*options: str) -> str:
     """Assert that setup takes three commands and recovery four, and return the demo's output."""
     done = subprocess.run(
-        [sys.executable, ROOT / "scripts" / "rebuild_demo.py", "--jobs", "50", *options],
+        [sys.executable, "-m", "scripts.demo.rebuild", "--jobs", "50", *options],
         capture_output=True,
         text=True,
         check=False,

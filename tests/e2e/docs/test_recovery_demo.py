@@ -15,11 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.harness.paths import ROOT
-
 pytestmark = pytest.mark.slow
-
-MAIN_JOB = ROOT / "scripts" / "main_job.py"
 
 
 class DemoRun(NamedTuple):
@@ -38,7 +34,7 @@ def start_demo(folder: Path) -> Iterator[subprocess.Popen[str]]:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     with subprocess.Popen(
-        [sys.executable, "-u", MAIN_JOB, "--folder", folder],
+        [sys.executable, "-u", "-m", "scripts.demo.recovery", "--folder", folder],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

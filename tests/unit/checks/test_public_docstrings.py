@@ -8,11 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.harness.paths import ROOT
-
 pytestmark = pytest.mark.process
-
-SCRIPTS = ROOT / "scripts"
 
 
 def find_missing_sections(function: Callable[..., object]) -> Iterator[str]:
@@ -27,10 +23,9 @@ def find_missing_sections(function: Callable[..., object]) -> Iterator[str]:
         yield "Returns"
 
 
-def test_public_functions_document_arguments_and_results(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_public_functions_document_arguments_and_results() -> None:
     """Constructors are exempt, because the docstring of the class describes them."""
-    monkeypatch.syspath_prepend(SCRIPTS)
-    page = runpy.run_path(str(SCRIPTS / "python_page.py"))
+    page = runpy.run_module("scripts.generators.python_page")
     functions = {
         name.path: name.value
         for name in page["names"]()

@@ -18,7 +18,7 @@ from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
 from tests.harness.paths import ROOT
 
-SCRIPT = ROOT / "scripts" / "public_surface.py"
+SCRIPT = ROOT / "scripts" / "generators" / "public_surface.py"
 SURFACE = runpy.run_path(str(SCRIPT))
 lost = SURFACE["lost"]
 PUT = "python put(name, spec, *, labels=, expect=)"

@@ -6,14 +6,14 @@ import ast
 
 import pytest
 
-from scripts.make_blocking import convert_to_blocking, generate_modules
+from scripts.generators.blocking_client import convert_to_blocking, generate_modules
 from tests.harness.paths import ROOT
 
 
 @pytest.mark.process
 def test_generated_client_is_up_to_date() -> None:
     old = [path.name for path, text in generate_modules().items() if path.read_text() != text]
-    assert not old, "run scripts/make_blocking.py"
+    assert not old, "run scripts/generate"
 
 
 def test_blocking_client_does_not_import_asyncio() -> None:

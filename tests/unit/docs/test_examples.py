@@ -20,7 +20,7 @@ from heroctl_core.config.documents import parse_values
 from tests.harness.in_memory.memory_node import serve
 from tests.harness.paths import ROOT
 
-MAKE_METRICS = ROOT / "scripts" / "make_metrics.py"
+MAKE_METRICS = ROOT / "scripts" / "demo" / "sample_metrics.py"
 END = "2026-04-26T03:00:00Z"
 
 
@@ -42,7 +42,7 @@ def metrics() -> list[dict[str, Any]]:
 
 
 def generate_metrics(*, seed: str, end: str = END) -> str:
-    """Return the output of scripts/make_metrics.py under the given hash seed."""
+    """Return the output of scripts/demo/sample_metrics.py under the given hash seed."""
     command = [sys.executable, str(MAKE_METRICS), "--end", end]
     return subprocess.check_output(command, text=True, env={"PYTHONHASHSEED": seed})
 

@@ -22,10 +22,9 @@ SAMPLE = (ROOT / "examples" / "deploy" / "server.yaml").read_text(encoding="utf-
 
 @pytest.mark.process
 def test_reference_is_up_to_date() -> None:
-    """Run scripts/make_reference.py after changing a command or a key."""
-    script = ROOT / "scripts" / "make_reference.py"
-    done = subprocess.run([sys.executable, script, "--check"], capture_output=True, text=True,
-                          check=False, cwd=ROOT)  # fmt: skip
+    """Run scripts/generate after changing a command or a key."""
+    command = [sys.executable, "-m", "scripts.generators", "--check"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode == 0, done.stderr
 
 

@@ -17,15 +17,10 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.config import model
 from heroctl_core.catalogue.records.declarations import MISSED_WRITES
 from heroctl_core.catalogue.records.record_types import MissedWrites
-from heroctl_core.config.model import Backup
-from heroctl_core.config.model import Cluster
-from heroctl_core.config.model import Config
-from heroctl_core.config.model import Node
-from heroctl_core.config.model import Raft
-from heroctl_core.config.model import Storage
+from heroctl_core.config import model
+from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import (

@@ -33,11 +33,11 @@ from heroctl_core.raft.runtime import Runtime
 from heroctl_core.server.openapi import build_openapi_document
 from heroctl_core.server.routes import ROUTES
 
-LIST_FILE: Final = Path(__file__).resolve().parents[1] / "docs/reference/surface.txt"
+LIST_FILE: Final = Path(__file__).resolve().parents[2] / "docs/reference/surface.txt"
 UNLISTED_ADVICE: Final = """\
 These Python names or arguments are reachable, but docs/reference/surface.txt does not list them.
 Unless users need one, start it with an underscore or keep it out of the public classes and modules.
-To support it in every later release, run: scripts/make_reference.py --publish NAME"""
+To support it in every later release, run: scripts/generate --publish NAME"""
 # The reference page leaves out these internal and deprecated names. The surface still lists them.
 INSIDE: Final = {
     *("advance", "begin_due", "catch_up", "claim", "closed", "collection", "deletion"),

@@ -1,15 +1,12 @@
-#!/usr/bin/env python3
 """Generate the console screenshots in docs/pictures/.
 
 They show three real nodes with the example catalog. The nodes are restarted repeatedly, each time
-with the clock a day later. Only the restore tests are synthetic. The script needs the tools that
-scripts/test --system installs, and the font Inter (fonts-inter on Debian).
+with the clock a day later. Only the restore tests are synthetic.
 """
 
 from __future__ import annotations
 
 import os
-import sys
 import tempfile
 import time
 from functools import partial
@@ -17,20 +14,18 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT))
+from playwright.sync_api import Route
 
-from playwright.sync_api import Route  # noqa: E402
+from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.console import web
+from heroctl_cli.main import run
+from heroctl_core import Client, ControlPlane
+from heroctl_core.base.clock import rfc3339
+from tests.harness.browser import launch_chromium
+from tests.harness.injectors.skewed_clock import SkewedClocks
+from tests.harness.samples.backup_history import seed_restore_tests
 
-from heroctl_cli.cluster.local_cluster import LocalCluster  # noqa: E402
-from heroctl_cli.console import web  # noqa: E402
-from heroctl_cli.main import run  # noqa: E402
-from heroctl_core import Client, ControlPlane  # noqa: E402
-from heroctl_core.base.clock import rfc3339  # noqa: E402
-from tests.harness.browser import launch_chromium  # noqa: E402
-from tests.harness.injectors.skewed_clock import SkewedClocks  # noqa: E402
-from tests.harness.samples.backup_history import seed_restore_tests  # noqa: E402
-
+ROOT = Path(__file__).resolve().parents[2]
 DIRECTORY = ROOT / "docs/pictures"
 PICTURES: dict[str, tuple[str, Any, int]] = {  # name: page, colours, height
     "console": ("/overview", "light", 780),
@@ -50,7 +45,7 @@ CHANGES: tuple[dict[str, object], ...] = (
 )
 
 
-def main() -> None:
+def write_screenshots() -> None:
     """Simulate several days of cluster activity, then take the screenshots."""
     DIRECTORY.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as name:
@@ -173,7 +168,3 @@ def _serve_css_with_font(route: Route) -> None:
     sheet = route.fetch()
     text = sheet.text().replace("--sans: system-ui", "--sans: Inter, system-ui")
     route.fulfill(response=sheet, body=text)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,13 +1,11 @@
-#!/usr/bin/env python3
 """Generate docs/reference/ and the sample server.yaml from the code.
 
-Nothing is written if the code lacks a public name that docs/reference/surface.txt lists. A new
+Generation fails if the code lacks a public name that docs/reference/surface.txt lists. A new
 Python name is added to that list, and to the reference, only with --publish.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import re
 import sys
@@ -17,16 +15,6 @@ from pathlib import Path
 from typing import Final
 
 import click
-from public_surface import (
-    UNLISTED_ADVICE,
-    find_unlisted,
-    has_name,
-    lost,
-    read_list,
-    surface,
-    update_list,
-)
-from python_page import python_page
 
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal.sections import SectionedGroup
@@ -37,13 +25,22 @@ from heroctl_core.config.options import REQUIRED, Key
 from heroctl_core.server.route import Retry, Route
 from heroctl_core.server.routes import ROUTES
 
-ROOT: Final = Path(__file__).resolve().parents[1]
+from .public_surface import (
+    UNLISTED_ADVICE,
+    find_unlisted,
+    has_name,
+    lost,
+    read_list,
+    surface,
+    update_list,
+)
+from .python_page import python_page
+
+ROOT: Final = Path(__file__).resolve().parents[2]
 WIDTH: Final = 100
 SURFACE: Final = "docs/reference/surface.txt"
 PYTHON_PAGE: Final = "docs/reference/python.md"
-GENERATED_NOTE: Final = (
-    "<!-- Made by scripts/make_reference.py: change the code, not this page. -->"
-)
+GENERATED_NOTE: Final = "<!-- Made by scripts/generate: change the code, not this page. -->"
 
 # The keys that a new installation sets. All other keys are commented out in the sample.
 ACTIVE_KEYS: Final = {"cluster", "cluster.name", "backup", "backup.encryption_key_file"}
@@ -102,7 +99,7 @@ read only `node.data_dir` and `api.socket`.
 REQUEST_RULES_HEAD: Final = '''\
 """The client's rules for each request, generated from the server's declarations. Do not edit.
 
-Run scripts/make_reference.py instead. Each entry is a prefix, and `?` marks the end of a path.
+Run scripts/generate instead. Each entry is a prefix, and `?` marks the end of a path.
 """
 
 '''
@@ -296,33 +293,20 @@ FILES: Final = {
 }
 
 
-def parse_arguments() -> argparse.Namespace:
-    """Parse the command line."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--check", action="store_true", help="fail if a file is outdated")
-    mode.add_argument(
-        "--publish",
-        nargs="+",
-        default=[],
-        metavar="NAME",
-        help="make a Python name public with its members and arguments, such as jobs.put",
-    )
-    return parser.parse_args()
+def generate_files(publish: list[str]) -> dict[Path, str]:
+    """Return the expected text of each generated file, with the names in `publish` made public.
 
-
-def main(*, check: bool, publish: list[str]) -> int:
-    """Return 1 if a public name was removed, or a file is outdated and `check` is set."""
+    Raises:
+        SystemExit: A public name was removed, or a name in `publish` is not a new one.
+    """
     listed = read_list()
     offered = surface()
     if removed := lost(listed, offered):
-        print("programs rely on these names; keep each, at least as an alias:", file=sys.stderr)
-        print(*removed, sep="\n", file=sys.stderr)
-        return 1
+        advice = "programs rely on these names; keep each, at least as an alias:"
+        sys.exit("\n".join([advice, *removed]))
     unlisted = find_unlisted(listed, offered)
     if unknown := [n for n in publish if not any(has_name(line, n) for line in unlisted)]:
-        print(f"no unlisted Python name matches {', '.join(unknown)}", file=sys.stderr)
-        return 1
+        sys.exit(f"no unlisted Python name matches {', '.join(unknown)}")
     listed = update_list(listed, offered, publish)
     for line in sorted(set(unlisted) & set(listed)):
         print(f"published: {line}")
@@ -331,20 +315,4 @@ def main(*, check: bool, publish: list[str]) -> int:
     rendered = {name: make() for name, make in FILES.items()}
     rendered[SURFACE] = "\n".join([*listed, ""])
     rendered[PYTHON_PAGE] = f"# Python API\n{GENERATED_NOTE}\n\n{python_page(listed)}\n"
-    outdated = []
-    for name, text in rendered.items():
-        path = ROOT / name
-        if path.exists() and path.read_text(encoding="utf-8") == text:
-            continue
-        outdated.append(name)
-        if not check:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(text, encoding="utf-8")
-    if check and outdated:
-        print(f"out of date: {', '.join(outdated)}; run scripts/make_reference.py", file=sys.stderr)
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(**vars(parse_arguments())))
+    return {ROOT / name: text for name, text in rendered.items()}

@@ -18,9 +18,13 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO
 
-from demo import last_writes, service, state
-from demo.clients import connect
-from demo.screen import (
+from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_core.errors import HeroctlError
+from tests.harness.stress.write_record import PREFIX
+
+from . import last_writes, service, state
+from .clients import connect
+from .screen import (
     DemoFailed,
     Stopwatch,
     print_command,
@@ -30,15 +34,11 @@ from demo.screen import (
     say,
     shorten_path,
 )
-from demo.state import CatalogState, compare
+from .state import CatalogState, compare
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
-from heroctl_core.errors import HeroctlError
-from tests.harness.stress.write_record import PREFIX
-
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 CATALOGUE = ROOT / "examples" / "catalogue"
-MAKE_METRICS = ROOT / "scripts" / "make_metrics.py"
+SAMPLE_METRICS = Path(__file__).with_name("sample_metrics.py")
 HEROCTL = Path(sys.executable).with_name("heroctl")
 CLUSTER = "marigold"
 EVERY_S = 5  # The interval of continuous backup.
@@ -91,9 +91,9 @@ class RecoveryDemo:
             self.run_heroctl("apply", "-f", CATALOGUE)
             # End at the next full hour, so that no sample expires during the demo.
             end = datetime.now(UTC).replace(minute=0, second=0) + timedelta(hours=1)
-            make = [sys.executable, str(MAKE_METRICS), "--end", f"{end:%Y-%m-%dT%H:%M:%SZ}"]
+            make = [sys.executable, str(SAMPLE_METRICS), "--end", f"{end:%Y-%m-%dT%H:%M:%SZ}"]
             history = subprocess.check_output(make, text=True)
-            generator = f"python {shorten_path(MAKE_METRICS)} --end {make[-1]}"
+            generator = f"python {shorten_path(SAMPLE_METRICS)} --end {make[-1]}"
             shown = f"{generator} | heroctl metrics put -f - | tail -n 1"
             put = ("metrics", "put", "-f", "-")
             self.run_heroctl(*put, stdin=history, shown=shown, last_line_only=True)
@@ -349,7 +349,7 @@ def run_demo(directory: Path, *, once: bool) -> None:
 
 def main() -> int:
     """Return 0 if all checks passed, 1 on failure, or 130 after Ctrl-C."""
-    parser = argparse.ArgumentParser(prog="scripts/run", description="Run the recovery demo.")
+    parser = argparse.ArgumentParser(prog="scripts/run", description=__doc__)
     parser.add_argument(
         "--once",
         action="store_true",

@@ -13,12 +13,12 @@ from enum import EnumType
 from functools import cached_property
 from typing import Any, Final
 
-from public_surface import Name, list_public_parameters, names
-
 import heroctl_core
 from heroctl_core import errors
 from heroctl_core.base.hidden_names import list_hidden_names
 from heroctl_core.catalogue import reads, writes
+
+from .public_surface import Name, list_public_parameters, names
 
 # The names that most programs need, and what each is for.
 ESSENTIAL: Final = {

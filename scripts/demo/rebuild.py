@@ -21,17 +21,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
-from demo import last_writes, state
-from demo.clients import connect
-from demo.screen import (
-    DemoFailed,
-    Stopwatch,
-    print_command,
-    print_heading,
-    run,
-    run_to_exit_code,
-    say,
-)
 
 from benchmarks.filled import job_name, job_spec, secret_name
 from heroctl_core import Client
@@ -43,7 +32,19 @@ from tests.harness.servers.s3_server import S3Server, s3_server
 from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses
 from tests.harness.stress.write_record import PREFIX
 
-CATALOGUE: Final = Path(__file__).resolve().parents[1] / "examples" / "catalogue"
+from . import last_writes, state
+from .clients import connect
+from .screen import (
+    DemoFailed,
+    Stopwatch,
+    print_command,
+    print_heading,
+    run,
+    run_to_exit_code,
+    say,
+)
+
+CATALOGUE: Final = Path(__file__).resolve().parents[2] / "examples" / "catalogue"
 HEROCTL: Final = Path(sys.executable).with_name("heroctl")
 CLUSTER: Final = "prod"
 DESTINATION: Final = "s3-1"  # The name that heroctl init gives to the bucket.
@@ -273,7 +274,7 @@ def run_demo(jobs: int, *, namespaces: bool) -> None:
 
 def main() -> int:
     """Return 0 if all data was restored, 1 on failure, or 130 after Ctrl-C."""
-    parser = argparse.ArgumentParser(prog="scripts/rebuild", description="Rebuild a cluster.")
+    parser = argparse.ArgumentParser(prog="scripts/rebuild", description=__doc__)
     parser.add_argument(
         "--jobs", type=int, default=1000, help="number of jobs besides the examples"
     )

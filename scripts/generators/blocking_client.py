@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Generate heroctl_core/client/blocking from heroctl_core/client/aio by removing async.
 
-The modules in HANDWRITTEN differ by more than keywords, so each package has its own. Run this
-script after every change in aio/; a test checks that the result is current.
+The modules in HANDWRITTEN differ by more than keywords, so each package has its own. Run
+scripts/generate after every change in aio/; a test checks that the result is current.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-CLIENT: Final = Path(__file__).resolve().parents[1] / "heroctl_core" / "client"
+CLIENT: Final = Path(__file__).resolve().parents[2] / "heroctl_core" / "client"
 HANDWRITTEN: Final = ("backend.py", "coordination.py", "groups.py", "locks.py")
 REPLACEMENTS: Final = {
     r"async (def|for|with) ": r"\1 ",
@@ -33,7 +32,7 @@ def convert_to_blocking(source: str, name: str) -> str:
     """Convert the source of an async module to its blocking equivalent."""
     for pattern, replacement in REPLACEMENTS.items():
         source = re.sub(pattern, replacement, source)
-    return f"# Made by scripts/make_blocking.py of aio/{name}\n{source}"
+    return f"# Made by scripts/generate from aio/{name}\n{source}"
 
 
 def generate_modules() -> dict[Path, str]:
@@ -54,8 +53,3 @@ def _format_source(text: str, path: Path) -> str:
         command = [str(ruff), *arguments, "--stdin-filename", str(path), "-"]
         text = subprocess.run(command, input=text, text=True, stdout=-1, check=True).stdout
     return text
-
-
-if __name__ == "__main__":
-    for path, text in generate_modules().items():
-        path.write_text(text, encoding="utf-8")

@@ -1,0 +1,1 @@
+"""The generators of the files that scripts/generate writes."""
