@@ -1,6 +1,6 @@
 """The client's rules for each request, generated from the server's declarations. Do not edit.
 
-Run scripts/make_reference.py instead. Each entry is a prefix, and `?` marks the end of a path.
+Run scripts/generate instead. Each entry is a prefix, and `?` marks the end of a path.
 """
 
 REPEATABLE_WRITES = (

@@ -1,7 +1,7 @@
 '''The `operation` decorator, which turns a typed function into a route of the API.
 
 One declaration provides request validation, OpenAPI, the reference page and the client's retry
-rule. Run scripts/make_reference.py after changing one, to regenerate the last two.
+rule. Run scripts/generate after changing one, to regenerate the last two.
 
     @operation("POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED)
     def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> TaskRunJson:

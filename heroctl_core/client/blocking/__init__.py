@@ -1,2 +1,2 @@
-# Made by scripts/make_blocking.py of aio/__init__.py
+# Made by scripts/generate from aio/__init__.py
 """The client's services and transport. The blocking package is generated from the asyncio one."""

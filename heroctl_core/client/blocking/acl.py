@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/acl.py
+# Made by scripts/generate from aio/acl.py
 """The client's access control services: policies, roles and tokens."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/activity.py
+# Made by scripts/generate from aio/activity.py
 """The client's services for metric history, held locks and scheduled tasks."""
 
 from __future__ import annotations

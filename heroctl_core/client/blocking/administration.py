@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/administration.py
+# Made by scripts/generate from aio/administration.py
 """The client's services for members, the audit log, alerts and key rotation."""
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """I/O primitives of the blocking client. aio/backend.py has the same names for asyncio.
 
-scripts/make_blocking.py generates the rest of this package, except coordination.py, from aio/.
+scripts/generate writes the rest of this package, except coordination.py, from aio/.
 """
 
 from __future__ import annotations

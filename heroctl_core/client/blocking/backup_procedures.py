@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/backup_procedures.py
+# Made by scripts/generate from aio/backup_procedures.py
 """Wait for backup runs and restore tests, and turn their results into errors.
 
 The `heroctl backup` commands and the `backups` service of clients and nodes all use this module.

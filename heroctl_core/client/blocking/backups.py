@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/backups.py
+# Made by scripts/generate from aio/backups.py
 """The client's services for snapshots, the backup history, continuous backup and restore tests."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/calls.py
+# Made by scripts/generate from aio/calls.py
 """Send requests to the nodes of a cluster over pooled connections.
 
 retry.py decides whether and where a request is retried.

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/client.py
+# Made by scripts/generate from aio/client.py
 """The public client, which offers the API of a control plane to programs outside the cluster."""
 
 from __future__ import annotations

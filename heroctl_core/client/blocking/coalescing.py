@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/coalescing.py
+# Made by scripts/generate from aio/coalescing.py
 """Combine the concurrent writes to one node into batches.
 
 A write is sent immediately, by its caller, unless other writes have just been sent. It then joins a

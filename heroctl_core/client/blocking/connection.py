@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/connection.py
+# Made by scripts/generate from aio/connection.py
 """One HTTP connection to a node, and the event stream that it can carry."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/endpoints.py
+# Made by scripts/generate from aio/endpoints.py
 """The client's low-level calls, which reach any route: requests, transfers and event streams."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/extensions.py
+# Made by scripts/generate from aio/extensions.py
 """The client's access to the tables that embedding services add to the replicated state."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/hedging.py
+# Made by scripts/generate from aio/hedging.py
 """Hedge a request: keep its overdue attempts open while further ones are made.
 
 A slow node and a dead one look alike at first, so the first useful response ends the request.

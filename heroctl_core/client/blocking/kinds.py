@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/kinds.py
+# Made by scripts/generate from aio/kinds.py
 """The client's services for jobs, secrets, settings, ingress routes and nodes."""
 
 from __future__ import annotations

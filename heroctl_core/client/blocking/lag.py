@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/lag.py
+# Made by scripts/generate from aio/lag.py
 """Move an event stream away from a node that is behind the cluster.
 
 A node that is cut off keeps sending bookmarks, so only their age shows that changes are missing.

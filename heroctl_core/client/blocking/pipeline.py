@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/pipeline.py
+# Made by scripts/generate from aio/pipeline.py
 """Send the writes that are passed to `submit` in the background, one batch after another."""
 
 from __future__ import annotations

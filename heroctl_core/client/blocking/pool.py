@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/pool.py
+# Made by scripts/generate from aio/pool.py
 """What the requests to one node share: connections, batches and the lookup of its name."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/resources.py
+# Made by scripts/generate from aio/resources.py
 """Base classes that provide the common resource methods of a control plane over HTTP."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Made by scripts/make_blocking.py of aio/watching.py
+# Made by scripts/generate from aio/watching.py
 """The client's watch, which streams changes and fails over between nodes."""
 
 from __future__ import annotations
