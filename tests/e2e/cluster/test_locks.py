@@ -1,4 +1,4 @@
-"""Locks in services that are killed or paused; scripts/locks is the long version."""
+"""Locks in services that are killed or paused; scripts/faults locks is the long version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recovery from site loss with only continuous backup; scripts/burn repeats it many times."""
+"""Recovery from site loss with only continuous backup; scripts/faults site-loss repeats it."""
 
 from __future__ import annotations
 

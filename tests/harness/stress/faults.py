@@ -1,7 +1,5 @@
 """Inject faults into real processes under load.
 
-Usage: python -m tests.harness.stress.faults --minutes 20
-
 Every few seconds a fault is injected and then undone, or the members change, while clients read and
 write continuously. A run passes if no acknowledged write is lost, the history of each job is
 linearizable, the history of all transactions is strictly serializable, revisions never decrease,
@@ -349,7 +347,7 @@ def generate_fault_kinds(
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the fault test. Return 0 if no guarantee was violated, otherwise 1."""
-    parser = argparse.ArgumentParser(prog="scripts/faults", description="breaks real nodes")
+    parser = argparse.ArgumentParser(prog="scripts/faults cluster", description=__doc__)
     parser.add_argument("--minutes", type=float, default=30.0, metavar="M", help="duration (30)")
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=5, help="node count (5)")
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="order of the faults")

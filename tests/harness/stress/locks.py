@@ -1,7 +1,5 @@
 """Stress-test locks on real processes.
 
-Usage: python -m tests.harness.stress.locks --minutes 10
-
 Three cluster members increment one counter, each only while it holds the lock. Every few seconds
 the leader is killed, or the holder is paused for longer than the lock's TTL. A run passes if no two
 members believed they held the lock at the same time, no increment is lost, and the counter keeps
@@ -195,9 +193,11 @@ def _inject_fault(workers: Workers, kind: str, rng: random.Random) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--minutes", type=float, default=10.0)
-    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    parser = argparse.ArgumentParser(prog="scripts/faults locks", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10.0, metavar="M", help="duration (10)")
+    parser.add_argument(
+        "--seed", type=int, default=random.randrange(10**6), metavar="S", help="random seed"
+    )
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
     with tempfile.TemporaryDirectory() as directory:

@@ -1,7 +1,5 @@
 """Destroy whole clusters under write load.
 
-Usage: python -m tests.harness.stress.site_loss --runs 100
-
 Each run starts three nodes with continuous backup to a directory and a bucket, and writes
 continuously. At a random moment, every node is killed and every disk is removed. The state restored
 from the destinations must equal the cluster's state at that revision: the checker keeps the
@@ -256,14 +254,14 @@ _PRECEDING_EVENTS: Final[Mapping[str, Callable[[LocalCluster], None]]] = {
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the scenarios. Return 0 if every restore met the guarantees, otherwise 1."""
-    parser = argparse.ArgumentParser(prog="scripts/burn", description="destroys whole clusters")
+    parser = argparse.ArgumentParser(prog="scripts/faults site-loss", description=__doc__)
     parser.add_argument("--runs", type=int, default=100, metavar="N", help="run count (100)")
     parser.add_argument("--at-once", type=int, default=1, metavar="N", help="clusters (1)")
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="random seed")
     options = parser.parse_args(arguments)
     seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
-    directory = Path(tempfile.mkdtemp(prefix="heroctl-burn-"))
-    print(f"scripts/burn --runs {options.runs} --seed {seed}; in {directory}", flush=True)
+    directory = Path(tempfile.mkdtemp(prefix="heroctl-site-loss-"))
+    print(f"{parser.prog} --runs {options.runs} --seed {seed}; in {directory}", flush=True)
     failures = 0
     longest_s = 0.0
     pause_s = _PAUSE_S * (options.at_once - 1)

@@ -1,8 +1,8 @@
 """Stress a node's log and Raft snapshots with kills, failing system calls and corruption.
 
-Run it with `scripts/torture`. Each round ends by reading the data directory as a starting node
-would. Either every acknowledged write is present, or the directory is refused with an error that
-says why and what to do. Anything else raises AssertionError.
+Each round ends by reading the data directory as a starting node would. Either every acknowledged
+write is present, or the directory is refused with an error that says why and what to do.
+Anything else raises AssertionError.
 """
 
 from __future__ import annotations
@@ -241,9 +241,11 @@ def _check_stored_state(
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run all three stages and return 0. Raise AssertionError if anything was lost."""
-    parser = argparse.ArgumentParser(prog="scripts/torture", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/faults storage", description=__doc__)
     parser.add_argument("--kills", type=int, default=500, metavar="N", help="kill count (500)")
-    parser.add_argument("--places", type=int, default=2000, metavar="N", help="per file (2000)")
+    parser.add_argument(
+        "--places", type=int, default=2000, metavar="N", help="damaged places per file (2000)"
+    )
     parser.add_argument("--step", type=int, default=1, metavar="N", help="every Nth call fails (1)")
     parser.add_argument("--seed", type=int, default=1, metavar="S", help="random seed (1)")
     options = parser.parse_args(arguments)

@@ -1,4 +1,4 @@
-"""A few rounds of scripts/torture, and checks that it detects real faults."""
+"""A few rounds of scripts/faults storage, and checks that it detects real faults."""
 
 from __future__ import annotations
 
