@@ -1,1 +1,1 @@
-"""The demos: scripts/run starts recovery.py, and scripts/rebuild starts rebuild.py."""
+"""The demos: scripts/run starts recovery.py, and scripts/demo-rebuild starts rebuild.py."""

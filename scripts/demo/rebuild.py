@@ -274,7 +274,7 @@ def run_demo(jobs: int, *, namespaces: bool) -> None:
 
 def main() -> int:
     """Return 0 if all data was restored, 1 on failure, or 130 after Ctrl-C."""
-    parser = argparse.ArgumentParser(prog="scripts/rebuild", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/demo-rebuild", description=__doc__)
     parser.add_argument(
         "--jobs", type=int, default=1000, help="number of jobs besides the examples"
     )

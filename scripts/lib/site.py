@@ -20,7 +20,7 @@ SITE = ROOT / ".run" / "site"
 # The pages, and the files that they link to.
 SOURCES = (
     *(":(glob)*.md", "LICENSE", "docs", "examples"),
-    *("benchmarks/README.md", "scripts/rebuild"),
+    *("benchmarks/README.md", "scripts/demo-rebuild"),
 )
 SETTINGS = """
 [project]
@@ -103,8 +103,15 @@ def build(folder: Path) -> int:
 
 def main() -> int:
     """Build the site, and return the exit code."""
-    parser = argparse.ArgumentParser(prog="scripts/site", description=__doc__)
-    parser.add_argument("folder", nargs="?", type=Path, default=SITE)
+    parser = argparse.ArgumentParser(prog="scripts/build-manual", description=__doc__)
+    parser.add_argument(
+        "folder",
+        nargs="?",
+        type=Path,
+        default=SITE,
+        metavar="DIRECTORY",
+        help="a new directory (default: .run/site)",
+    )
     folder = parser.parse_args().folder
     if folder != SITE and folder.exists():
         parser.error(f"{folder} already exists")

@@ -1,4 +1,4 @@
-"""Run the demo of `scripts/rebuild` and check what it reports."""
+"""Run the demo of `scripts/demo-rebuild` and check what it reports."""
 
 from __future__ import annotations
 

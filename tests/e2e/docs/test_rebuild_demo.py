@@ -1,4 +1,4 @@
-"""Setup and recovery from site loss, `scripts/rebuild`, with real processes and an S3 server."""
+"""Setup and recovery from site loss, `scripts/demo-rebuild`, with real nodes and an S3 server."""
 
 from __future__ import annotations
 

@@ -357,7 +357,7 @@ def run_seeds(
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the seeds. Return 0 if no guarantee was violated, otherwise 1."""
     parser = argparse.ArgumentParser(
-        prog="scripts/simulate", description="runs the deterministic simulation of a cluster"
+        prog="scripts/simulate", description="Run the deterministic simulation of a cluster."
     )
     parser.add_argument("--seeds", type=int, default=100, metavar="N", help="seed count (100)")
     parser.add_argument("--start", type=int, default=0, metavar="S", help="first seed (0)")

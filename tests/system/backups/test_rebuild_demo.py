@@ -1,4 +1,4 @@
-"""`scripts/rebuild` with a network namespace for each machine, and MinIO as the bucket."""
+"""`scripts/demo-rebuild` with a network namespace for each machine, and MinIO as the bucket."""
 
 from __future__ import annotations
 

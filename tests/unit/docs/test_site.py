@@ -1,4 +1,4 @@
-"""Check which files `scripts/site` publishes, and that it overwrites nothing."""
+"""Check which files `scripts/build-manual` publishes, and that it overwrites nothing."""
 
 from __future__ import annotations
 
