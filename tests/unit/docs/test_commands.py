@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ PAGES = [
 ]
 BLOCK = re.compile(r"^ *```(console|bash)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 # This excludes the archive format's labels, such as `heroctl archive v1 mac`.
-INLINE = re.compile(r"`((?:sudo )?(?:heroctl(?! \w+ v1)|scripts/\w+)(?: [^`]*)?)`")
+INLINE = re.compile(r"`((?:sudo )?(?:heroctl(?! \w+ v1)|scripts/[\w-]+)(?: [^`]*)?)`")
 END = set("();<>|&")
 BEFORE_COMMAND = re.compile(r"[();<>|&]+|sudo|do|then|time|--|\w+=.*")
 
@@ -85,6 +86,15 @@ def test_commands_in_sample_output_and_prose_exist(page: Path) -> None:
         if (error := printed_commands.find_usage_error(words, is_prose=True, is_complete=False))
     ]
     assert errors == []
+
+
+def test_top_of_scripts_has_only_a_few_documented_commands() -> None:
+    commands = [path for path in (ROOT / "scripts").glob("[!.]*") if path.is_file()]
+    mentions = INLINE.findall((ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8"))
+    documented = {ROOT / mention.removeprefix("sudo ").split()[0] for mention in mentions}
+    assert len(commands) <= 12
+    assert [path.name for path in commands if not os.access(path, os.X_OK)] == []
+    assert [path.name for path in commands if path not in documented] == []
 
 
 def test_the_pages_have_commands() -> None:
