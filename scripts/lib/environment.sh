@@ -14,7 +14,7 @@ constraints=${HEROCTL_CONSTRAINTS:-$root/requirements.lock}
 source "$root/scripts/lib/python.sh"
 
 hash_inputs() {
-  { "$1" --version; cat "$root/pyproject.toml" "$constraints"; } | sha256sum
+  { "$1" --version; cat "$root/pyproject.toml" "$constraints"; } | cksum
 }
 
 # Compiling every module of every package would take longer than installing them. Python compiles the
@@ -41,7 +41,8 @@ ensure_environment() {
   wanted=$(hash_inputs "$python")
   # Two scripts that start at the same time must not build the same directory.
   exec 9<"$root/pyproject.toml"
-  flock 9
+  # macOS has no flock command. The lock outlives this Python, because the shell keeps the file open.
+  "$python" -c 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)'
   if [ ! -x "$venv/bin/heroctl" ] || [ "$(cat "$venv/stamp" 2>/dev/null)" != "$wanted" ]; then
     make_environment "$python"
     printf '%s\n' "$wanted" >"$venv/stamp"
