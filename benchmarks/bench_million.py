@@ -1,8 +1,8 @@
 """How much a million rows cost one node in memory, startup time and event-loop stalls.
 
-A Raft snapshot holds jobs with 256-byte values, followed by 50,000 commands in the log. Event-loop
-iteration times exclude disk waits. They are measured while eight threads write, and while a Raft
-snapshot is written.
+A Raft snapshot holds jobs with 256-byte values, and 50,000 writes follow. A start replays those
+that the node has not compacted. Event-loop iteration times exclude disk waits. They are measured
+while eight threads write, and while a Raft snapshot is written.
 """
 
 from __future__ import annotations
