@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from benchmarks import etcd
-from benchmarks.bench_commits import measure_http
 from benchmarks.cluster import keep_to_one_core, run_on_leader
 from benchmarks.load import Put, blocking, make_value, medians, pipelined, prefixed
 from benchmarks.report import Line, show
+from benchmarks.socket_writer import connect_http
 from heroctl_core.control_plane import ControlPlane
 
 TURNS: Final = 3  # A virtual machine's speed changes from minute to minute.
@@ -65,7 +66,7 @@ def main(as_json: bool) -> int:
 
 
 def _measure_both() -> dict[str, float]:
-    figures = run_on_leader(_measure_heroctl, outside=measure_http, tls=True)
+    figures = run_on_leader(_measure_heroctl, outside=_measure_http, tls=True)
     return figures | (_measure_etcd() if etcd.program() else {})
 
 
@@ -100,3 +101,14 @@ def _measure_rounds(connect: Callable[[], Put], *, ours: bool) -> dict[str, floa
             figures |= blocking(connect, clients, counts[0] if ours else counts[1])
         rounds.append(figures)
     return medians(rounds)
+
+
+def _measure_http(path: Path) -> dict[str, float]:
+    """Measure HTTP writes from this process to the Unix socket at `path`."""
+
+    def connect() -> Put:
+        return connect_http(path)
+
+    blocking(connect, 1, 100)
+    rounds = [blocking(connect, 1, 500) | blocking(connect, 64, 50) for _ in range(ROUNDS)]
+    return prefixed("http", medians(rounds))

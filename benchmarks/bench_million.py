@@ -13,7 +13,6 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.bench_pause import force_raft_snapshot
 from benchmarks.busy import VALUE, measure_while_writing
 from benchmarks.cluster import free_addresses, run_in_new_process, wait_until_ready
 from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_directories, job_name
@@ -39,6 +38,7 @@ LINES: Final = (
     Line(
         "dump_turn_max_ms", "longest iteration while a Raft snapshot is written", "ms", at_most=20
     ),
+    Line("dump_p99_ms", "p99 of writes while a Raft snapshot is written", "ms", at_most=50),
 )
 
 
@@ -79,10 +79,10 @@ def _measure(data_dir: Path, key: Path) -> dict[str, float]:
         figures["memory_allowed"] = figures["memory_bytes"] / (1.5 * size + 400)
         for name, work in (
             ("", lambda: time.sleep(BUSY_S)),
-            ("dump_", lambda: force_raft_snapshot(plane)),
+            ("dump_", lambda: _force_raft_snapshot(plane)),
         ):
             busy, _ = measure_while_writing(plane, NEARLY_FULL, work, threads=WRITERS)
-            figures |= {f"{name}{key}": busy[key] for key in ("turn_p99_ms", "turn_max_ms")}
+            figures |= {f"{name}{key}": value for key, value in busy.items()}
     return figures
 
 
@@ -93,3 +93,17 @@ def _build_config(data_dir: Path, key: Path) -> Config:
         raft=Raft(listen=free_addresses(1)[0]),
         backup=Backup(encryption_key_file=(key,)),
     )
+
+
+def _force_raft_snapshot(plane: ControlPlane) -> None:
+    """Force a Raft snapshot instead of waiting for the engine, and wait until it exists."""
+    runtime = plane._runtime
+    before = _list_dumps(plane)
+    assert runtime.node is not None
+    runtime.call(runtime.node.begin_dump).result()
+    while _list_dumps(plane) == before:
+        time.sleep(0.01)
+
+
+def _list_dumps(plane: ControlPlane) -> tuple[Path, ...]:
+    return tuple(plane.config.node.data_dir.glob("generations/*/dumps/*.dump"))

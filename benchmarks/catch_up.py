@@ -13,10 +13,10 @@ from contextlib import ExitStack
 from typing import Final
 
 from benchmarks import etcd
-from benchmarks.bench_commits import connect_http
 from benchmarks.client_workloads import Measurements
 from benchmarks.cluster import read_process_cpu_s, serving
 from benchmarks.load import Put, blocking
+from benchmarks.socket_writer import connect_http
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, NoLeader
 

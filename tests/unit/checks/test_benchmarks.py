@@ -13,7 +13,7 @@ from tests.harness.paths import ROOT
 
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("bench_*.py"))
 REQUIRED = {
-    *("bench_commits", "bench_etcd", "bench_failover", "bench_growth", "bench_pause"),
+    *("bench_embedded", "bench_etcd", "bench_failover", "bench_growth", "bench_million"),
     *("bench_library", "bench_restore", "bench_snapshot", "bench_startup"),
 }
 
