@@ -17,8 +17,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from benchmarks.memory import resident_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers.process_memory import resident_mb
+from benchmarks.helpers.report import Line, show
 from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client

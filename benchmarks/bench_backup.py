@@ -13,11 +13,11 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.busy import measure_while_writing
-from benchmarks.cluster import run_in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_directories
-from benchmarks.memory import peak_mb, reset_peak, resident_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers.background_writes import measure_while_writing
+from benchmarks.helpers.cluster import run_in_new_process, wait_until_ready
+from benchmarks.helpers.preloaded_state import CLUSTER, NEARLY_FULL, fill_directories
+from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
+from benchmarks.helpers.report import Line, show
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
@@ -33,14 +33,16 @@ SIZES: Final = {"": (100_000, 20_000, 100), "million_": (NEARLY_FULL, 0, 0)}
 LINES: Final = (
     Line("save_s", "save 120 000 rows and 1 million samples, no other load", "s", at_most=0.6),
     Line("extra_mb", "  peak memory above idle", "MB", at_most=80),
-    Line("turn_max_ms", "  longest iteration while saving and writing", "ms", at_most=5),
-    Line("turn_before_max_ms", "  without a save", "ms"),
+    Line("iteration_max_ms", "  longest iteration while saving and writing", "ms", at_most=5),
+    Line("iteration_before_max_ms", "  without a save", "ms"),
     Line("p99_ratio", "  p99 of writes, relative to no save", "", at_most=2),
     Line("p99_ms", "  p99 of writes", "ms"),
     Line("million_save_s", "save a million rows, no other load", "s", at_most=6),
     Line("million_extra_mb", "  peak memory above idle", "MB", at_most=80),
-    Line("million_turn_max_ms", "  longest iteration while saving and writing", "ms", at_most=20),
-    Line("million_turn_before_max_ms", "  without a save", "ms"),
+    Line(
+        "million_iteration_max_ms", "  longest iteration while saving and writing", "ms", at_most=20
+    ),
+    Line("million_iteration_before_max_ms", "  without a save", "ms"),
     Line("million_p99_ms", "  p99 of writes", "ms", at_most=25),
     Line("million_p99_ratio", "  relative to no save", ""),
 )
@@ -90,11 +92,11 @@ def _measure(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], list
         saving = [
             measure_while_writing(plane, jobs, save, threads=WRITERS) for _ in range(BUSY_SAVES)
         ]
-        figures["turn_before_max_ms"] = before["turn_max_ms"]
-        figures["turn_max_ms"] = max(item["turn_max_ms"] for item, _ in saving)
+        figures["iteration_before_max_ms"] = before["iteration_max_ms"]
+        figures["iteration_max_ms"] = max(item["iteration_max_ms"] for item, _ in saving)
         figures["p99_ms"] = statistics.median(item["p99_ms"] for item, _ in saving)
         figures["p99_ratio"] = figures["p99_ms"] / before["p99_ms"]
-        return figures, [turn for _, turns in saving for turn in turns]
+        return figures, [duration_s for _, durations_s in saving for duration_s in durations_s]
 
 
 def _format_histogram(taken: list[float]) -> str:
@@ -102,7 +104,7 @@ def _format_histogram(taken: list[float]) -> str:
     counts = []
     below = 0
     for step in STEPS_MS:
-        count = sum(turn * 1000 <= step for turn in taken)
+        count = sum(duration_s * 1000 <= step for duration_s in taken)
         counts.append(f"{step} ms: {count - below}")
         below = count
     return ", ".join([*counts, f"longer: {len(taken) - below}"])

@@ -14,8 +14,8 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import _build_configs
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import build_configs
+from benchmarks.helpers.report import Line, show
 from heroctl_core import CallStamp, ControlPlane, Extension, Reply, TableView
 from heroctl_core.config.model import Config
 
@@ -44,7 +44,7 @@ def main(as_json: bool, seconds: float) -> int:
         ProcessPoolExecutor(NODES, mp_context=context) as pool,
     ):
         barrier = manager.Barrier(NODES, timeout=60 + seconds)
-        configs = _build_configs(Path(directory), NODES, tls=False)
+        configs = build_configs(Path(directory), NODES, tls=False)
         runs = [pool.submit(_run_node, c, n, barrier, seconds) for n, c in enumerate(configs)]
         parts = {
             part: [sample for run in runs for sample in run.result()[part]]

@@ -13,15 +13,15 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from benchmarks.cluster import serving
-from benchmarks.load import medians
-from benchmarks.measure_client import ASYNC, KINDS
-from benchmarks.report import Line, show
+from benchmarks.helpers.client_program import ASYNC, KINDS
+from benchmarks.helpers.cluster import serving
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import medians
 from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 
 ROUNDS: Final = 5
-_MEASURE_CLIENT: Final = Path(__file__).with_name("measure_client.py")
+_MEASURE_CLIENT: Final = Path(__file__).parent / "helpers" / "client_program.py"
 _OURS: Final = ("Client", "AsyncClient")
 
 LINES: Final = tuple(

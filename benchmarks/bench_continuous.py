@@ -21,11 +21,11 @@ from typing import Any, Final
 
 import urllib3
 
-from benchmarks import day
-from benchmarks.cluster import run_in_new_process, run_on_leader
-from benchmarks.filled import CLUSTER, job_name, job_spec
-from benchmarks.memory import measure_peak_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers import day_of_backups
+from benchmarks.helpers.cluster import run_in_new_process, run_on_leader
+from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
+from benchmarks.helpers.process_memory import measure_peak_mb
+from benchmarks.helpers.report import Line, show
 from heroctl_core import limits
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Continuous, Storage
@@ -67,7 +67,9 @@ def main(as_json: bool, *, volume: bool = False) -> int:
     """Print the figures."""
     title = (__doc__ or "").partition("\n")[0]
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name, s3_server(Path(name)) as far:
-        backup = Backup(enabled=True, continuous=Continuous(day.EVERY_S), storage=(far.storage(),))
+        backup = Backup(
+            enabled=True, continuous=Continuous(day_of_backups.EVERY_S), storage=(far.storage(),)
+        )
         figures = run_on_leader(partial(_measure_with_backup, far.directory), backup=backup)
     if volume:
         lines = [line for line in LINES if line.key.startswith("mb_")]
@@ -86,7 +88,7 @@ def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
     numbers = _fill_histories(plane)
     while _read_lag_s(plane) or not _list_segment_sizes(bucket):  # Wait for the first snapshot.
         plane.jobs.put("first", {"at": time.time()})
-        time.sleep(day.EVERY_S + 1)
+        time.sleep(day_of_backups.EVERY_S + 1)
     first = _list_segment_sizes(bucket)
     requested = next(requests)
     started = time.monotonic()
@@ -100,9 +102,11 @@ def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
             time.sleep(0.1)
         new_bytes = sum(_list_segment_sizes(bucket).values()) - sum(before.values())
         figures[f"lost_{rate}_s"] = max(lost)
-        figures[f"mb_{rate}"] = new_bytes / (SEGMENTS * day.EVERY_S) * day.DAY_S / 1e6
+        figures[f"mb_{rate}"] = (
+            new_bytes / (SEGMENTS * day_of_backups.EVERY_S) * day_of_backups.DAY_S / 1e6
+        )
         if rate < RATES[-1]:  # At the highest rate, segments fill up before the interval ends.
-            days = (time.monotonic() - started) / day.DAY_S
+            days = (time.monotonic() - started) / day_of_backups.DAY_S
             figures["objects"] = (len(_list_segment_sizes(bucket)) - len(first)) / days
             figures["requests"] = (next(requests) - requested - 1) / days
     return figures
@@ -140,7 +144,7 @@ def _write_at_rate(
     started = time.monotonic()
     cpu_s = time.process_time()
     written = 0
-    while (past_s := time.monotonic() - started) < SEGMENTS * day.EVERY_S:
+    while (past_s := time.monotonic() - started) < SEGMENTS * day_of_backups.EVERY_S:
         while written < past_s * rate:
             _submit_job(plane, next(numbers))
             written += 1
@@ -152,7 +156,7 @@ def _write_at_rate(
 def _read_lag_s(plane: ControlPlane) -> float:
     outlook = plane.status().outlook
     assert outlook is not None
-    return max(outlook.seconds.values(), default=float(day.DAY_S))
+    return max(outlook.seconds.values(), default=float(day_of_backups.DAY_S))
 
 
 def _list_segment_sizes(bucket: Path) -> dict[str, int]:
@@ -197,7 +201,9 @@ def _measure_apply() -> dict[str, float]:
 def _measure_restore(folder: Path) -> dict[str, float]:
     generate_key_file(folder / "key")
     (folder / "far").mkdir()
-    run_in_new_process(day.fill, folder, Storage("local", "far", path=folder / "far"), PER_S)
+    run_in_new_process(
+        day_of_backups.fill, folder, Storage("local", "far", path=folder / "far"), PER_S
+    )
     config = folder / "server.yaml"
     config.write_text(
         f"cluster: {{name: {CLUSTER}}}\n"

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from benchmarks.report import Line, show
+from benchmarks.helpers.report import Line, show
 from heroctl_core import Client, generate_key_file
 from tests.harness.polling import wait
 from tests.harness.soak.bucket import BucketUsage

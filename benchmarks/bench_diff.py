@@ -17,8 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from benchmarks.filled import CLUSTER, build_filled_machine, job_name, secret_name
-from benchmarks.report import Line, show
+from benchmarks.helpers.preloaded_state import CLUSTER, build_filled_machine, job_name, secret_name
+from benchmarks.helpers.report import Line, show
 from heroctl_core.backup.runs.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file

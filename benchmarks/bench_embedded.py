@@ -14,14 +14,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.cluster import keep_to_one_core, run_on_leader
-from benchmarks.load import Put, blocking, make_value, medians, pipelined, prefixed
-from benchmarks.report import Line, show
-from benchmarks.socket_writer import connect_http
+from benchmarks.helpers import etcd
+from benchmarks.helpers.cluster import keep_to_one_core, run_on_leader
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.socket_writer import connect_http
+from benchmarks.helpers.write_workloads import (
+    Put,
+    blocking,
+    make_value,
+    medians,
+    pipelined,
+    prefixed,
+)
 from heroctl_core.control_plane import ControlPlane
 
-TURNS: Final = 3  # A virtual machine's speed changes from minute to minute.
+RUNS: Final = 3  # A virtual machine's speed changes from minute to minute.
 ROUNDS: Final = 5
 PIPELINED: Final = 30_000
 # Writes per client: (HeroCtl, etcd).
@@ -50,8 +57,8 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Print the figures of both systems, as medians of TURNS runs of ROUNDS rounds."""
-    figures = medians([_measure_both() for _ in range(TURNS)])
+    """Print the figures of both systems, as medians of RUNS runs of ROUNDS rounds."""
+    figures = medians([_measure_both() for _ in range(RUNS)])
     notes = ["HeroCtl's leader is pinned to one core: docs/how-to/embedding.md, busy threads"]
     if etcd.program() is None:
         notes.append(etcd.MISSING)

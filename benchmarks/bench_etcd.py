@@ -20,17 +20,17 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks import catch_up, client_workloads, etcd, etcd_grpc, watchers
-from benchmarks.baseline import (
+from benchmarks.helpers import catch_up_workload, client_workloads, etcd, etcd_grpc, watch_workload
+from benchmarks.helpers.baseline import (
     BASELINE_ROUNDS,
     Environment,
     add_baseline_argument,
     install_baseline,
     order_for_round,
 )
-from benchmarks.client_workloads import Measurement, Measurements
-from benchmarks.load import medians, prefixed
-from benchmarks.report import Line, show
+from benchmarks.helpers.client_workloads import Measurement, Measurements
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import medians, prefixed
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,11 @@ ROWS: Final = {
     ),
     "stale": Row("stale read, p50", "ms", client_workloads.prepare_stale_reads, 15, at_most=1.1),
     "watch": Row(
-        "server CPU per change, 1000 watchers", "ms", watchers.prepare_watchers, 7, at_most=0.8
+        "server CPU per change, 1000 watchers",
+        "ms",
+        watch_workload.prepare_watchers,
+        7,
+        at_most=0.8,
     ),
     "handoff": Row(
         "lock handoff, 200 waiters", "ms", client_workloads.prepare_handoff, 3, at_most=1.1
@@ -89,7 +93,9 @@ ROWS: Final = {
     "threads": Row(
         "writes, 64 threads", "writes/s", client_workloads.prepare_writes, 11, at_least=1.3
     ),
-    "return": Row("a restarted node catches up", "s", catch_up.prepare_catch_up, 3, at_most=2.5),
+    "return": Row(
+        "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 3, at_most=2.5
+    ),
 }
 # The goals for the time relative to the baseline.
 _BASELINE_GOALS: Final = {"read": 0.92, "write": 0.92, "follower": 0.92}

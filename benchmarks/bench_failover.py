@@ -21,9 +21,9 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-from benchmarks import etcd
-from benchmarks.cluster import Serving, serving
-from benchmarks.report import Line, show
+from benchmarks.helpers import etcd
+from benchmarks.helpers.cluster import Serving, serving
+from benchmarks.helpers.report import Line, show
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
 from tests.harness.releases import RELEASES, install_release

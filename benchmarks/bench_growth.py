@@ -1,9 +1,9 @@
 """How throughput, p99 latency and command times scale with the workload.
 
-The number of rows, the number of members and the value size vary; commands.py measures the CLI.
-Each case uses a fresh cluster with fsync and peer TLS, preloaded from a Raft snapshot. Writes
-update existing rows, because the limit is a million. Throughput is measured with pipelined writes,
-and p99 with 16 blocking threads.
+The number of rows, the number of members and the value size vary;
+benchmarks/helpers/cli_workloads.py measures the CLI. Each case uses a fresh cluster with fsync and
+peer TLS, preloaded from a Raft snapshot. Writes update existing rows, because the limit is a
+million. Throughput is measured with pipelined writes, and p99 with 16 blocking threads.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import statistics
 from functools import partial
 from typing import Final
 
-from benchmarks import commands
-from benchmarks.cluster import run_on_leader
-from benchmarks.filled import job_name
-from benchmarks.load import VALUE, Put, blocking, pipelined
-from benchmarks.report import Line, show
+from benchmarks.helpers import cli_workloads
+from benchmarks.helpers.cluster import run_on_leader
+from benchmarks.helpers.preloaded_state import job_name
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import VALUE, Put, blocking, pipelined
 from heroctl_core import limits
 from heroctl_core.control_plane import ControlPlane
 
@@ -37,7 +37,7 @@ LINES: Final = (
     *(Line(f"members_{n}_p99_ms", f"{n} members, 16 clients, p99", "ms") for n in MEMBERS),
     *(Line(f"bytes_{n}_per_s", f"values of {n:,} bytes, pipelined", "commits/s") for n in BYTES),
     *(Line(f"bytes_{n}_mb_per_s", f"values of {n:,} bytes, pipelined", "MB/s") for n in BYTES),
-    *commands.LINES,
+    *cli_workloads.LINES,
 )
 
 
@@ -51,7 +51,7 @@ def main(as_json: bool) -> int:
             partial(_measure_speed, prefix=f"members_{members}"), rows=5_000, size=members, tls=True
         )
     figures |= run_on_leader(_measure_value_sizes, rows=5_000, tls=True)
-    figures |= commands.figures()
+    figures |= cli_workloads.measure_commands()
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 

@@ -23,11 +23,11 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, Final
 
-from benchmarks import etcd, etcd_grpc
-from benchmarks.cluster import Serving, serving
-from benchmarks.load import VALUE, Put, blocking, make_value, medians, prefixed
-from benchmarks.report import Line, percentile, show
-from benchmarks.shared_client import EtcdClients, HeroctlClients
+from benchmarks.helpers import etcd, etcd_grpc
+from benchmarks.helpers.cluster import Serving, serving
+from benchmarks.helpers.report import Line, percentile, show
+from benchmarks.helpers.shared_client_workloads import EtcdClients, HeroctlClients
+from benchmarks.helpers.write_workloads import VALUE, Put, blocking, make_value, medians, prefixed
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
 

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import run_in_new_process, run_on_leader
-from benchmarks.filled import job_name, small_spec
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import run_in_new_process, run_on_leader
+from benchmarks.helpers.preloaded_state import job_name, small_spec
+from benchmarks.helpers.report import Line, show
 from heroctl_core.control_plane import ControlPlane
 
 ROUNDS: Final = 10

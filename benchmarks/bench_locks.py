@@ -13,16 +13,21 @@ import base64
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from collections.abc import Callable
+from contextlib import nullcontext
 from statistics import median
 from typing import Any, Final
 
-from benchmarks import etcd
-from benchmarks.cluster import keep_to_one_core, run_on_leader
-from benchmarks.load import medians, prefixed
-from benchmarks.report import Line, show
+from benchmarks.helpers import etcd
+from benchmarks.helpers.cluster import keep_to_one_core, run_on_leader
+from benchmarks.helpers.lock_workloads import (
+    WAITERS,
+    Acquire,
+    connect_gateway,
+    measure_handoff,
+)
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import medians, prefixed
 from heroctl_core.control_plane import ControlPlane
 
 CLIENTS: Final = {1: 200, 16: 60}  # locks that each takes and releases, in a round
@@ -30,12 +35,9 @@ ROUNDS: Final = 3
 TTL_S: Final = 5
 HELD: Final = 10_000
 IDLE_S: Final = 12.0
-WAITING: Final = 200
-ARRIVAL_INTERVAL_S: Final = 0.01  # A burst would measure the refusals and retries of overload.
-QUEUE_UP_S: Final = 3.0  # Time for all waiters to join the queue before the first release.
 
 LINES: Final = (
-    Line("clients16_per_s", "16 clients take and release", "locks/s"),
+    Line("clients16_per_s", "16 clients acquire and release", "locks/s"),
     Line("etcd_clients16_per_s", "etcd: 16 clients", "locks/s"),
     Line("clients16_ratio", "16 clients / etcd", "", at_least=2),
     Line("clients1_per_s", "1 client", "locks/s"),
@@ -43,26 +45,24 @@ LINES: Final = (
     Line("clients1_ratio", "1 client / etcd", ""),
     Line("dead_s", f"a dead holder's lock (TTL {TTL_S} s) is free after", "s"),
     Line("etcd_dead_s", "etcd: the same", "s"),
-    Line("hand_over_ms", f"{WAITING} waiters: handoff to the next", "ms"),
+    Line("hand_over_ms", f"{WAITERS} waiters: handoff to the next", "ms"),
     Line("etcd_hand_over_ms", "etcd: the same", "ms"),
     Line("hand_over_ratio", "handoff, embedded / etcd", "", at_most=1),
     Line("idle_percent", "CPU of the idle leader", "%"),
     Line("held_percent", f"the same with {HELD:,} held locks".replace(",", " "), "%", at_most=2),
 )
 
-Take = Callable[[str], AbstractContextManager[object]]
-
 
 def main(as_json: bool) -> int:
     """Print the figures of both sides."""
-    figures = run_on_leader(_ours, tls=True)
+    figures = run_on_leader(_measure_heroctl, tls=True)
     notes = []
     if etcd.program() is None:
         notes.append(etcd.MISSING)
     else:
         with etcd.running(3, tls=True) as cluster:
             theirs = _measure_contention(lambda: connect_gateway(cluster.leader))
-            theirs["dead_s"] = _their_dead(cluster.leader)
+            theirs["dead_s"] = _time_etcd_expiry(cluster.leader)
         figures |= prefixed("etcd", theirs)
         figures["hand_over_ratio"] = figures["hand_over_ms"] / figures["etcd_hand_over_ms"]
         for clients in CLIENTS:
@@ -71,14 +71,14 @@ def main(as_json: bool) -> int:
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _ours(plane: ControlPlane) -> dict[str, Any]:
+def _measure_heroctl(plane: ControlPlane) -> dict[str, Any]:
     keep_to_one_core()
     figures: dict[str, Any] = {"idle_percent": _cpu_percent(lambda: None)}
     figures |= _measure_contention(lambda: lambda name: plane.lock(name, wait_s=60))
-    figures["dead_s"] = _our_dead(plane)
+    figures["dead_s"] = _time_heroctl_expiry(plane)
     leases = {os.urandom(16): f"held/{number}" for number in range(HELD)}
-    take = plane.leases.take_command
-    taken = [plane.submit(take(name, lease, "bench", 15.0)) for lease, name in leases.items()]
+    build = plane.leases.take_command
+    taken = [plane.submit(build(name, lease, "bench", 15.0)) for lease, name in leases.items()]
     for each in taken:
         each.result()
 
@@ -99,58 +99,35 @@ def _cpu_percent(every_three_s: Callable[[], None]) -> float:
     return 100 * (time.process_time() - cpu_s) / (time.monotonic() - began_s)
 
 
-def _measure_contention(connect: Callable[[], Take]) -> dict[str, float]:
+def _measure_contention(connect: Callable[[], Acquire]) -> dict[str, float]:
     """Measure uncontended locks per second, and the handoff time among many waiters."""
     figures = {}
     for clients, count in CLIENTS.items():
 
-        def work(take: Take, client: int, count: int = count) -> None:
+        def work(acquire: Acquire, client: int, count: int = count) -> None:
             for number in range(count):
-                with take(f"own/{client}/{number}"):
+                with acquire(f"own/{client}/{number}"):
                     pass
 
-        rounds = [_together(connect, clients, work) for _ in range(ROUNDS)]
+        rounds = [_time_threads(connect, clients, work) for _ in range(ROUNDS)]
         figures[f"clients{clients}_per_s"] = clients * count / median(rounds)
 
-    takers = [connect() for _ in range(WAITING + 1)]
-    handoffs = [measure_handoff(takers, lambda: nullcontext({})) for _ in range(ROUNDS)]
+    contenders = [connect() for _ in range(WAITERS + 1)]
+    handoffs = [measure_handoff(contenders, lambda: nullcontext({})) for _ in range(ROUNDS)]
     figures["hand_over_ms"] = medians(handoffs)["value"]
     return figures
 
 
-def measure_handoff(
-    takers: Sequence[Take], measure_cpu: Callable[[], AbstractContextManager[dict[str, float]]]
-) -> dict[str, float]:
-    """Return the mean milliseconds from one holder to the next as "value", and the CPU figures."""
-    first, *others = takers
-
-    def acquire(take: Take) -> float:
-        with take("shared"):
-            return time.monotonic()
-
-    with ExitStack() as measuring, ThreadPoolExecutor(WAITING) as pool:
-        with first("shared"):
-            waiters = []
-            for take in others:
-                waiters.append(pool.submit(acquire, take))
-                time.sleep(ARRIVAL_INTERVAL_S)
-            time.sleep(QUEUE_UP_S)
-            cpu = measuring.enter_context(measure_cpu())
-            released_s = time.monotonic()
-        taken_s = max(waiter.result() for waiter in waiters) - released_s
-    return {"value": 1000 * taken_s / WAITING, **cpu}
-
-
-def _together(
-    connect: Callable[[], Take], clients: int, work: Callable[[Take, int], None]
+def _time_threads(
+    connect: Callable[[], Acquire], clients: int, work: Callable[[Acquire, int], None]
 ) -> float:
     """Start `clients` threads together, and return the seconds until all have finished."""
     begin = threading.Barrier(clients + 1)
 
     def run(client: int) -> None:
-        take = connect()
+        acquire = connect()
         begin.wait()
-        work(take, client)
+        work(acquire, client)
 
     threads = [threading.Thread(target=run, args=(client,)) for client in range(clients)]
     for thread in threads:
@@ -162,31 +139,16 @@ def _together(
     return time.monotonic() - began_s
 
 
-def _our_dead(plane: ControlPlane) -> float:
+def _time_heroctl_expiry(plane: ControlPlane) -> float:
     lease = os.urandom(16)
     request_id = plane.leases.new_request_id()
     plane.leases.take("dead", lease, "bench", TTL_S, "", request_id)
-    began_s = time.monotonic()  # nobody renews it
+    began_s = time.monotonic()  # The lease is never renewed.
     with plane.lock("dead", wait_s=60):
         return time.monotonic() - began_s
 
 
-def connect_gateway(address: str) -> Take:
-    """Open a connection with its own lease."""
-    connection = etcd.Connection(address, timeout_s=120)
-    lease = connection.grant_lease()
-
-    @contextmanager
-    def take(name: str) -> Iterator[None]:
-        key = base64.b64encode(name.encode()).decode()
-        held = connection.post("/v3/lock/lock", {"name": key, "lease": lease})["key"]
-        yield
-        connection.post("/v3/lock/unlock", {"key": held})
-
-    return take
-
-
-def _their_dead(address: str) -> float:
+def _time_etcd_expiry(address: str) -> float:
     connection = etcd.Connection(address)
     key = base64.b64encode(b"dead").decode()
     lease = connection.grant_lease(TTL_S)

@@ -18,9 +18,9 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import run_on_leader
-from benchmarks.memory import resident_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import run_on_leader
+from benchmarks.helpers.process_memory import resident_mb
+from benchmarks.helpers.report import Line, show
 from heroctl_core import ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import generate_key_file

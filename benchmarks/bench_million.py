@@ -13,12 +13,12 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.busy import VALUE, measure_while_writing
-from benchmarks.cluster import free_addresses, run_in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_directories, job_name
-from benchmarks.load import pipelined
-from benchmarks.memory import resident_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers.background_writes import VALUE, measure_while_writing
+from benchmarks.helpers.cluster import free_addresses, run_in_new_process, wait_until_ready
+from benchmarks.helpers.preloaded_state import CLUSTER, NEARLY_FULL, fill_directories, job_name
+from benchmarks.helpers.process_memory import resident_mb
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import pipelined
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
@@ -33,10 +33,13 @@ LINES: Final = (
     Line("row_bytes", "a row and its name, encoded", "B"),
     Line("memory_bytes", "memory for each row", "B"),
     Line("memory_allowed", "  relative to 1.5 x encoded size + 400 B", "", at_most=1),
-    Line("turn_p99_ms", "event-loop iteration, p99", "ms"),
-    Line("turn_max_ms", "longest iteration while eight threads write", "ms", at_most=20),
+    Line("iteration_p99_ms", "event-loop iteration, p99", "ms"),
+    Line("iteration_max_ms", "longest iteration while eight threads write", "ms", at_most=20),
     Line(
-        "dump_turn_max_ms", "longest iteration while a Raft snapshot is written", "ms", at_most=20
+        "dump_iteration_max_ms",
+        "longest iteration while a Raft snapshot is written",
+        "ms",
+        at_most=20,
     ),
     Line("dump_p99_ms", "p99 of writes while a Raft snapshot is written", "ms", at_most=50),
 )

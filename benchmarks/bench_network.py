@@ -18,9 +18,8 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.load import medians, prefixed
-from benchmarks.network_targets import (
+from benchmarks.helpers import etcd
+from benchmarks.helpers.network_targets import (
     NODES,
     REQUEST_ERRORS,
     EtcdServers,
@@ -28,7 +27,8 @@ from benchmarks.network_targets import (
     HeroctlServices,
     Target,
 )
-from benchmarks.report import Line, show
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import medians, prefixed
 from tests.harness.injectors.emulated_cluster import CLIENT
 from tests.harness.injectors.emulated_network import links_between
 from tests.harness.polling import wait

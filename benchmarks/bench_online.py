@@ -14,19 +14,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from benchmarks.cluster import run_in_new_process
-from benchmarks.filled import NEARLY_FULL, job_name
-from benchmarks.report import Line, show
-from heroctl_core.backup.runs.save import write_view
-from heroctl_core.base.codec import pack, pack_canonical
+from benchmarks.helpers.cluster import run_in_new_process
+from benchmarks.helpers.large_archive import CLUSTER_ID, make_archive
+from benchmarks.helpers.preloaded_state import NEARLY_FULL
+from benchmarks.helpers.report import Line, show
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.snapshot.manifest import ManifestHeader
-from heroctl_core.state.machine import StateMachine
 
-CLUSTER_ID: Final = "0" * 32
 LINES: Final = (
     Line("first_wait_ms", "into a nearly empty node: the longest write", "ms", at_most=500),
     Line("again_wait_ms", "replacing a million rows: the longest write", "ms", at_most=500),
@@ -43,27 +39,6 @@ def main(as_json: bool) -> int:
         run_in_new_process(make_archive, folder)
         figures = run_in_new_process(_restore, folder)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
-
-
-def make_archive(folder: Path) -> None:
-    """Write `folder`/archive with a million jobs, encrypted with `folder`/key."""
-    build_and_save_machine(folder)
-
-
-def build_and_save_machine(folder: Path) -> tuple[StateMachine, ManifestHeader]:
-    """Write the archive, and return its state machine and manifest header."""
-    spec = pack_canonical({"v": "x" * 200})
-    stamp = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
-    row = pack(dict(sorted({**stamp, "labels": {}, "spec": spec}.items())))
-    machine = StateMachine()
-    rows = (("jobs", job_name(number), row) for number in range(NEARLY_FULL))
-    machine.load(rows, revision=NEARLY_FULL, epoch=1, time_ms=1)
-    now_ms = time.time_ns() // 1_000_000
-    lineage = ((1, "0" * 16),)
-    head = ManifestHeader(*("bench", CLUSTER_ID, lineage, 1, NEARLY_FULL, 1, 1, now_ms, 1, "node"))
-    key = load_key_file(folder / "key")
-    write_view(folder / "archive", machine.view(), head, [key], None, folder, b"")
-    return machine, head
 
 
 def _restore(folder: Path) -> dict[str, float]:

@@ -14,11 +14,10 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.cluster import run_in_new_process
-from benchmarks.crowd import Crowd, run_crowds
-from benchmarks.load import prefixed
-from benchmarks.overload_targets import (
+from benchmarks.helpers import etcd
+from benchmarks.helpers.cluster import run_in_new_process
+from benchmarks.helpers.load_generator import Crowd, run_crowds
+from benchmarks.helpers.overload_targets import (
     ROWS,
     WAITERS,
     WAITERS_PER_REQUEST,
@@ -28,7 +27,8 @@ from benchmarks.overload_targets import (
     run_etcd,
     run_heroctl,
 )
-from benchmarks.report import Line, show
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import prefixed
 from heroctl_core.base.portable import raise_open_file_limit
 from heroctl_core.raft.leases.waiter_ids import PARK_S
 

@@ -15,9 +15,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import TIMEOUT_S, free_addresses, run_on_leader
-from benchmarks.load import VALUE, WINDOW, Put, blocking, make_value, pipelined, prefixed
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import TIMEOUT_S, free_addresses, run_on_leader
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import (
+    VALUE,
+    WINDOW,
+    Put,
+    blocking,
+    make_value,
+    pipelined,
+    prefixed,
+)
 from heroctl_core.control_plane import ControlPlane
 
 PIPELINED: Final = 20_000

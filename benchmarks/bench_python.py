@@ -15,9 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 from typing import Final
 
-from benchmarks.cluster import keep_to_one_core
-from benchmarks.load import VALUE, Put, blocking, medians, pipelined
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import keep_to_one_core
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.write_workloads import VALUE, Put, blocking, medians, pipelined
 from heroctl_core.base import codec
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.interpreter import freeze_gc, let_threads_alternate

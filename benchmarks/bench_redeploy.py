@@ -22,13 +22,13 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from benchmarks.report import Line, show
+from benchmarks.helpers.report import Line, show
 from heroctl_core import generate_key_file
 from tests.harness.polling import wait
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server
 
-_PROGRAM: Final = Path(__file__).with_name("redeployed_service.py")
+_PROGRAM: Final = Path(__file__).parent / "helpers" / "redeployed_service.py"
 _TIMEOUT_S: Final = 400  # This covers a recovery without a final sign, and its lock pause.
 LINES: Final = (
     Line("acknowledged", "acknowledged writes", "writes"),

@@ -18,46 +18,35 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
-from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from benchmarks.cluster import free_addresses
-from benchmarks.day import DAY_S, EVERY_S
-from benchmarks.filled import CLUSTER, job_name, job_spec
-from benchmarks.report import Line, show
+from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.week_of_backups import (
+    LONG_TAIL,
+    RESTORE,
+    SEGMENTS,
+    SHORT_TAIL,
+    generate_history,
+    store_placeholders,
+    write_config,
+)
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
-from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
-from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
-from heroctl_core.backup.runs.save import write_view
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
-from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.change_segment import SegmentHeader, encode_segment
-from heroctl_core.snapshot.manifest import ManifestHeader
-from heroctl_core.state.commands import PutJob
-from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.machine import StateMachine
-from heroctl_core.state.outcome import Applied, Stamp
-from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server
 
 LOSS_ROUNDS: Final = 3
 WRITES_PER_S: Final = 100
-SEGMENTS: Final = 65_000
-SEGMENTS_PER_DAY: Final = DAY_S // EVERY_S
-LONG_TAIL: Final = SEGMENTS % SEGMENTS_PER_DAY  # segments after the last daily snapshot
-SHORT_TAIL: Final = 3600 // EVERY_S
 COMMAND_ROUNDS: Final = 3
-RESTORE: Final = ("snapshot", "restore", "--latest")
 LINES: Final = (
     Line("lost_max_s", "every_s 1, all nodes destroyed: most lost", "s", at_most=2),
     Line("lost_median_s", "median lost", "s"),
@@ -168,71 +157,6 @@ def _measure_week(directory: Path, bucket: S3Server) -> dict[str, float]:
     figures |= _measure_command("doctor", config, "backup", "doctor", "--config", str(config))
     figures["segments"] = sum(1 for _ in changes.list())
     return figures
-
-
-def generate_history(directory: Path) -> tuple[list[str], dict[str, bytes]]:
-    """Write the snapshots to `directory`, and return the segments.
-
-    Segments before the last daily snapshot are only names; later ones map names to content.
-    """
-    placeholders = list[str]()
-    segments = dict[str, bytes]()
-    key = load_key_file(directory / "key")
-    machine = StateMachine()
-    replicator = InMemoryReplicator(machine=machine)
-    journal = machine.ensure_journal()
-    start_ms = time.time_ns() // 1_000_000 - SEGMENTS * EVERY_S * 1000
-    cluster_id = "0" * 32
-    lineage = ((1, "0" * 16),)
-    for number in range(SEGMENTS):
-        before = machine.revision
-        now_ms = start_ms + number * EVERY_S * 1000
-        if number % SEGMENTS_PER_DAY == 0 or number == SEGMENTS - SHORT_TAIL:
-            position = machine.epoch, before, 1, 1, now_ms, machine.time_ms or now_ms
-            header = ManifestHeader(CLUSTER, cluster_id, lineage, *position, "node-1")
-            path = directory / f"{number:06}.snapshot"
-            audit_head = machine.audit.copy().head()
-            write_view(path, machine.view(), header, [key], None, directory, audit_head)
-        put = PutJob(job_name(number % 500), pack_canonical(job_spec(number)), {}, None)
-        envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
-        outcome = machine.apply(encode(envelope), Stamp(1, now_ms))
-        assert isinstance(outcome, Applied), outcome
-        head = SegmentHeader(cluster_id, lineage, machine.epoch, before, machine.revision)
-        if number < SEGMENTS - LONG_TAIL:
-            placeholders.append(build_segment_name(head, "0" * 64))
-            continue
-        segment = replace(
-            build_segment(capture_changes(replicator, journal, before)), head=head, real_ms=now_ms
-        )
-        data = encode_segment(segment, None, [key], lambda _: None)
-        segments[build_segment_name(head, sha256(data).hexdigest())] = data
-    return placeholders, segments
-
-
-def store_placeholders(bucket: S3Server, names: list[str]) -> None:
-    """Upload one object and copy its directory on MinIO's disk, which saves minutes of requests."""
-    storage = bucket.storage()
-    open_segment_storage(storage).put_bytes(names[0], b"placeholder")
-    directory = bucket.directory / bucket.bucket / storage.prefix / "changes"
-    content = (directory / names[0] / "xl.meta").read_bytes()  # a small object is inline
-    for name in names[1:]:
-        (directory / name).mkdir()
-        (directory / name / "xl.meta").write_bytes(content)
-
-
-def write_config(directory: Path, bucket: S3Server) -> Path:
-    """Write the server.yaml of a new machine that has the key and can reach the bucket."""
-    path = directory / "server.yaml"
-    (raft, api) = free_addresses(2)
-    path.touch(0o600)
-    path.write_text(
-        f"cluster: {{name: {CLUSTER}}}\n"
-        f"node: {{name: new, data_dir: {directory / 'data'}}}\n"
-        f"raft: {{listen: '{raft}'}}\napi: {{listen: '{api}'}}\n"
-        f"backup: {{enabled: true, continuous: {{every_s: {EVERY_S}}},"
-        f" encryption_key_file: {directory / 'key'}, storage: {bucket.format_yaml_entry()}}}\n"
-    )
-    return path
 
 
 def _measure_command(key: str, config: Path, *words: str, expect: str = "") -> dict[str, float]:

@@ -23,20 +23,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.baseline import (
+from benchmarks.helpers import etcd
+from benchmarks.helpers.baseline import (
     Environment,
     add_baseline_argument,
     install_baseline,
     order_for_round,
 )
-from benchmarks.bench_online import make_archive
-from benchmarks.bench_snapshot import JOBS, SECRETS, etcd_rows
-from benchmarks.cluster import free_addresses, run_in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, fill_directories
-from benchmarks.load import medians, prefixed
-from benchmarks.memory import measure_peak_mb, resident_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import free_addresses, run_in_new_process, wait_until_ready
+from benchmarks.helpers.large_archive import make_archive
+from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
+from benchmarks.helpers.process_memory import measure_peak_mb, resident_mb
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.snapshot_rows import JOBS, SECRETS, etcd_rows
+from benchmarks.helpers.write_workloads import medians, prefixed
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
@@ -151,7 +151,9 @@ def _time_restore(version: _Version, kind: str) -> dict[str, float]:
     started = time.monotonic()
     version.run(*arguments)
     restored = time.monotonic()
-    first_write = json.loads(version.run("-m", "benchmarks.first_write", data_dir, key))
+    first_write = json.loads(
+        version.run("-m", "benchmarks.helpers.first_write_program", data_dir, key)
+    )
     rows = first_write["rows"]
     assert (rows["jobs"], rows["secrets"]) == (JOBS + 1, SECRETS), rows
     shutil.rmtree(data_dir)

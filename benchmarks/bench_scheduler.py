@@ -12,8 +12,8 @@ import time
 from contextlib import ExitStack
 from typing import Final
 
-from benchmarks.cluster import serving
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import serving
+from benchmarks.helpers.report import Line, show
 from heroctl_core import Client, Context, Job
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation

@@ -20,13 +20,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from benchmarks import etcd, sized_rounds
-from benchmarks import sized_operations as operations
-from benchmarks.baseline import BASELINE_ROUNDS, add_baseline_argument, install_baseline
-from benchmarks.report import Line, format_line, show
-from benchmarks.sized_cluster import OperationFailed, SizedCluster, create_cluster
-from benchmarks.sized_operations import SETTLE_S, Figures
-from benchmarks.sized_state import ROW_BYTES, SizedState
+from benchmarks.helpers import etcd, sized_rounds
+from benchmarks.helpers import sized_operations as operations
+from benchmarks.helpers.baseline import BASELINE_ROUNDS, add_baseline_argument, install_baseline
+from benchmarks.helpers.report import Line, format_line, show
+from benchmarks.helpers.sized_cluster import OperationFailed, SizedCluster, create_cluster
+from benchmarks.helpers.sized_operations import SETTLE_S, Figures
+from benchmarks.helpers.sized_state import ROW_BYTES, SizedState
 from heroctl_core import limits
 from heroctl_core.errors import HeroctlError
 

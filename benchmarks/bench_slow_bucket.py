@@ -16,15 +16,15 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.bench_repository import (
+from benchmarks.helpers.preloaded_state import CLUSTER
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.week_of_backups import (
     RESTORE,
     SHORT_TAIL,
     generate_history,
     store_placeholders,
     write_config,
 )
-from benchmarks.filled import CLUSTER
-from benchmarks.report import Line, show
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.control_plane import ControlPlane

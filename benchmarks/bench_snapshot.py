@@ -10,22 +10,19 @@ from __future__ import annotations
 
 import statistics
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.cluster import run_in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, fill_directories, job_name, job_spec, secret_name
-from benchmarks.memory import peak_mb, reset_peak, resident_mb
-from benchmarks.report import Line, show
-from heroctl_core.base.codec import pack_canonical
+from benchmarks.helpers import etcd
+from benchmarks.helpers.cluster import run_in_new_process, wait_until_ready
+from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
+from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
+from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.snapshot_rows import JOBS, SECRETS, etcd_rows
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 
-JOBS = 100_000
-SECRETS = 20_000
 PROCESSES: Final = 3
 SAVES: Final = 3  # in each process
 LINES: Final = (
@@ -106,11 +103,3 @@ def _measure_etcd() -> dict[str, float]:
             "etcd_idle_mb": idle,
             "etcd_file_mb": target.stat().st_size / 1e6,
         }
-
-
-def etcd_rows() -> Iterator[tuple[str, bytes]]:
-    """Yield etcd keys and values with the same sizes as HeroCtl's rows."""
-    for number in range(JOBS):
-        yield f"jobs/{job_name(number)}", pack_canonical(job_spec(number))
-    for number in range(SECRETS):
-        yield f"secrets/{secret_name(number)}", bytes(85)  # The size of a sealed secret.

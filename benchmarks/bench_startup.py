@@ -13,8 +13,8 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.cluster import serving
-from benchmarks.report import Line, show
+from benchmarks.helpers.cluster import serving
+from benchmarks.helpers.report import Line, show
 from heroctl_core import Client
 
 ROUNDS: Final = 15

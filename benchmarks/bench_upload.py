@@ -21,8 +21,8 @@ from typing import Final
 import boto3
 from botocore.config import Config
 
-from benchmarks.memory import peak_mb, reset_peak, resident_mb
-from benchmarks.report import Line, show
+from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
+from benchmarks.helpers.report import Line, show
 from heroctl_core.backup.storage.s3 import S3Storage
 from tests.harness.servers.s3_server import S3Server, s3_server
 

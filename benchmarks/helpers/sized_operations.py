@@ -9,10 +9,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from benchmarks.filled import CLUSTER, job_name
-from benchmarks.memory import PeakSampler, resident_mb
-from benchmarks.report import percentile
-from benchmarks.sized_cluster import (
+from benchmarks.helpers.preloaded_state import CLUSTER, job_name
+from benchmarks.helpers.process_memory import PeakSampler, resident_mb
+from benchmarks.helpers.report import percentile
+from benchmarks.helpers.sized_cluster import (
     DESTINATION,
     OperationFailed,
     SizedCluster,
@@ -20,8 +20,8 @@ from benchmarks.sized_cluster import (
     create_cluster,
     write_pipelined,
 )
-from benchmarks.sized_state import MB, SizedState, build_text
-from benchmarks.slow_link import SlowLink
+from benchmarks.helpers.sized_state import MB, SizedState, build_text
+from benchmarks.helpers.slow_link import SlowLink
 from heroctl_core import Client
 from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.client.typed_api import TypedApi

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.client_workloads import Measurements
-from benchmarks.cluster import read_process_cpu_s, serving
-from benchmarks.load import Put, blocking
-from benchmarks.socket_writer import connect_http
+from benchmarks.helpers import etcd
+from benchmarks.helpers.client_workloads import Measurements
+from benchmarks.helpers.cluster import read_process_cpu_s, serving
+from benchmarks.helpers.socket_writer import connect_http
+from benchmarks.helpers.write_workloads import Put, blocking
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, NoLeader
 

@@ -24,8 +24,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from benchmarks.cluster import free_addresses
-from benchmarks.load import VALUE, Put
+from benchmarks.helpers.cluster import free_addresses
+from benchmarks.helpers.write_workloads import VALUE, Put
 from heroctl_core.crypto import pki
 
 MISSING: Final = (

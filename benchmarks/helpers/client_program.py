@@ -1,4 +1,4 @@
-"""Measure one client in a fresh interpreter: `measure_client.py KIND ADDRESS TOKEN_FILE CA_FILE`.
+"""Measure one client in a fresh interpreter: `client_program.py KIND ADDRESS TOKEN_FILE CA_FILE`.
 
 Each kind is typical code for that library, with persistent connections, a token, a CA and JSON
 decoding. No library is imported before the timer starts.

@@ -9,8 +9,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from benchmarks.bench_online import build_and_save_machine
-from benchmarks.filled import NEARLY_FULL, job_name, job_spec
+from benchmarks.helpers.large_archive import build_and_save_machine
+from benchmarks.helpers.preloaded_state import NEARLY_FULL, job_name, job_spec
 from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata

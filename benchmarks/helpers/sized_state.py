@@ -11,7 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from benchmarks.filled import NEARLY_FULL, job_name, store_machine
+from benchmarks.helpers.preloaded_state import NEARLY_FULL, job_name, store_machine
 from heroctl_core import limits
 from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.state.machine import StateMachine

@@ -12,8 +12,8 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 
-from benchmarks.sized_cluster import OperationFailed
-from benchmarks.sized_state import MB, SizedState
+from benchmarks.helpers.sized_cluster import OperationFailed
+from benchmarks.helpers.sized_state import MB, SizedState
 from heroctl_core.crypto.stream import ChunkSealer
 from heroctl_core.snapshot.sections import compress
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from benchmarks.report import percentile
+from benchmarks.helpers.report import percentile
 from heroctl_core.control_plane import ControlPlane
 
 VALUE: Final = {"v": "x" * 250}

@@ -7,7 +7,7 @@ import json
 import socket
 from pathlib import Path
 
-from benchmarks.load import Put, make_value
+from benchmarks.helpers.write_workloads import Put, make_value
 from heroctl_core.client import local_socket
 
 

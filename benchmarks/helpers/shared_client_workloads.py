@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
 from typing import Final
 
-from benchmarks import etcd, etcd_grpc
-from benchmarks.cluster import Serving, measure_cpu
-from benchmarks.load import VALUE, blocking, make_value, prefixed
+from benchmarks.helpers import etcd, etcd_grpc
+from benchmarks.helpers.cluster import Serving, measure_cpu
+from benchmarks.helpers.write_workloads import VALUE, blocking, make_value, prefixed
 from heroctl_core import AsyncClient, Client
 
 WRITERS: Final = 64

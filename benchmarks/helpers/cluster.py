@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from benchmarks.filled import CLUSTER, fill_directories
+from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
 from heroctl_core import Client
 from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Limits, Log, Node, Raft, Tls
@@ -66,7 +66,7 @@ def run_on_leader(
     results: Any = context.Queue()
     done = context.Event()
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
-        configs = _build_configs(Path(directory), size, tls=tls, backup=backup)
+        configs = build_configs(Path(directory), size, tls=tls, backup=backup)
         if rows:
             run_in_new_process(
                 _fill_nodes, [(c.node.name, c.node.data_dir, c.raft.listen) for c in configs],
@@ -104,20 +104,20 @@ class Serving:
         limits: Limits | None = None,
         adjust: Callable[[list[Config]], list[Config]] = list,
     ) -> None:
-        configs = _build_configs(directory, size, tls=tls, election_ms=election_ms, backup=backup)
+        configs = build_configs(directory, size, tls=tls, election_ms=election_ms, backup=backup)
         configs = adjust(configs)
-        self._build_configs = {c.node.name: c for c in configs}
+        self._configs = {c.node.name: c for c in configs}
         self.folder = directory
         self.environment: dict[str, str] | None = None  # None inherits this process's environment.
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.names = list(self._build_configs)
+        self.names = list(self._configs)
         for config in configs:
             quiet = replace(config, log=Log(level="error"), limits=limits or config.limits)
             self.write_config(quiet)
 
     def write_config(self, config: Config) -> None:
         """Replace a node's configuration file. A running node reads it on SIGHUP."""
-        self._build_configs[config.node.name] = config
+        self._configs[config.node.name] = config
         (self.folder / f"{config.node.name}.yaml").write_text(_render_config(config))
 
     def start(self, *names: str) -> None:
@@ -148,15 +148,15 @@ class Serving:
 
     def config(self, name: str) -> Config:
         """Return a node's configuration."""
-        return self._build_configs[name]
+        return self._configs[name]
 
     def socket(self, name: str) -> Path:
         """Return the path of a node's unix socket."""
-        return self._build_configs[name].socket_path()
+        return self._configs[name].socket_path()
 
     def api(self, name: str) -> str:
         """Return a node's API address."""
-        return self._build_configs[name].api.listen
+        return self._configs[name].api.listen
 
     def status(self, name: str) -> dict[str, Any]:
         """Return a node's status, or raise ConnectionError if it does not respond."""
@@ -205,7 +205,7 @@ def serving(
             nodes.stop()
 
 
-def _build_configs(
+def build_configs(
     directory: Path,
     size: int,
     *,

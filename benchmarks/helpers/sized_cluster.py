@@ -19,11 +19,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Self
 
-from benchmarks.cluster import Serving, read_process_cpu_s, run_in_new_process
-from benchmarks.filled import job_name
-from benchmarks.memory import PeakSampler
-from benchmarks.sized_state import MB, SizedState, build_text
-from benchmarks.slow_link import SlowLink
+from benchmarks.helpers.cluster import Serving, read_process_cpu_s, run_in_new_process
+from benchmarks.helpers.preloaded_state import job_name
+from benchmarks.helpers.process_memory import PeakSampler
+from benchmarks.helpers.sized_state import MB, SizedState, build_text
+from benchmarks.helpers.slow_link import SlowLink
 from heroctl_core import Client
 from heroctl_core.config.model import Backup, Config, Storage
 from heroctl_core.errors import HeroctlError

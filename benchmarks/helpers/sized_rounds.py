@@ -11,16 +11,16 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks import sized_operations as operations
-from benchmarks.baseline import Environment, order_for_round
-from benchmarks.load import medians, prefixed
-from benchmarks.report import Line
-from benchmarks.sized_cluster import SizedCluster, create_cluster
-from benchmarks.sized_etcd import measure_etcd, run_filled_etcd
-from benchmarks.sized_floor import build_chunks, measure_floor
-from benchmarks.sized_operations import Figures
-from benchmarks.sized_state import SizedState
+from benchmarks.helpers import etcd
+from benchmarks.helpers import sized_operations as operations
+from benchmarks.helpers.baseline import Environment, order_for_round
+from benchmarks.helpers.report import Line
+from benchmarks.helpers.sized_cluster import SizedCluster, create_cluster
+from benchmarks.helpers.sized_etcd import measure_etcd, run_filled_etcd
+from benchmarks.helpers.sized_floor import build_chunks, measure_floor
+from benchmarks.helpers.sized_operations import Figures
+from benchmarks.helpers.sized_state import SizedState
+from benchmarks.helpers.write_workloads import medians, prefixed
 
 OPERATIONS: Final = {
     "snapshot": operations.measure_snapshot,

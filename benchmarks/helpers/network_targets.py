@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks import etcd
+from benchmarks.helpers import etcd
 from heroctl_core import Client, HeroctlError
 from tests.harness.injectors.emulated_cluster import API_PORT, CLIENT, RAFT_PORT, EmulatedCluster
 from tests.harness.injectors.emulated_network import EmulatedNetwork

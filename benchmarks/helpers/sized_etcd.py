@@ -10,10 +10,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from benchmarks import etcd, etcd_grpc
-from benchmarks.filled import job_name
-from benchmarks.sized_cluster import OperationFailed, wait_until_quiet
-from benchmarks.sized_state import MB, SizedState
+from benchmarks.helpers import etcd, etcd_grpc
+from benchmarks.helpers.preloaded_state import job_name
+from benchmarks.helpers.sized_cluster import OperationFailed, wait_until_quiet
+from benchmarks.helpers.sized_state import MB, SizedState
 
 _PREFIX: Final = "jobs/"
 _TRANSACTION_ROWS: Final = 128  # etcd accepts no more.

@@ -19,9 +19,9 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import serving
-from benchmarks.filled import job_name, job_spec, secret_name
-from benchmarks.report import Line
+from benchmarks.helpers.cluster import serving
+from benchmarks.helpers.preloaded_state import job_name, job_spec, secret_name
+from benchmarks.helpers.report import Line
 from heroctl_core import Client
 from heroctl_core.backup.naming.names import build_archive_name, parse_archive_name
 from heroctl_core.base.clock import DAY_MS, rfc3339
@@ -34,7 +34,7 @@ from heroctl_core.snapshot.writer import Section, write_archive
 SERIES: Final = 900
 COPIES: Final = 4286
 _DAY_S: Final = 86_400
-_IN_A_FILE: Final = 100
+_DOCUMENTS_PER_FILE: Final = 100
 _SIZES: Final = {"1k": 1000, "10k": 10_000, "100k": 100_000}
 
 LINES: Final = (
@@ -49,8 +49,8 @@ LINES: Final = (
 )
 
 
-def figures() -> dict[str, float]:
-    """All of them; every size has a fresh node."""
+def measure_commands() -> dict[str, float]:
+    """Time the commands at each size, on a new node."""
     found: dict[str, float] = {}
     for key, jobs in _SIZES.items():
         with (
@@ -62,7 +62,7 @@ def figures() -> dict[str, float]:
             apply = "apply", "--prune", "bench", "-f", folder
             found[f"apply_{key}_s"], _ = _run(address, *apply)
             found[f"again_{key}_s"], _ = _run(address, *apply)
-            found[f"first_{key}_s"] = _first_line(address)
+            found[f"first_{key}_s"] = _time_first_line(address)
             found[f"json_{key}_s"], found[f"json_{key}_mb"] = _run(address, *_LIST, "json")
             found[f"yaml_{key}_s"], _ = _run(address, *_LIST, "yaml")
             if key == "1k":
@@ -75,7 +75,7 @@ def figures() -> dict[str, float]:
 
 
 def write_documents(folder: Path, jobs: int) -> None:
-    """Files of a hundred documents each."""
+    """Write files of a hundred documents each."""
     few = range(0, jobs, 10)
     documents: dict[str, list[dict[str, Any]]] = {
         "job": [{"name": job_name(n), "spec": job_spec(n)} for n in range(jobs)],
@@ -86,8 +86,10 @@ def write_documents(folder: Path, jobs: int) -> None:
         ],
     }
     for kind, found in documents.items():
-        for first in range(0, len(found), _IN_A_FILE):
-            some = [dump({"kind": kind, **each}) for each in found[first : first + _IN_A_FILE]]
+        for first in range(0, len(found), _DOCUMENTS_PER_FILE):
+            some = [
+                dump({"kind": kind, **each}) for each in found[first : first + _DOCUMENTS_PER_FILE]
+            ]
             Path(folder, f"{kind}-{first:06}.yaml").write_text("---\n".join(some))
 
 
@@ -105,25 +107,25 @@ sys.exit(code)
 """
 
 
-def _started(address: str, *words: str) -> subprocess.Popen[bytes]:
+def _start_python(address: str, *words: str) -> subprocess.Popen[bytes]:
     environment = {**os.environ, "HEROCTL_ADDR": address}
     return subprocess.Popen([sys.executable, *words], env=environment, stdout=subprocess.PIPE)
 
 
 def _run(address: str, *words: str) -> tuple[float, float]:
-    """Seconds and megabytes of a command."""
+    """Run a command, and return its seconds and its peak memory in megabytes."""
     command = (sys.executable, "-m", "heroctl_cli", *words)
-    with _started(address, "-c", _MEASURED, *command) as process:
-        told, _ = process.communicate()
+    with _start_python(address, "-c", _MEASURED, *command) as process:
+        output, _ = process.communicate()
     if process.returncode:
         raise RuntimeError(f"heroctl {' '.join(words)} ended with {process.returncode}")
-    taken_s, kilobytes = map(float, told.split())
+    taken_s, kilobytes = map(float, output.split())
     return taken_s, kilobytes / 1000
 
 
-def _first_line(address: str) -> float:
+def _time_first_line(address: str) -> float:
     started = time.perf_counter()
-    with _started(address, "-m", "heroctl_cli", "job", "list") as process:
+    with _start_python(address, "-m", "heroctl_cli", "job", "list") as process:
         assert process.stdout is not None
         process.stdout.readline()
         return time.perf_counter() - started

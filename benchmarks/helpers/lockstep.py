@@ -1,6 +1,8 @@
-"""Count the work of one request exactly: `python -m benchmarks.lockstep [--json | --functions]`.
+"""Count the work of one request exactly.
 
-Three real nodes and a Client run in this process. Their threads take turns in a fixed order, and
+Usage: `python -m benchmarks.helpers.lockstep [--json | --functions]`
+
+Three real nodes and a Client run in this process. Their threads run singly in a fixed order, and
 only this module moves their clock, so the counts do not depend on the machine's speed or load.
 tests/e2e/budgets/test_call_budgets.py has the budgets.
 
@@ -32,8 +34,8 @@ from types import FrameType
 from typing import Any, Final
 from unittest.mock import patch
 
-from benchmarks.cluster import _build_configs, wait_until_ready
-from benchmarks.load import make_value
+from benchmarks.helpers.cluster import build_configs, wait_until_ready
+from benchmarks.helpers.write_workloads import make_value
 from heroctl_core import Client, ControlPlane
 from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
@@ -50,8 +52,8 @@ _BURST_REQUESTS: Final = 9
 _ROUND_S: Final = 0.00005  # No timer of the group commit expires between two requests.
 _READING_S: Final = 1e-8  # Each reading moves the clock, because no real duration is zero.
 _IDLE_STEP_S: Final = 0.02
-_FREE_WAIT_S: Final = 0.02  # A free thread notices this soon that it must take turns.
-_TURN_TIMEOUT_S: Final = 60.0
+_FREE_WAIT_S: Final = 0.02  # A free thread notices this soon that it must pause.
+_ITERATION_TIMEOUT_S: Final = 60.0
 # These stay in the process, except for `settimeout`, whose use depends on the real time.
 _UNCOUNTED: Final = frozenset({"fileno", "fspath", "gettimeout", "settimeout"})
 
@@ -112,7 +114,7 @@ class EventLoop:
 
     poller: Any
     due_s: float = 0.0
-    turns: SimpleQueue[None] = field(default_factory=SimpleQueue)
+    permits: SimpleQueue[None] = field(default_factory=SimpleQueue)
 
 
 class Lockstep:
@@ -124,36 +126,36 @@ class Lockstep:
         self.servers: list[EventLoop] = []
         self.engines: dict[str, EventLoop] = {}  # By Raft address.
         self._order: list[EventLoop] = []  # It is empty while the threads run freely.
-        self._ended_turns: SimpleQueue[None] = SimpleQueue()
+        self._paused: SimpleQueue[None] = SimpleQueue()
 
     @contextmanager
-    def take_turns(self) -> Iterator[None]:
-        """Stop the clock and all event loops. In the block, they run only in their turns."""
+    def control_loops(self) -> Iterator[None]:
+        """Stop the clock and all event loops. In the block, they run only one at a time."""
         self.clock.stop()
         loops = self._order = [*self.servers, *self.engines.values()]
         try:
             for _ in loops:
-                self._ended_turns.get(timeout=_TURN_TIMEOUT_S)
+                self._paused.get(timeout=_ITERATION_TIMEOUT_S)
             yield
         finally:
             self._order = []
             self.clock.resume()
             for loop in loops:
-                loop.turns.put(None)
+                loop.permits.put(None)
 
     def order_engines(self, leader: str, first: str, second: str) -> None:
-        """Make the leader read each follower's response in its own turn, which costs the most."""
+        """Make the leader read each follower's response separately, which costs the most."""
         addresses = leader, first, leader, second, leader
         self._order = [*self.servers, *(self.engines[address] for address in addresses)]
 
-    def wait_for_turn(self, loop: EventLoop, timeout_s: float) -> float:
+    def wait_for_permit(self, loop: EventLoop, timeout_s: float) -> float:
         """Block the thread of `loop` until it may poll, and return the timeout for that poll."""
         if not self._order:
             sys.setprofile(None)
             return min(timeout_s, _FREE_WAIT_S)
         loop.due_s = self.clock.monotonic() + timeout_s
-        self._ended_turns.put(None)
-        loop.turns.get()
+        self._paused.put(None)
+        loop.permits.get()
         sys.setprofile(self._record_call)
         return 0.0
 
@@ -186,12 +188,12 @@ class Lockstep:
         return work
 
     def _run_round(self) -> bool:
-        """Give a turn to each event loop that has work, and return whether any had."""
+        """Run one iteration of each event loop that has work, and return whether any had."""
         has_run = False
         for loop in self._order:
             if loop.due_s <= self.clock.monotonic() or _is_readable(loop.poller, 0.0):
-                loop.turns.put(None)
-                self._ended_turns.get(timeout=_TURN_TIMEOUT_S)
+                loop.permits.put(None)
+                self._paused.get(timeout=_ITERATION_TIMEOUT_S)
                 has_run = True
         return has_run
 
@@ -224,7 +226,7 @@ def _install(lockstep: Lockstep) -> Iterator[None]:
             super().accept_connections()
 
         def poll(self, timeout_s: float, *, callers_first: bool = False) -> None:
-            timeout_s = lockstep.wait_for_turn(lockstep.engines[self.address], timeout_s)
+            timeout_s = lockstep.wait_for_permit(lockstep.engines[self.address], timeout_s)
             lockstep.work.iterations += 1
             super().poll(timeout_s, callers_first=callers_first)
 
@@ -240,7 +242,7 @@ def _install(lockstep: Lockstep) -> Iterator[None]:
 
         def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
             timeout_s = math.inf if timeout is None else timeout
-            return super().select(lockstep.wait_for_turn(self._loop, timeout_s))
+            return super().select(lockstep.wait_for_permit(self._loop, timeout_s))
 
     class LockstepStream(backend.SocketStream):
         def drain(self, timeout_s: float) -> None:
@@ -279,13 +281,13 @@ def count_requests() -> dict[str, Work]:
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="heroctl-bench-"))
         stack.enter_context(_install(lockstep))
-        configs = _build_configs(Path(directory), 3)
+        configs = build_configs(Path(directory), 3)
         planes = [stack.enter_context(ControlPlane.open(config, wait_s=0)) for config in configs]
         for plane in planes:
             wait_until_ready(plane)
         with Client(f"unix:{configs[0].socket_path()}") as local:
             token = local.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
-        stack.enter_context(lockstep.take_turns())
+        stack.enter_context(lockstep.control_loops())
         lockstep.run_idle(3.0)  # The work that follows a start ends, including any election.
         planes.sort(key=lambda plane: plane.status().raft.role != "leader")
         lockstep.order_engines(*(plane.config.raft.listen for plane in planes))

@@ -13,10 +13,10 @@ from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from typing import Final
 
-from benchmarks import etcd, etcd_grpc
-from benchmarks.client_workloads import Clusters, Measurement, Measurements, Processes
-from benchmarks.cluster import measure_cpu
-from benchmarks.load import Put, make_value
+from benchmarks.helpers import etcd, etcd_grpc
+from benchmarks.helpers.client_workloads import Clusters, Measurement, Measurements, Processes
+from benchmarks.helpers.cluster import measure_cpu
+from benchmarks.helpers.write_workloads import Put, make_value
 
 WATCHERS: Final = 1000
 CHANGES: Final = 10

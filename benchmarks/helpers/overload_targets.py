@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from benchmarks import etcd
-from benchmarks.cluster import serving
-from benchmarks.crowd import Crowd, build_request
-from benchmarks.load import make_value
+from benchmarks.helpers import etcd
+from benchmarks.helpers.cluster import serving
+from benchmarks.helpers.load_generator import Crowd, build_request
+from benchmarks.helpers.write_workloads import make_value
 from heroctl_cli.cluster.local_agents import enroll_machine
 from heroctl_core import Client
 from heroctl_core.config.model import Limits

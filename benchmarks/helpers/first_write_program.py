@@ -1,4 +1,6 @@
-"""Start a node and write a job: `python -m benchmarks.first_write DATA_DIR KEY_FILE`.
+"""Start a node and write a job.
+
+Usage: `python -m benchmarks.helpers.first_write_program DATA_DIR KEY_FILE`
 
 It prints the system-wide monotonic time of the acknowledgment, and the row counts. The module
 imports nothing else, because its startup is part of the measurement.

@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final
 
-from benchmarks.filled import job_name
-from benchmarks.report import percentile
+from benchmarks.helpers.preloaded_state import job_name
+from benchmarks.helpers.report import percentile
 from heroctl_core.control_plane import ControlPlane
 
 VALUE: Final = {"v": "y" * 250}
@@ -61,8 +61,8 @@ def measure_while_writing(
         "max_ms": max(took) * 1000,
         "per_s": len(took) / (ended - started),
         "s": ended - started,
-        "turn_p99_ms": percentile(taken, 0.99) * 1000,
-        "turn_max_ms": max(taken) * 1000,
+        "iteration_p99_ms": percentile(taken, 0.99) * 1000,
+        "iteration_max_ms": max(taken) * 1000,
     }, taken
 
 
@@ -72,17 +72,17 @@ def time_iterations(plane: ControlPlane) -> Iterator[array[float]]:
     node = plane._runtime.node
     assert node is not None
     disk, waited_s, taken, is_over = node.log._disk, 0.0, array("d"), False
-    whole_turn = node.run_iteration
+    run_iteration = node.run_iteration
 
-    def turn() -> float:
+    def time_iteration() -> float:
         nonlocal waited_s
         waited_s, started = 0.0, time.perf_counter()
-        due_s = whole_turn()
+        due_s = run_iteration()
         if not is_over:  # Otherwise, some of its waits were not timed.
             taken.append(time.perf_counter() - started - waited_s)
         return due_s
 
-    def timed(function: Callable[..., Any]) -> Callable[..., Any]:
+    def time_calls(function: Callable[..., Any]) -> Callable[..., Any]:
         def run(*arguments: Any) -> Any:
             nonlocal waited_s
             started = time.perf_counter()
@@ -94,8 +94,8 @@ def time_iterations(plane: ControlPlane) -> Iterator[array[float]]:
 
     waits = ("write", "sync_data", "create", "sync", "rename", "sync_directory")
     for name in waits:
-        setattr(disk, name, timed(getattr(disk, name)))
-    node.run_iteration = turn  # type: ignore[method-assign]
+        setattr(disk, name, time_calls(getattr(disk, name)))
+    node.run_iteration = time_iteration  # type: ignore[method-assign]
     try:
         yield taken
     finally:

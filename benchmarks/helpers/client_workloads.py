@@ -13,9 +13,9 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
-from benchmarks import bench_locks, etcd, etcd_grpc
-from benchmarks.cluster import measure_cpu, serving
-from benchmarks.load import VALUE, Put, blocking, make_value
+from benchmarks.helpers import etcd, etcd_grpc, lock_workloads
+from benchmarks.helpers.cluster import measure_cpu, serving
+from benchmarks.helpers.write_workloads import VALUE, Put, blocking, make_value
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
 from tests.harness.polling import wait
@@ -188,24 +188,24 @@ def prepare_handoff(stack: ExitStack) -> Measurements:
     """Prepare handoffs of one lock among 200 waiters, each with its own client."""
     clusters = Clusters(stack)
 
-    def connect_grpc() -> bench_locks.Take:
+    def connect_grpc() -> lock_workloads.Acquire:
         lock, unlock = clusters.open_grpc_call(etcd_grpc.LOCK_METHOD, etcd_grpc.UNLOCK_METHOD)
         lease = etcd.Connection(clusters.etcd_address).grant_lease()
 
         @contextmanager
-        def take(name: str) -> Iterator[None]:
+        def acquire(name: str) -> Iterator[None]:
             lock(etcd_grpc.encode_lock(name, lease))
             yield
             unlock(etcd_grpc.encode_unlock(name, lease))
 
-        return take
+        return acquire
 
-    def plan(connect: Callable[[], bench_locks.Take], processes: Processes) -> Measurement:
-        takers = [connect() for _ in range(bench_locks.WAITING + 1)]
-        cpu = partial(measure_cpu, *processes, bench_locks.WAITING)
-        return partial(bench_locks.measure_handoff, takers, cpu)
+    def plan(connect: Callable[[], lock_workloads.Acquire], processes: Processes) -> Measurement:
+        contenders = [connect() for _ in range(lock_workloads.WAITERS + 1)]
+        cpu = partial(measure_cpu, *processes, lock_workloads.WAITERS)
+        return partial(lock_workloads.measure_handoff, contenders, cpu)
 
-    theirs = [partial(bench_locks.connect_gateway, clusters.etcd_address)] * bool(etcd.program())
+    theirs = [partial(lock_workloads.connect_gateway, clusters.etcd_address)] * bool(etcd.program())
     ours = plan(lambda: partial(clusters.open_client().lock, wait_s=60), clusters.our_processes)
     apis = [*theirs, connect_grpc] if clusters.has_grpc else theirs
     return ours, [plan(connect, clusters.etcd_processes) for connect in apis]
