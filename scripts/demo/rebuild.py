@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import yaml
 
-from benchmarks.filled import job_name, job_spec, secret_name
+from benchmarks.helpers.preloaded_state import job_name, job_spec, secret_name
 from heroctl_core import Client
 from heroctl_core.base.files import write_atomic
 from heroctl_core.errors import HeroctlError

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 
-from benchmarks import etcd
+from benchmarks.helpers import etcd
 from tests.harness.paths import ROOT
 from tests.harness.releases import RELEASES
 

@@ -1,7 +1,7 @@
 """The work of one request stays within its budget. A commit that raises a budget says why.
 
-benchmarks/lockstep.py counts exactly, so load does not matter. To find what has grown, compare the
-output of `python -m benchmarks.lockstep --functions` before and after a change.
+benchmarks/helpers/lockstep.py counts exactly, so load does not matter. To find what has grown,
+compare the output of `python -m benchmarks.helpers.lockstep --functions` before and after a change.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def counts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     if request.param == "compiled":
         library = unpack_compiled_wheel(tmp_path_factory.mktemp("wheel"))
     variable = f"PYTHONPATH={library}{os.pathsep}{ROOT}"
-    command = sys.executable, "-P", "-m", "benchmarks.lockstep", "--json"
+    command = sys.executable, "-P", "-m", "benchmarks.helpers.lockstep", "--json"
     result: Counts = json.loads(run("env", variable, *command, cwd=ROOT))
     assert result["build"] == request.param
     return result

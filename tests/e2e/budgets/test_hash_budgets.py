@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks import sized_operations as operations
-from benchmarks.sized_cluster import SizedCluster, create_cluster
-from benchmarks.sized_state import SizedState
+from benchmarks.helpers import sized_operations as operations
+from benchmarks.helpers.sized_cluster import SizedCluster, create_cluster
+from benchmarks.helpers.sized_state import SizedState
 from tests.harness.injectors.hash_counter import HashCounter
 
 STATE = SizedState.of_size("large", 8)  # This is large enough for the second thread to take part.
