@@ -143,9 +143,9 @@ def main(
             f"the baseline is release {baseline}; a rate is compared as time per operation"
         )
     figures: dict[str, float] = {}
-    with install_baseline(baseline) as environment:
-        for name in rows or ROWS:
-            figures |= prefixed(name, _measure_row(name, rounds, environment))
+    environment = install_baseline(baseline)
+    for name in rows or ROWS:
+        figures |= prefixed(name, _measure_row(name, rounds, environment))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import http.client
 import itertools
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,11 +21,12 @@ from statistics import median
 from typing import Any, Final
 
 from benchmarks.helpers import etcd
+from benchmarks.helpers.baseline import ensure_release_installed
 from benchmarks.helpers.cluster import Serving, serving
 from benchmarks.helpers.report import Line, show
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
-from tests.harness.releases import RELEASES, install_release
+from tests.harness.releases import RELEASES
 
 _ROUNDS: Final = 15  # Election timers are random, so the median of a few rounds varies widely.
 _TRY_S: Final = 0.1
@@ -63,10 +63,9 @@ def main(as_json: bool, *, baseline: Sequence[str], rounds: int, timeouts_ms: Se
     """Print the medians and the worst cases."""
     notes = [etcd.describe_version()]
     figures: dict[str, float] = {}
-    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
-        releases = {v: install_release(RELEASES[v], Path(directory, v)) for v in baseline}
-        for election_ms in timeouts_ms:
-            figures |= _measure_failover(releases, election_ms, rounds)
+    releases = {v: ensure_release_installed(v, is_pure=True) for v in baseline}
+    for election_ms in timeouts_ms:
+        figures |= _measure_failover(releases, election_ms, rounds)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 

@@ -95,10 +95,8 @@ def main(
 ) -> int:
     """Print the medians of each system, and their ratios."""
     notes = ["times include starting each process", etcd.describe_version()]
-    with (
-        tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name,
-        install_baseline(baseline) as environment,
-    ):
+    environment = install_baseline(baseline)
+    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         directory = Path(name)
         versions = [_Version("checkout", directory / "checkout", None)]
         if environment is not None:

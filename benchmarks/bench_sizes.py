@@ -265,15 +265,13 @@ def main(
     if not as_json:
         show(question, (), {}, as_json=False, notes=notes)
     results = Results(as_json)
-    with install_baseline(baseline) as environment:
-        if environment is None:
-            _run_once(results, cases, only, disk_mb=disk_mb, link_mb=link_mb, at_limits=at_limits)
-        else:
-            for case in cases:
-                measure = partial(
-                    sized_rounds.measure_rounds, case.state, only, environment, rounds
-                )
-                results.compare(case, sized_rounds.list_lines(), measure)
+    environment = install_baseline(baseline)
+    if environment is None:
+        _run_once(results, cases, only, disk_mb=disk_mb, link_mb=link_mb, at_limits=at_limits)
+    else:
+        for case in cases:
+            measure = partial(sized_rounds.measure_rounds, case.state, only, environment, rounds)
+            results.compare(case, sized_rounds.list_lines(), measure)
     _add_ratios(results, rows, mb)
     if as_json:
         show(question, results.lines, results.figures, as_json=True, notes=notes + results.failures)

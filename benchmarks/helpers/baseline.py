@@ -7,15 +7,12 @@ checkout's benchmarks and the release's own library, so each version uses its ow
 from __future__ import annotations
 
 import argparse
-import os
-import sys
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
-from tests.harness.checkouts import ROOT, run
+from benchmarks.helpers.wheels import WHEELS, build_environment, ensure_installed
 from tests.harness.releases import LATEST, RELEASES, unpack_release
 
 T = TypeVar("T")
@@ -29,21 +26,19 @@ def add_baseline_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--baseline", choices=versions, help="also measure this release")
 
 
-@contextmanager
-def install_baseline(version: str | None) -> Iterator[Environment | None]:
-    """Yield the environment variables with which Python imports a release, or None without one."""
+def install_baseline(version: str | None) -> Environment | None:
+    """Return the environment variables with which Python imports a release, or None without one."""
     if version is None:
-        yield None
-        return
+        return None
+    return build_environment(ensure_release_installed(version))
+
+
+def ensure_release_installed(version: str, *, is_pure: bool = False) -> Path:
+    """Return a directory with the wheel of a release."""
+    name = f"{version}-pure" if is_pure else version
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
-        source = Path(directory, "source")
-        installed = Path(directory, "installed")
-        unpack_release(RELEASES[version], source)
-        uv = Path(sys.executable).with_name("uv")
-        options = ("--quiet", "--no-deps", "--compile-bytecode", "--python", sys.executable)
-        run(uv, "pip", "install", *options, "--target", installed, source, cwd=source)
-        path = os.pathsep.join([str(installed), str(ROOT)])
-        yield {**os.environ, "PYTHONPATH": path, "PYTHONSAFEPATH": "1"}
+        unpack_release(RELEASES[version], Path(directory))
+        return ensure_installed(Path(directory), WHEELS / name, is_pure=is_pure)
 
 
 def order_for_round(sides: Sequence[T], number: int) -> Sequence[T]:

@@ -58,10 +58,8 @@ ensure_environment() {
 
 # Make Python import the compiled wheel that users install, instead of the checkout's sources.
 use_wheel() {
-  say "building the wheel (takes half a minute if base/codec.py or state/ has changed)"
-  "$venv/bin/uv" pip install --quiet --no-deps --compile-bytecode --reinstall-package heroctl \
-    --python "$venv/bin/python" --target "$venv/wheel" "$root"
-  export PYTHONPATH=$venv/wheel PYTHONSAFEPATH=1 # otherwise -m heroctl_cli runs the checkout
+  PYTHONPATH=$(PYTHONPATH=$root python -m benchmarks.helpers.wheels)
+  export PYTHONPATH PYTHONSAFEPATH=1 # otherwise -m heroctl_cli runs the checkout
 }
 
 # With this variable set, every process recompiles HeroCtl's modules, which is half of a node's startup time.
