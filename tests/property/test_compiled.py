@@ -92,9 +92,15 @@ def test_compiled_build_passes_state_tests(wheel: Path) -> None:
     tests = ["tests/unit/state", "tests/property/test_state.py"]
     tests.append("tests/property/test_validation.py")
     options = ["--quiet", "-p", "no:cacheprovider", "--hypothesis-profile", "few"]
+    # The package is imported first, because pytest puts the checkout at the front of the path.
+    program = (
+        "import pytest, heroctl_core.state.machine as machine\n"
+        "assert machine.__file__.endswith('.so')\n"
+        "raise SystemExit(pytest.main())"
+    )
     done = subprocess.run(
-        [sys.executable, "-P", "-m", "pytest", *options, *tests],
+        [sys.executable, "-P", "-c", program, *options, *tests],
         env={**os.environ, "PYTHONPATH": f"{wheel}:{ROOT}"},
         cwd=ROOT, capture_output=True, text=True,
     )  # fmt: skip
-    assert done.returncode == 0, done.stdout
+    assert done.returncode == 0, done.stdout + done.stderr

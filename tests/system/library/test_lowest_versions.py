@@ -38,8 +38,11 @@ TESTS = {
     ],
     "httptools": ["unit/server/http/test_request.py", "unit/client/test_wire.py"],
     "click": [
-        f"unit/cli/test_cli_{name}.py"
-        for name in ("start", "completion", "contexts", "resources", "secrets_in_errors")
+        "unit/cli/cluster/test_connection_contexts.py",
+        "unit/cli/commands/test_completion.py",
+        "unit/cli/test_main.py",
+        "unit/cli/test_resource.py",
+        "unit/cli/test_secrets_in_errors.py",
     ],
     "zstandard": ["vectors/test_archive.py", "unit/snapshot/test_archive.py"],
     "croniter": ["unit/base/test_schedule.py"],
