@@ -72,7 +72,7 @@ def test_named_modules_exist(files: list[Path]) -> None:
     missing = []
     for file, module, name in sorted(named):
         packages = [parent for parent in file.parents if parent.is_relative_to(LIBRARY)]
-        candidates = [top / module for top in (ROOT, LIBRARY, *packages)]
+        candidates = [top / module for top in (ROOT, LIBRARY, ROOT / "tests", *packages)]
         paths = [path for path in candidates if path.exists()]
         if not paths or not re.search(rf"\b{name}\b", paths[0].read_text("utf-8")):
             missing.append((file.relative_to(ROOT), module, name))
