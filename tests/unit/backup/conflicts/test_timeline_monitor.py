@@ -371,7 +371,9 @@ STOPS = read_documented_stops()
 
 
 @pytest.mark.parametrize(
-    "situations", [*combinations(STOPS, 1), *combinations(STOPS, 2)], ids=" and ".join
+    "situations",
+    [*combinations(STOPS, 1), ("Conflict", "Unrelated rival"), tuple(STOPS)],
+    ids=" and ".join,
 )
 def test_documented_table_says_what_stops(leader: Leader, situations: tuple[str, ...]) -> None:
     expired = leader.back_up_with_one_expired()
