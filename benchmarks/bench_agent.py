@@ -19,6 +19,7 @@ from typing import Final
 
 from benchmarks.helpers.process_memory import resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
@@ -27,7 +28,7 @@ from heroctl_core.values.job_status import derive_status
 
 MACHINE: Final = "machine-1"
 JOBS: Final = [f"web-{number}" for number in range(5)]
-IDLE_S: Final = 20.0
+IDLE_S: Final = scale(20.0, small=0.5)
 TIMEOUT_S: Final = 120.0
 
 # The service announces its start with a connection, and then responds to health checks.

@@ -18,18 +18,22 @@ from benchmarks.helpers.cluster import run_in_new_process, wait_until_ready
 from benchmarks.helpers.preloaded_state import CLUSTER, NEARLY_FULL, fill_directories
 from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 WRITERS: Final = 16
-SAVES: Final = 5
+SAVES: Final = scale(5, small=1)
 # Each takes half a minute with a million rows, because it yields to the writers.
-BUSY_SAVES: Final = 3
-IDLE_S: Final = 5.0
+BUSY_SAVES: Final = scale(3, small=1)
+IDLE_S: Final = scale(5.0, small=0.2)
 STEPS_MS: Final = (1, 2, 5, 10, 20, 50)
-SIZES: Final = {"": (100_000, 20_000, 100), "million_": (NEARLY_FULL, 0, 0)}
+SIZES: Final = {
+    "": scale((100_000, 20_000, 100), small=(1000, 200, 1)),
+    "million_": (NEARLY_FULL, 0, 0),
+}
 LINES: Final = (
     Line("save_s", "save 120 000 rows and 1 million samples, no other load", "s", at_most=0.6),
     Line("extra_mb", "  peak memory above idle", "MB", at_most=80),

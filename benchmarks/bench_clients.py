@@ -16,12 +16,13 @@ from typing import Final
 from benchmarks.helpers.client_program import ASYNC, KINDS
 from benchmarks.helpers.cluster import serving
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import medians
 from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 
-ROUNDS: Final = 5
-_MEASURE_CLIENT: Final = Path(__file__).parent / "helpers" / "client_program.py"
+ROUNDS: Final = scale(5, small=1)
+_PROGRAM: Final = Path(__file__).parent / "helpers" / "client_program.py"
 _OURS: Final = ("Client", "AsyncClient")
 
 LINES: Final = tuple(
@@ -62,7 +63,7 @@ def _measure_round(
 ) -> dict[str, float]:
     figures: dict[str, float] = {}
     for kind in KINDS:
-        arguments = [sys.executable, _MEASURE_CLIENT, kind, address, token_file, ca_file]
+        arguments = [sys.executable, _PROGRAM, kind, address, token_file, ca_file]
         done = subprocess.run(arguments, capture_output=True, text=True, check=False)
         if done.returncode:
             notes.add(f"{kind} was skipped: {done.stderr.strip().rpartition(chr(10))[2]}")

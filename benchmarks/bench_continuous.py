@@ -26,6 +26,7 @@ from benchmarks.helpers.cluster import run_in_new_process, run_on_leader
 from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
 from benchmarks.helpers.process_memory import measure_peak_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core import limits
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Continuous, Storage
@@ -37,11 +38,12 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Outcome, Stamp
 from tests.harness.servers.s3_server import s3_server
 
+EVERY_S: Final = scale(day_of_backups.EVERY_S, small=1)
 RATES: Final = (1, 10, 100, 1000)
-SEGMENTS: Final = 2  # The number of segments uploaded at each write rate.
-JOBS: Final = 500
-APPLIED: Final = 50_000
-ROUNDS: Final = 5
+SEGMENTS: Final = scale(2, small=1)  # The number of segments uploaded at each write rate.
+JOBS: Final = scale(500, small=20)
+APPLIED: Final = scale(50_000, small=500)
+ROUNDS: Final = scale(5, small=1)
 PER_S: Final = 1  # Changes per second in the day that is restored.
 LINES: Final = (
     *(Line(f"lost_{r}_s", f"{r} writes/s: at most lost", "s", at_most=12) for r in RATES),
@@ -67,9 +69,7 @@ def main(as_json: bool, *, volume: bool = False) -> int:
     """Print the figures."""
     title = (__doc__ or "").partition("\n")[0]
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name, s3_server(Path(name)) as far:
-        backup = Backup(
-            enabled=True, continuous=Continuous(day_of_backups.EVERY_S), storage=(far.storage(),)
-        )
+        backup = Backup(enabled=True, continuous=Continuous(EVERY_S), storage=(far.storage(),))
         figures = run_on_leader(partial(_measure_with_backup, far.directory), backup=backup)
     if volume:
         lines = [line for line in LINES if line.key.startswith("mb_")]
@@ -88,7 +88,7 @@ def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
     numbers = _fill_histories(plane)
     while _read_lag_s(plane) or not _list_segment_sizes(bucket):  # Wait for the first snapshot.
         plane.jobs.put("first", {"at": time.time()})
-        time.sleep(day_of_backups.EVERY_S + 1)
+        time.sleep(EVERY_S + 1)
     first = _list_segment_sizes(bucket)
     requested = next(requests)
     started = time.monotonic()
@@ -102,9 +102,7 @@ def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
             time.sleep(0.1)
         new_bytes = sum(_list_segment_sizes(bucket).values()) - sum(before.values())
         figures[f"lost_{rate}_s"] = max(lost)
-        figures[f"mb_{rate}"] = (
-            new_bytes / (SEGMENTS * day_of_backups.EVERY_S) * day_of_backups.DAY_S / 1e6
-        )
+        figures[f"mb_{rate}"] = new_bytes / (SEGMENTS * EVERY_S) * day_of_backups.DAY_S / 1e6
         if rate < RATES[-1]:  # At the highest rate, segments fill up before the interval ends.
             days = (time.monotonic() - started) / day_of_backups.DAY_S
             figures["objects"] = (len(_list_segment_sizes(bucket)) - len(first)) / days
@@ -144,7 +142,7 @@ def _write_at_rate(
     started = time.monotonic()
     cpu_s = time.process_time()
     written = 0
-    while (past_s := time.monotonic() - started) < SEGMENTS * day_of_backups.EVERY_S:
+    while (past_s := time.monotonic() - started) < SEGMENTS * EVERY_S:
         while written < past_s * rate:
             _submit_job(plane, next(numbers))
             written += 1

@@ -22,19 +22,22 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core import Client, generate_key_file
 from tests.harness.polling import wait
 from tests.harness.soak.bucket import BucketUsage
 from tests.harness.soak.site import AgingSite
 
-ROWS: Final = 1000
+ROWS: Final = scale(1000, small=10)
 MONTH_DAYS: Final = 30
-_WINDOW_DAYS: Final = 8
+_AGE_DAYS: Final = scale(MONTH_DAYS + 1, small=1)
+_WINDOW_DAYS: Final = scale(8, small=1)
 _UPLOAD_INTERVAL_S: Final = 60
-_STEP_S = 300
+_STEP_S: Final = scale(300, small=8 * 3600)
 _HOUR_S = 3600
 _DAY_S = 86_400
-_SIGN_WINDOW_S: Final = 1800  # One upload more or less then changes the result by under 2%.
+# One upload more or less then changes the result by under 2%.
+_SIGN_WINDOW_S: Final = scale(1800, small=60)
 _PARTS: Final = ("idle", "busy", "recover")
 _KINDS: Final = ("PUT", "LIST", "GET", "HEAD", "DELETE")
 _MEMBER: Final = """
@@ -160,7 +163,7 @@ def _age_cluster(site: AgingSite, client: Client, *, is_busy: bool) -> None:
     site.clock.step((4 * _HOUR_S - site.clock.now_s()) % _DAY_S)
     # A skipped day takes its snapshot late, so none expires on the first day that runs in full.
     full_days = _WINDOW_DAYS if is_busy else 1
-    for days_left in range(MONTH_DAYS + 1, 0, -1):
+    for days_left in range(_AGE_DAYS, 0, -1):
         if days_left <= full_days:
             _run_for(_DAY_S, site, client, is_busy=is_busy)
         else:

@@ -19,6 +19,7 @@ from typing import Final
 
 from benchmarks.helpers.preloaded_state import CLUSTER, build_filled_machine, job_name, secret_name
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core.backup.runs.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
@@ -29,10 +30,10 @@ from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
 
-JOBS = 80_000
-SECRETS = 20_000
-CHANGED = 1000
-ROUNDS: Final = 3
+JOBS: Final = scale(80_000, small=800)
+SECRETS: Final = scale(20_000, small=200)
+CHANGED: Final = scale(1000, small=10)
+ROUNDS: Final = scale(3, small=1)
 LINES: Final = (
     Line("diff_s", "a thousand jobs changed, median", "s", at_most=2),
     Line("resealed_s", "every secret also re-encrypted, median", "s", at_most=2),

@@ -17,6 +17,7 @@ from typing import Final
 from benchmarks.helpers import etcd
 from benchmarks.helpers.cluster import keep_to_one_core, run_on_leader
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.socket_writer import connect_http
 from benchmarks.helpers.write_workloads import (
     Put,
@@ -28,11 +29,13 @@ from benchmarks.helpers.write_workloads import (
 )
 from heroctl_core.control_plane import ControlPlane
 
-RUNS: Final = 3  # A virtual machine's speed changes from minute to minute.
-ROUNDS: Final = 5
-PIPELINED: Final = 30_000
+RUNS: Final = scale(3, small=1)  # A virtual machine's speed changes from minute to minute.
+ROUNDS: Final = scale(5, small=1)
+PIPELINED: Final = scale(30_000, small=500)
 # Writes per client: (HeroCtl, etcd).
-CLIENTS: Final = {1: (1000, 500), 16: (300, 150), 64: (150, 75)}
+CLIENTS: Final = scale(
+    {1: (1000, 500), 16: (300, 150), 64: (150, 75)}, small={1: (5, 5), 16: (5, 5), 64: (5, 5)}
+)
 
 LINES: Final = (
     Line("pipelined_per_s", "pipelined, 2000 in flight", "commits/s"),
@@ -95,7 +98,7 @@ def _measure_etcd() -> dict[str, float]:
             return etcd.connect_gateway(cluster.leader)
 
         figures = _measure_rounds(connect, ours=False)
-        figures["check_perf_per_s"] = cluster.check_perf("xl")
+        figures["check_perf_per_s"] = cluster.check_perf(scale("xl", small="s"))
     return prefixed("etcd", figures)
 
 
@@ -117,5 +120,8 @@ def _measure_http(path: Path) -> dict[str, float]:
         return connect_http(path)
 
     blocking(connect, 1, 100)
-    rounds = [blocking(connect, 1, 500) | blocking(connect, 64, 50) for _ in range(ROUNDS)]
+    rounds = [
+        blocking(connect, 1, scale(500, small=5)) | blocking(connect, 64, scale(50, small=5))
+        for _ in range(ROUNDS)
+    ]
     return prefixed("http", medians(rounds))

@@ -17,18 +17,20 @@ from benchmarks.helpers import cli_workloads
 from benchmarks.helpers.cluster import run_on_leader
 from benchmarks.helpers.preloaded_state import job_name
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import VALUE, Put, blocking, pipelined
 from heroctl_core import limits
 from heroctl_core.control_plane import ControlPlane
 
-ROUNDS: Final = 3
-ROWS: Final = {"10k": 10_000, "100k": 100_000, "1m": limits.ROWS}
-MEMBERS: Final = (1, 3, 5)
+ROUNDS: Final = scale(3, small=1)
+ROWS: Final = scale({"10k": 10_000, "100k": 100_000, "1m": limits.ROWS}, small={"1k": 1000})
+MEMBERS: Final = scale((1, 3, 5), small=(1,))
 # The 192 KiB row limit includes the name.
 BYTES: Final = (100, 1024, 16 * limits.KIB, 190 * limits.KIB)
-PIPELINED: Final = 20_000
+PIPELINED: Final = scale(20_000, small=200)
+_BASE_ROWS: Final = scale(5000, small=500)
 _IN_FLIGHT_BYTES: Final = 4 * limits.MIB
-_ROUND_BYTES: Final = 32 * limits.MIB
+_ROUND_BYTES: Final = scale(32 * limits.MIB, small=limits.MIB)
 
 LINES: Final = (
     *(Line(f"rows_{k}_per_s", f"{v:,} rows, pipelined", "commits/s") for k, v in ROWS.items()),
@@ -48,9 +50,12 @@ def main(as_json: bool) -> int:
         figures |= run_on_leader(partial(_measure_speed, prefix=f"rows_{key}"), rows=rows, tls=True)
     for members in MEMBERS:
         figures |= run_on_leader(
-            partial(_measure_speed, prefix=f"members_{members}"), rows=5_000, size=members, tls=True
+            partial(_measure_speed, prefix=f"members_{members}"),
+            rows=_BASE_ROWS,
+            size=members,
+            tls=True,
         )
-    figures |= run_on_leader(_measure_value_sizes, rows=5_000, tls=True)
+    figures |= run_on_leader(_measure_value_sizes, rows=_BASE_ROWS, tls=True)
     figures |= cli_workloads.measure_commands()
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
@@ -61,7 +66,7 @@ def _measure_speed(plane: ControlPlane, *, prefix: str) -> dict[str, float]:
 
     blocking(connect, 16, 50, name=job_name)
     rates = [pipelined(plane, PIPELINED, value=VALUE, name=job_name) for _ in range(ROUNDS)]
-    tails = [blocking(connect, 16, 300, name=job_name) for _ in range(ROUNDS)]
+    tails = [blocking(connect, 16, scale(300, small=5), name=job_name) for _ in range(ROUNDS)]
     return {
         f"{prefix}_per_s": statistics.median(rates),
         f"{prefix}_p99_ms": statistics.median(item["clients16_p99_ms"] for item in tails),
@@ -73,7 +78,7 @@ def _measure_value_sizes(plane: ControlPlane) -> dict[str, float]:
     for size in BYTES:
         value = {"v": random.Random(size).randbytes(size // 2).hex()}
         window = max(16, min(2000, _IN_FLIGHT_BYTES // size))
-        count = max(100, min(PIPELINED, _ROUND_BYTES // size))
+        count = max(scale(100, small=5), min(PIPELINED, _ROUND_BYTES // size))
         rate = statistics.median(
             pipelined(plane, count, value=value, window=window, name=job_name)
             for _ in range(ROUNDS)

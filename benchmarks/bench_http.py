@@ -26,16 +26,17 @@ from typing import Any, Final
 from benchmarks.helpers import etcd, etcd_grpc
 from benchmarks.helpers.cluster import Serving, serving
 from benchmarks.helpers.report import Line, percentile, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.shared_client_workloads import EtcdClients, HeroctlClients
 from benchmarks.helpers.write_workloads import VALUE, Put, blocking, make_value, medians, prefixed
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
 
-ROUNDS: Final = 15
+ROUNDS: Final = scale(15, small=1)
 CLIENTS: Final = {1: 100, 16: 20, 64: 8}  # Writes per client.
 TRANSACTIONS: Final = 10
 ROWS: Final = 100  # Rows per transaction; etcd accepts at most 128.
-WATCHERS: Final = 1000
+WATCHERS: Final = scale(1000, small=20)
 CHANGES: Final = 10
 # A fast machine would reach the default rate limit of a token. etcd has no such limit.
 LIMITS: Final = Limits(api_requests_per_s=1_000_000)

@@ -19,12 +19,13 @@ from typing import Any, Final
 from benchmarks.helpers.cluster import run_in_new_process, run_on_leader
 from benchmarks.helpers.preloaded_state import job_name, small_spec
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core.control_plane import ControlPlane
 
-ROUNDS: Final = 10
-JOBS: Final = 20_000
-_IDLE_S: Final = 8.0
-_SETTLE_S: Final = 2.0
+ROUNDS: Final = scale(10, small=1)
+JOBS: Final = scale(20_000, small=200)
+_IDLE_S: Final = scale(8.0, small=0.2)
+_SETTLE_S: Final = scale(2.0, small=0.2)
 LINES: Final = (
     Line("import_ms", "import heroctl_core, in a running python", "ms", at_most=150),
     Line("import_plane_ms", "from heroctl_core import ControlPlane, likewise", "ms", at_most=100),

@@ -27,14 +27,16 @@ from benchmarks.helpers.lock_workloads import (
     measure_handoff,
 )
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import medians, prefixed
 from heroctl_core.control_plane import ControlPlane
 
-CLIENTS: Final = {1: 200, 16: 60}  # locks that each takes and releases, in a round
-ROUNDS: Final = 3
+# locks that each takes and releases, in a round
+CLIENTS: Final = scale({1: 200, 16: 60}, small={1: 5, 16: 5})
+ROUNDS: Final = scale(3, small=1)
 TTL_S: Final = 5
-HELD: Final = 10_000
-IDLE_S: Final = 12.0
+HELD: Final = scale(10_000, small=100)
+IDLE_S: Final = scale(12.0, small=1.0)
 
 LINES: Final = (
     Line("clients16_per_s", "16 clients acquire and release", "locks/s"),

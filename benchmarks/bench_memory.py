@@ -21,16 +21,18 @@ from typing import Any, Final
 from benchmarks.helpers.cluster import run_on_leader
 from benchmarks.helpers.process_memory import resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core import ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
 
-WRITES: Final = 70_000
+WRITES: Final = scale(70_000, small=500)
 KEYS: Final = 2_000
+_RELOADED_KEEP_DAYS: Final = scale((8, 9), small=(8,))
 _IN_FLIGHT: Final = 100
-_SETTLE_S: Final = 6.0  # Every periodic task has run by then.
+_SETTLE_S: Final = scale(6.0, small=0.2)  # Every periodic task has run by then.
 # This runs in its own interpreter, because the benchmarks import far more than a node does.
 _IDLE_NODE: Final = """
 import sys
@@ -118,7 +120,7 @@ def _measure_server_mb(directory: Path, storage: str) -> float:
         try:
             wait((directory / "data" / "heroctl.sock").exists)
             time.sleep(_SETTLE_S)
-            for days in (8, 9) if storage else ():
+            for days in _RELOADED_KEEP_DAYS if storage else ():
                 run("backup", "run")
                 run("backup", "flush")
                 run("backup", "test", "--run")

@@ -18,16 +18,17 @@ from benchmarks.helpers.cluster import free_addresses, run_in_new_process, wait_
 from benchmarks.helpers.preloaded_state import CLUSTER, NEARLY_FULL, fill_directories, job_name
 from benchmarks.helpers.process_memory import resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import pipelined
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
-LOGGED: Final = 50_000
-ROUNDS: Final = 3
+LOGGED: Final = scale(50_000, small=500)
+ROUNDS: Final = scale(3, small=1)
 WRITERS: Final = 8
-BUSY_S: Final = 10.0
+BUSY_S: Final = scale(10.0, small=0.2)
 LINES: Final = (
     Line("ready_s", "start from Raft snapshot and log to first write", "s", at_most=8),
     Line("row_bytes", "a row and its name, encoded", "B"),

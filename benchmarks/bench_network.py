@@ -28,6 +28,7 @@ from benchmarks.helpers.network_targets import (
     Target,
 )
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import medians, prefixed
 from tests.harness.injectors.emulated_cluster import CLIENT
 from tests.harness.injectors.emulated_network import links_between
@@ -36,10 +37,12 @@ from tests.harness.polling import wait
 _PEER_LINKS: Final = links_between(NODES, NODES)
 _RTT_S: Final = 0.03
 _LIMIT_S: Final = 30.0
-_PARTITION_S: Final = 60.0
+_PARTITION_S: Final = scale(60.0, small=2.0)
+_SLOW_DISK_S: Final = scale(30.0, small=1.0)  # A lock that is not renewed expires in this time.
 _ATTEMPT_S: Final = 0.5
-_LARGE_WRITES: Final = 8
-_SETTLE_S: Final = 3.0  # Connections that are still being opened would escape a fault.
+_LARGE_WRITES: Final = scale(8, small=1)
+# Connections that are still being opened would escape a fault.
+_SETTLE_S: Final = scale(3.0, small=0.5)
 
 Figures = dict[str, float]
 
@@ -72,7 +75,7 @@ def _measure_slow_disk(target: Target, leader: str) -> Figures:
     with _keep_writing(target, healthy):
         target.slow_down_disk(leader, 2.0)
         took_s = _time_until(lambda: target.find_leader(healthy[0]) in healthy)
-        time.sleep(_LIMIT_S - took_s)  # A lock that is not renewed expires in this time.
+        time.sleep(max(0.0, _SLOW_DISK_S - took_s))
         return {"s": took_s, "lost_locks": sum(is_lost() for is_lost in locks)}
 
 

@@ -28,13 +28,15 @@ from benchmarks.helpers.overload_targets import (
     run_heroctl,
 )
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import prefixed
 from heroctl_core.base.portable import raise_open_file_limit
 from heroctl_core.raft.leases.waiter_ids import PARK_S
 
 FACTOR: Final = 10
-CLIENTS_MAX: Final = 8000  # This is within the default limit on connections.
-PEAK_S: Final = 4.0
+CLIENTS_MAX: Final = scale(8000, small=20)  # This is within the default limit on connections.
+IDLE_S: Final = scale(PARK_S, small=0.5)
+PEAK_S: Final = scale(4.0, small=2.0)
 # The description of each load, and the number of clients that find its peak.
 LOADS: Final = {
     "lists": (f"lists of {ROWS} rows", 4),
@@ -97,7 +99,7 @@ def _measure(target: Target, loads: Sequence[str], seconds: float) -> dict[str, 
     figures = dict[str, float]()
     for load in loads:
         if load == "idle":  # The waiters start over one period of their requests.
-            rates = _run(target, target.idle_waiters, PARK_S, PARK_S)
+            rates = _run(target, target.idle_waiters, IDLE_S, IDLE_S)
             figures["idle_cpu"] = 100 * rates["server"]
         else:
             figures |= prefixed(load, _measure_overload(target, load, seconds))
@@ -108,7 +110,7 @@ def _measure_overload(target: Target, load: str, seconds: float) -> dict[str, fl
     requests = target.requests[load]
     watchers = [target.watchers] * (load == "watches")
     useful = "events" if watchers else "served"
-    delay_s = 3.0 if watchers else 0.0  # The watchers connect first.
+    delay_s = scale(3.0, small=0.5) if watchers else 0.0  # The watchers connect first.
     crowd = Crowd(requests, LOADS[load][1], ramp_s=0.0, delay_s=delay_s)
     peak = _run(target, [crowd, *watchers], delay_s + 1, PEAK_S)
     peak_per_s = peak[useful] / (WATCHERS if watchers else 1)

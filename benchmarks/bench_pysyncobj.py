@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from benchmarks.helpers.cluster import TIMEOUT_S, free_addresses, run_on_leader
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import (
     VALUE,
     WINDOW,
@@ -28,12 +29,14 @@ from benchmarks.helpers.write_workloads import (
 )
 from heroctl_core.control_plane import ControlPlane
 
-PIPELINED: Final = 20_000
+PIPELINED: Final = scale(20_000, small=200)
 SETTINGS: Final[dict[str, dict[str, Any]]] = {
     "default": {},
     "tuned": {"autoTickPeriod": 0.001, "appendEntriesUseBatch": False},
 }
-WRITES_EACH: Final = {"heroctl": 300, "default": 30, "tuned": 300}
+WRITES_EACH: Final = scale(
+    {"heroctl": 300, "default": 30, "tuned": 300}, small={"heroctl": 3, "default": 3, "tuned": 3}
+)
 _NAMES: Final = {"heroctl": "HeroCtl", "default": "pysyncobj", "tuned": "pysyncobj, tuned"}
 
 LINES: Final = tuple(

@@ -17,15 +17,16 @@ from typing import Final
 
 from benchmarks.helpers.cluster import keep_to_one_core
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import VALUE, Put, blocking, medians, pipelined
 from heroctl_core.base import codec
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
-ROUNDS: Final = 9
-PIPELINED: Final = 30_000
-WRITERS: Final = (32, 300)  # Threads, and writes per thread.
-READS: Final = 100_000
+ROUNDS: Final = scale(9, small=1)
+PIPELINED: Final = scale(30_000, small=500)
+WRITERS: Final = scale((32, 300), small=(32, 5))  # Threads, and writes per thread.
+READS: Final = scale(100_000, small=1000)
 
 LINES: Final = (
     Line("pipelined_per_s", "pipelined, 2000 in flight", "commits/s"),

@@ -23,6 +23,7 @@ from typing import Final
 
 from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.week_of_backups import (
     LONG_TAIL,
     RESTORE,
@@ -44,9 +45,9 @@ from heroctl_core.snapshot.archive import outline
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server
 
-LOSS_ROUNDS: Final = 3
+LOSS_ROUNDS: Final = scale(3, small=1)
 WRITES_PER_S: Final = 100
-COMMAND_ROUNDS: Final = 3
+COMMAND_ROUNDS: Final = scale(3, small=1)
 LINES: Final = (
     Line("lost_max_s", "every_s 1, all nodes destroyed: most lost", "s", at_most=2),
     Line("lost_median_s", "median lost", "s"),

@@ -35,6 +35,7 @@ from benchmarks.helpers.large_archive import make_archive
 from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
 from benchmarks.helpers.process_memory import measure_peak_mb, resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.snapshot_rows import JOBS, SECRETS, etcd_rows
 from benchmarks.helpers.write_workloads import medians, prefixed
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
@@ -43,7 +44,7 @@ from heroctl_core.crypto.keys import generate_key_file
 
 ROUNDS: Final = 5
 # etcd's start includes an election, which randomly takes up to a second, so it needs more samples.
-ETCD_RESTORES_PER_ROUND: Final = 3
+ETCD_RESTORES_PER_ROUND: Final = scale(3, small=1)
 NODE: Final = "node-1"
 LINES: Final = (
     Line("empty_s", "into an empty directory, until the first write", "s", at_most=3),

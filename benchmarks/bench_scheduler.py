@@ -14,13 +14,14 @@ from typing import Final
 
 from benchmarks.helpers.cluster import serving
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core import Client, Context, Job
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation
 from heroctl_core.values.job_status import derive_status
 
-MACHINES: Final = [f"machine-{number}" for number in range(50)]
-JOBS: Final = [f"job-{number}" for number in range(1000)]
+MACHINES: Final = [f"machine-{number}" for number in range(scale(50, small=5))]
+JOBS: Final = [f"job-{number}" for number in range(scale(1000, small=10))]
 REPLICAS: Final = 2
 HEARTBEAT_S: Final = 10.0
 TIMEOUT_S: Final = 300.0

@@ -18,6 +18,7 @@ from typing import Final
 
 from benchmarks.helpers.preloaded_state import CLUSTER
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.week_of_backups import (
     RESTORE,
     SHORT_TAIL,
@@ -70,7 +71,7 @@ def _measure(directory: Path, bucket: S3Server, days: int) -> dict[str, float]:
 
     snapshots = _store_week(directory, bucket)
     with s3_faults(bucket) as proxy:
-        proxy.listing_delay_s = 1.0
+        proxy.listing_delay_s = scale(1.0, small=0.05)
         config = write_config(directory, proxy.server)
         run("restore_s", *RESTORE, "--yes", "--confirm-cluster", CLUSTER)
         for name in snapshots[-days - 1 :]:

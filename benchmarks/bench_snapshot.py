@@ -18,12 +18,13 @@ from benchmarks.helpers.cluster import run_in_new_process, wait_until_ready
 from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
 from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.snapshot_rows import JOBS, SECRETS, etcd_rows
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 
-PROCESSES: Final = 3
+PROCESSES: Final = scale(3, small=1)
 SAVES: Final = 3  # in each process
 LINES: Final = (
     Line("save_s", "save, median", "s", at_most=0.5),

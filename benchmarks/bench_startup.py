@@ -15,9 +15,10 @@ from typing import Final
 
 from benchmarks.helpers.cluster import serving
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core import Client
 
-ROUNDS: Final = 15
+ROUNDS: Final = scale(15, small=1)
 VALUES: Final = 100
 LINES: Final = (
     Line("help_ms", "heroctl --help, the whole process", "ms", at_most=150),

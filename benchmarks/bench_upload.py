@@ -23,12 +23,13 @@ from botocore.config import Config
 
 from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
 from benchmarks.helpers.report import Line, show
+from benchmarks.helpers.scale import scale
 from heroctl_core.backup.storage.s3 import S3Storage
 from tests.harness.servers.s3_server import S3Server, s3_server
 
-SIZE_BYTES: Final = 100_000_000
+SIZE_BYTES: Final = scale(100_000_000, small=10_000_000)
 NETWORK_BYTES_S: Final = 50_000_000
-ROUNDS: Final = 5
+ROUNDS: Final = scale(5, small=1)
 LINES: Final = (
     Line("upload_s", "upload of 100 MB over 400 Mbit/s, median", "s"),
     Line("boto3_upload_s", "boto3: upload_file, median", "s"),

@@ -15,10 +15,13 @@ from typing import Any, Final
 
 from benchmarks.helpers.preloaded_state import job_name
 from benchmarks.helpers.report import percentile
+from benchmarks.helpers.scale import scale
 from heroctl_core.control_plane import ControlPlane
+from tests.harness.polling import wait
 
 VALUE: Final = {"v": "y" * 250}
-_SETTLE_S: Final = 1.0
+_SETTLE_S: Final = scale(1.0, small=0.1)
+_ITERATIONS_MIN: Final = 50  # Very short work could otherwise end before any write starts.
 
 
 def measure_while_writing(
@@ -50,6 +53,7 @@ def measure_while_writing(
             with time_iterations(plane) as taken:
                 started = time.perf_counter()
                 work()
+                wait(lambda: len(taken) >= _ITERATIONS_MIN)
                 ended = time.perf_counter()
         finally:
             is_over = True

@@ -15,12 +15,14 @@ from typing import Final
 from benchmarks.helpers import etcd
 from benchmarks.helpers.client_workloads import Measurements
 from benchmarks.helpers.cluster import read_process_cpu_s, serving
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.socket_writer import connect_http
 from benchmarks.helpers.write_workloads import Put, blocking
 from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, NoLeader
 
-MISSED: Final = (16, 1000)  # Clients, and writes per client, while the node is down.
+# Clients, and writes per client, while the node is down.
+MISSED: Final = scale((16, 1000), small=(4, 20))
 _LAST: Final = "last"
 _EVERY_S: Final = 0.01
 _MOST_S: Final = 60.0

@@ -22,6 +22,7 @@ from typing import Any, Final
 from benchmarks.helpers.cluster import serving
 from benchmarks.helpers.preloaded_state import job_name, job_spec, secret_name
 from benchmarks.helpers.report import Line
+from benchmarks.helpers.scale import scale
 from heroctl_core import Client
 from heroctl_core.backup.naming.names import build_archive_name, parse_archive_name
 from heroctl_core.base.clock import DAY_MS, rfc3339
@@ -31,11 +32,11 @@ from heroctl_core.snapshot.manifest import SECTIONS
 from heroctl_core.snapshot.reader import peek_manifest
 from heroctl_core.snapshot.writer import Section, write_archive
 
-SERIES: Final = 900
-COPIES: Final = 4286
+SERIES: Final = scale(900, small=3)
+COPIES: Final = scale(4286, small=20)
 _DAY_S: Final = 86_400
 _DOCUMENTS_PER_FILE: Final = 100
-_SIZES: Final = {"1k": 1000, "10k": 10_000, "100k": 100_000}
+_SIZES: Final = scale({"1k": 1000, "10k": 10_000, "100k": 100_000}, small={"1k": 20})
 
 LINES: Final = (
     *(Line(f"apply_{k}_s", f"apply of {n:,} jobs, first time", "s") for k, n in _SIZES.items()),

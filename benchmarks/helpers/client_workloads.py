@@ -15,6 +15,7 @@ from typing import Final
 
 from benchmarks.helpers import etcd, etcd_grpc, lock_workloads
 from benchmarks.helpers.cluster import measure_cpu, serving
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import VALUE, Put, blocking, make_value
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
@@ -24,7 +25,7 @@ from tests.harness.polling import wait
 LIMITS: Final = Limits(api_requests_per_s=1_000_000)
 ETCD_VALUE: Final = json.dumps(VALUE).encode()
 _READERS: Final = 16
-_ISOLATED_WRITES: Final = 15
+_ISOLATED_WRITES: Final = scale(15, small=3)
 _ISOLATION_S: Final = 0.02
 
 Measurement = Callable[[], dict[str, float]]  # Runs one round. Its main figure has the key "value".
@@ -78,6 +79,7 @@ class Clusters:
 
     def plan(self, ours: Connect, theirs: list[Connect], threads: int, count: int) -> Measurements:
         """Plan `count` calls in each thread. The figure is the rate, or one thread's median."""
+        count = scale(count, small=5)
         key = "clients1_p50_ms" if threads == 1 else f"clients{threads}_per_s"
 
         def measure(connect: Connect, processes: Processes) -> dict[str, float]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import multiprocessing
 import os
-import socket
 import subprocess
 import sys
 import tempfile
@@ -18,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
 from heroctl_core import Client
+from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Limits, Log, Node, Raft, Tls
 from heroctl_core.config.yaml_text import dump
@@ -65,6 +65,7 @@ def run_on_leader(
     context = multiprocessing.get_context("spawn")
     results: Any = context.Queue()
     done = context.Event()
+    claimed = context.Event()
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
         configs = build_configs(Path(directory), size, tls=tls, backup=backup)
         if rows:
@@ -73,7 +74,7 @@ def run_on_leader(
                 Path(directory, "key"), rows,
             )  # fmt: skip
         nodes = [
-            context.Process(target=_run_node, args=(config, workload, results, done))
+            context.Process(target=_run_node, args=(config, workload, results, claimed, done))
             for config in configs
         ]
         for node in nodes:
@@ -263,13 +264,16 @@ def _fill_nodes(nodes: list[tuple[str, Path, str]], key_file: Path, rows: int) -
     fill_directories(folders, addresses, key_file, rows, small=True)
 
 
-def _run_node(config: Config, workload: Workload, results: Any, done: Any) -> None:
+def _run_node(config: Config, workload: Workload, results: Any, claimed: Any, done: Any) -> None:
     let_threads_alternate()  # as `heroctl server` does, and as docs/how-to/embedding.md says
     with ControlPlane.open(config) as plane:
         wait_until_ready(plane)
         freeze_gc()
         time.sleep(1.0)  # Keep the other nodes' startup out of the measurement.
-        if plane.status().raft.role == "leader":
+        while not claimed.is_set() and plane.status().raft.role != "leader":
+            time.sleep(0.05)  # On a busy machine, an election may be in progress.
+        if not claimed.is_set():
+            claimed.set()
             with ThreadPoolExecutor(1) as pool:
                 work = pool.submit(workload, plane)
             error = work.exception()  # the parent raises it
@@ -317,9 +321,5 @@ def read_process_cpu_s(pid: int) -> float:
 
 
 def free_addresses(count: int) -> list[str]:
-    """Return loopback addresses that were unused a moment ago."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    addresses = [f"127.0.0.1:{s.getsockname()[1]}" for s in sockets]
-    for s in sockets:
-        s.close()
-    return addresses
+    """Return loopback addresses that stay free while a node starts or restarts."""
+    return [f"127.0.0.1:{port}" for port in find_free_ports(count)]

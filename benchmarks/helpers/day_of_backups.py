@@ -11,6 +11,7 @@ from typing import Final
 
 from benchmarks.helpers.large_archive import build_and_save_machine
 from benchmarks.helpers.preloaded_state import NEARLY_FULL, job_name, job_spec
+from benchmarks.helpers.scale import scale
 from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
@@ -27,6 +28,7 @@ from tests.harness.in_memory.replicator import InMemoryReplicator
 
 EVERY_S: Final = 10
 DAY_S: Final = 24 * 3600
+_SEGMENTS: Final = scale(DAY_S // EVERY_S, small=20)
 
 
 def fill(folder: Path, storage: Storage, per_s: int) -> int:
@@ -44,7 +46,7 @@ def fill(folder: Path, storage: Storage, per_s: int) -> int:
     journal = machine.ensure_journal()
     changes = open_segment_storage(storage)
     start_ms = time.time_ns() // 1_000_000 - DAY_S * 1000
-    for number in range(DAY_S // EVERY_S):
+    for number in range(_SEGMENTS):
         before = machine.revision
         for row in range(number * EVERY_S * per_s, (number + 1) * EVERY_S * per_s):
             name = job_name(row * 7919 % NEARLY_FULL)

@@ -10,10 +10,12 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Final
 
 from benchmarks.helpers import etcd
+from benchmarks.helpers.scale import scale
 
-WAITERS: Final = 200
+WAITERS: Final = scale(200, small=5)
 ARRIVAL_INTERVAL_S: Final = 0.01  # A burst would measure the refusals and retries of overload.
-QUEUE_UP_S: Final = 3.0  # Time for all waiters to join the queue before the first release.
+# Time for all waiters to join the queue before the first release.
+QUEUE_UP_S: Final = scale(3.0, small=0.2)
 Acquire = Callable[[str], AbstractContextManager[object]]
 
 

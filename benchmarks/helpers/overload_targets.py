@@ -19,16 +19,17 @@ from typing import Final
 from benchmarks.helpers import etcd
 from benchmarks.helpers.cluster import serving
 from benchmarks.helpers.load_generator import Crowd, build_request
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import make_value
 from heroctl_cli.cluster.local_agents import enroll_machine
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
 from heroctl_core.raft.leases.waiter_ids import PARK_S, make_waiter_id
 
-ROWS: Final = 1000  # in one list
+ROWS: Final = scale(1000, small=100)  # in one list
 WRITES_PER_REQUEST: Final = 32
-WATCHERS: Final = 1000
-WAITERS: Final = 1000
+WATCHERS: Final = scale(1000, small=20)
+WAITERS: Final = scale(1000, small=100)
 WAITERS_PER_REQUEST: Final = 50
 LOCK_TTL_S: Final = 5
 SILENCE_S: Final = 15  # An agent sends a heartbeat every 10 s.

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.helpers.scale import scale
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.crypto.sealed import Keyring
@@ -28,7 +29,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
 
 CLUSTER: Final = "bench"
-NEARLY_FULL: Final = ROWS - 1000  # Leave room for the node's own metrics.
+NEARLY_FULL: Final = scale(ROWS - 1000, small=5000)  # Leave room for the node's own metrics.
 _HOUR_MS: Final = 3600 * 1000
 _INDEX, _TERM = 2, 1  # The log starts just after the anchor of an empty log.
 

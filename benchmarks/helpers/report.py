@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from benchmarks.helpers.scale import IS_SMALL, SMALL_NOTE
+
 
 @dataclass(frozen=True, slots=True)
 class Line:
@@ -31,6 +33,8 @@ def show(
 ) -> int:
     """Print the figures listed in `lines`. Return 0, even if a goal is missed."""
     notes = list(notes)
+    if IS_SMALL:
+        notes.append(SMALL_NOTE)
     figures = {line.key: figures[line.key] for line in lines if line.key in figures}
     if as_json:
         print(json.dumps(_build_json(question, lines, figures, notes), indent=2))

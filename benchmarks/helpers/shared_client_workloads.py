@@ -11,13 +11,14 @@ from typing import Final
 
 from benchmarks.helpers import etcd, etcd_grpc
 from benchmarks.helpers.cluster import Serving, measure_cpu
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import VALUE, blocking, make_value, prefixed
 from heroctl_core import AsyncClient, Client
 
 WRITERS: Final = 64
-WRITES_EACH: Final = 30
-LONE_WRITES: Final = 200
-SUBMITTED: Final = 4000
+WRITES_EACH: Final = scale(30, small=3)
+LONE_WRITES: Final = scale(200, small=10)
+SUBMITTED: Final = scale(4000, small=100)
 _ETCD_VALUE: Final = json.dumps(VALUE).encode()
 
 Figures = dict[str, float]

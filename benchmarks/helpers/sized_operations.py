@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from benchmarks.helpers.preloaded_state import CLUSTER, job_name
 from benchmarks.helpers.process_memory import PeakSampler, resident_mb
 from benchmarks.helpers.report import percentile
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.sized_cluster import (
     DESTINATION,
     OperationFailed,
@@ -29,7 +30,7 @@ from heroctl_core.snapshot.archive import outline
 
 Figures = dict[str, float]
 
-SETTLE_S: Final = 30
+SETTLE_S: Final = scale(30, small=1)
 _CONFIRM: Final = ("--yes", "--confirm-cluster", CLUSTER)
 _STEADY_PER_S: Final = 100
 _STEADY_BYTES: Final = 1000

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from benchmarks.helpers.preloaded_state import job_name, job_spec, secret_name
+from benchmarks.helpers.scale import scale
 from heroctl_core.base.codec import pack_canonical
 
-JOBS = 100_000
-SECRETS = 20_000
+JOBS: Final = scale(100_000, small=1000)
+SECRETS: Final = scale(20_000, small=200)
 
 
 def etcd_rows() -> Iterator[tuple[str, bytes]]:

@@ -16,9 +16,10 @@ from typing import Final
 from benchmarks.helpers import etcd, etcd_grpc
 from benchmarks.helpers.client_workloads import Clusters, Measurement, Measurements, Processes
 from benchmarks.helpers.cluster import measure_cpu
+from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import Put, make_value
 
-WATCHERS: Final = 1000
+WATCHERS: Final = scale(1000, small=20)
 CHANGES: Final = 10
 _KEY: Final = "watched"
 

@@ -12,6 +12,7 @@ from typing import Final
 from benchmarks.helpers.cluster import free_addresses
 from benchmarks.helpers.day_of_backups import DAY_S, EVERY_S
 from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
+from benchmarks.helpers.scale import scale
 from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.runs.save import write_view
@@ -27,10 +28,10 @@ from heroctl_core.state.outcome import Applied, Stamp
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.servers.s3_server import S3Server
 
-SEGMENTS: Final = 65_000
-SEGMENTS_PER_DAY: Final = DAY_S // EVERY_S
+SEGMENTS: Final = scale(65_000, small=1160)
+SEGMENTS_PER_DAY: Final = scale(DAY_S // EVERY_S, small=150)
 LONG_TAIL: Final = SEGMENTS % SEGMENTS_PER_DAY  # segments after the last daily snapshot
-SHORT_TAIL: Final = 3600 // EVERY_S
+SHORT_TAIL: Final = scale(3600 // EVERY_S, small=100)  # A restore announces no shorter replay.
 RESTORE: Final = ("snapshot", "restore", "--latest")
 
 
