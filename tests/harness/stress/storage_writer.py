@@ -1,4 +1,4 @@
-"""A node that writes until it is killed. torture.py runs it with a data directory.
+"""A node that writes until it is killed. storage.py runs it with a data directory.
 
 The first line of output lists the existing jobs as [thread, slot, number]. It is followed by one
 line "THREAD NUMBER" for each acknowledged write. A thread stores number n in slot n % SLOTS, so the

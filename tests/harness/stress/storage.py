@@ -32,7 +32,7 @@ from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 
 from ..polling import wait
-from .torture_writer import SLOTS
+from .storage_writer import SLOTS
 
 _CALLS: Final = ("write", "pwrite", "fsync", "fdatasync", "posix_fallocate", "rename", "replace")
 _FAULTS: Final = (  # (name, errno, is persistent)
@@ -71,7 +71,7 @@ def _run_and_kill(directory: Path, after_s: float, *, opened: bool) -> list[str]
 
     With `opened`, the time counts from when the writer has opened its data directory.
     """
-    command = [sys.executable, "-m", "tests.harness.stress.torture_writer", str(directory)]
+    command = [sys.executable, "-m", "tests.harness.stress.storage_writer", str(directory)]
     with (
         tempfile.TemporaryFile() as stderr,
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr) as process,
@@ -251,7 +251,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     rng = random.Random(options.seed)
     logging.disable(logging.CRITICAL)  # Every injected fault would be logged.
-    with tempfile.TemporaryDirectory(prefix="torture-") as name:
+    with tempfile.TemporaryDirectory(prefix="storage-") as name:
         directory = Path(name)
         parts: dict[str, Callable[[], Counter[str]]] = {
             "damage": lambda: corrupt_files(directory / "damage", options.places, rng),

@@ -11,23 +11,23 @@ import pytest
 from heroctl_core.errors import Damaged
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.raft.log.scan import _SegmentScanner
-from tests.harness.stress import torture
+from tests.harness.stress import storage
 
 pytestmark = pytest.mark.process
 
 
 def test_kills_lose_nothing(tmp_path: Path) -> None:
-    seen = torture.run_kill_rounds(tmp_path, 2, random.Random(5))
+    seen = storage.run_kill_rounds(tmp_path, 2, random.Random(5))
     assert seen["kills"] == 2
 
 
 def test_failing_system_calls_lose_nothing(tmp_path: Path) -> None:
-    seen = torture.run_failing_call_rounds(tmp_path, start=4, step=14)
+    seen = storage.run_failing_call_rounds(tmp_path, start=4, step=14)
     assert min(seen.values()) >= 5
 
 
 def test_damage_is_refused_or_harmless(tmp_path: Path) -> None:
-    seen = torture.corrupt_files(tmp_path, 25, random.Random(7))
+    seen = storage.corrupt_files(tmp_path, 25, random.Random(7))
     assert seen["refused"] > 25
 
 
@@ -43,7 +43,7 @@ def test_log_that_ignores_write_errors_is_detected(
 
     monkeypatch.setattr(Disk, "write", write)
     with pytest.raises((AssertionError, Damaged)):
-        torture.run_failing_call_rounds(tmp_path, start=41, step=9)
+        storage.run_failing_call_rounds(tmp_path, start=41, step=9)
 
 
 def test_log_that_treats_damage_as_its_end_is_detected(
@@ -51,4 +51,4 @@ def test_log_that_treats_damage_as_its_end_is_detected(
 ) -> None:
     monkeypatch.setattr(_SegmentScanner, "_measure_torn_tail", lambda *_, **__: 0)
     with pytest.raises(AssertionError, match="silently lost"):
-        torture.corrupt_files(tmp_path, 25, random.Random(7))
+        storage.corrupt_files(tmp_path, 25, random.Random(7))
