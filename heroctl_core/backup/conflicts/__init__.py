@@ -36,4 +36,8 @@ also list the backups again, in `TimelineSurveyor.check_before_deleting` and
 `missed_writes.check_destination`. Self-repair does not, so an outage elsewhere does not stop it.
 
 `snapshot save FILE` and `snapshot delete` never stop.
+
+Two rules elsewhere keep a rival history from arising. A restored cluster does no backup work until
+it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a sole node uploads nothing
+once a destination shows its successor (`recovery/automatic/succession.py`).
 """
