@@ -18,7 +18,8 @@ import pytest
 
 from benchmarks.helpers import wheels
 from benchmarks.helpers.scale import SMALL_NOTE, SMALL_VARIABLE
-from tests.harness.checkouts import ROOT, commit, make_checkout
+from tests.harness.checkouts import commit, make_checkout
+from tests.harness.paths import ROOT
 from tests.harness.releases import RELEASES
 
 BASELINE: Final = [*RELEASES][-1]

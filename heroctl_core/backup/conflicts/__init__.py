@@ -26,7 +26,10 @@ Earlier cluster | continue | continue         | continue         | Any restore, 
 Outage          | continue | stop             | continue         | A response
 
 The effects of several rows add up. `backup run --accept-older` ends all of them but an outage.
+There is one record of missed writes, so a restore of another cluster replaces it.
+
 While backups continue, so must deletions in a node's directory, or they fill the Raft log's disk.
+The exception is a rival in that directory itself, which may have no other copy.
 
 Backups are runs and uploads. `CollisionCheck.verdict` decides whether they stop.
 

@@ -192,21 +192,19 @@ class TimelineSurveyor:
     def check_before_deleting(self, location_name: str) -> TimelineCheck:
         """Check for competing cluster histories before retention deletes at a location.
 
-        For a node's own backup directory, neither a conflict nor an outage is reported. No other
-        cluster writes to that directory, and keeping every backup would fill the disk that the Raft
-        log needs.
+        For a node's own backup directory, outages of other locations are ignored. No other cluster
+        writes to that directory, and keeping every backup would fill the disk that the Raft log
+        needs.
         """
-        is_local = location_name.startswith(LOCAL_PREFIX)
-        survey = self.survey(only=location_name if is_local else None)
+        survey = self.survey(only=location_name if location_name.startswith(LOCAL_PREFIX) else None)
         ancestry = self.read_ancestor_timeline_ids()
         own = survey.find_timeline(ancestry[-1]) if ancestry else None
-        conflict = None if own is None or is_local else survey.describe_conflict(own)
-        outages = [] if is_local else survey.outages
+        conflict = None if own is None else survey.describe_conflict(own)
         others = (timeline for timeline in survey.timelines if timeline.id not in ancestry)
         own_ids = {*ancestry[-1:], *(t.id for t in survey.timelines if t.snapshots)}
         return TimelineCheck(
             other_history=TIMELINES_CONFLICT if conflict and conflict["holds_retention"] else None,
-            outage=next((error.message for error in outages), None),
+            outage=next((error.message for error in survey.outages), None),
             abandoned=frozenset(str(point.snapshot) for t in others for point in t.snapshots),
             damaged=survey.damaged,
             ownership=SegmentOwnership(survey.other_ids, frozenset(own_ids)),

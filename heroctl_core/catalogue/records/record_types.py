@@ -5,7 +5,7 @@ Field names are part of the stored format. The types of the public history are i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NotRequired, TypedDict
 
@@ -45,11 +45,6 @@ class MissedWrites:
     def last_revision(self) -> int:
         """The highest missed revision that was found, or 0."""
         return max(self.checked.values(), default=0)
-
-    def is_open(self, epoch: int, destinations: Iterable[str]) -> bool:
-        """Return whether its restore has committed, and writes were found or may still be."""
-        is_unchecked = any(name not in self.checked for name in destinations)
-        return self.epoch <= epoch and (self.last_revision > 0 or is_unchecked)
 
     def apply_restore(self, cluster_id: str, revision: int) -> MissedWrites:
         """Return the record after a later restore of this state, which may bring writes back.

@@ -274,21 +274,19 @@ class Lifecycle(Service):
     def _record_foreign_restore(self, plan: RestorePlan) -> MissedWrites | None:
         """Write the records of a restore of another cluster, and return the one that must wait.
 
-        They precede the commit, because the leader takes a snapshot right after it. But an open
-        record of missed writes is replaced only afterwards, or a failed restore would erase it.
+        They precede the commit, because the leader takes a snapshot right after it. But a
+        finding of missed writes is replaced only afterwards, or a failed restore would erase it.
         """
         from ...recovery.planning.initial_records import build_missed_writes_record
 
-        config = self._get_latest_config().backup
-        if not plan.is_foreign or plan.refusals or not config.enabled:
+        if not plan.is_foreign or plan.refusals or not self._get_latest_config().backup.enabled:
             return None
         backups = self._catalogue.backups
         source_id = plan.archive.header.cluster_id
         ORIGIN.write(backups, RestoreOrigin(epoch=plan.present.epoch + 1, source=source_id))
         missed = build_missed_writes_record(plan)
         earlier = MISSED_WRITES.read(backups)
-        destinations = [entry.name for entry in config.storage]
-        if earlier is not None and earlier.is_open(plan.present.epoch, destinations):
+        if earlier is not None and earlier.last_revision:
             return missed
         if missed is not None:
             MISSED_WRITES.write(backups, missed)

@@ -49,7 +49,7 @@ TESTS = {
     "tzdata": ["unit/base/test_schedule.py"],
     "boto3": ["contract/test_storage.py", "unit/backup/storage/test_s3_errors.py"],
     "Jinja2": ["unit/cli/console/pages/test_resources.py"],
-    "python-dotenv": ["unit/cli/importing/test_formats.py"],
+    "python-dotenv": ["unit/cli/commands/test_import_file.py"],
     "pydantic-settings": ["unit/test_settings_source.py"],
     "apprise": ["unit/alerts/test_channels.py"],
 }

@@ -292,13 +292,13 @@ def build_minimal_value(schema: dict[str, Any]) -> Any:
 
 
 @pytest.fixture
-def served(tmp_path: Path) -> Iterator[ServedNode]:
+def served_with_extension(tmp_path: Path) -> Iterator[ServedNode]:
     with serve(tmp_path, extensions=[Extension("x", apply)]) as node:
         yield node
 
 
 def test_generated_client_calls_every_operation(
-    served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    served_with_extension: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The in-memory node restores nothing, so its report lacks the fields of a real one.
     report = build_minimal_value(DOCUMENT["components"]["schemas"]["RestoreSnapshotAnswer"])
@@ -318,7 +318,9 @@ def test_generated_client_calls_every_operation(
     package, models, types = map(
         importlib.import_module, ("made_client", "made_client.models", "made_client.types")
     )
-    caller = package.AuthenticatedClient(f"http://{served.address}", served.token())
+    caller = package.AuthenticatedClient(
+        f"http://{served_with_extension.address}", served_with_extension.token()
+    )
 
     def call_operation(name: str, path: str, operation: dict[str, Any]) -> Any:
         arguments = {p["name"]: "x" for p in operation["parameters"] if p.get("required")}

@@ -149,15 +149,3 @@ def test_directory_that_stays_without_earlier_backups_is_listed_hourly(
         node.clock.advance(wait_s)
         check.check_due()
         assert len(listings) == count
-
-
-@pytest.mark.parametrize(
-    ("epoch", "checked", "is_open"),
-    [(1, {"far": 0, "removed": 5}, True), (1, {}, True), (1, {"far": 0}, False), (2, {}, False)],
-    ids=["found", "not checked yet", "none found", "left by a failed restore"],
-)
-def test_record_is_open_while_writes_are_or_may_be_missed(
-    epoch: int, checked: dict[str, int], *, is_open: bool
-) -> None:
-    record = MissedWrites(CLUSTER, "ab", epoch, 1, 9, {}, is_continuous=False, checked=checked)
-    assert record.is_open(1, ["far"]) == is_open

@@ -1,4 +1,4 @@
-"""Tests for a forced bootstrap of a running node."""
+"""A forced bootstrap of a running node, and the records of an online restore."""
 
 from __future__ import annotations
 
@@ -11,16 +11,26 @@ from threading import Event
 
 import pytest
 
+from heroctl_core import OPERATOR
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
+from heroctl_core.catalogue.records.declarations import MISSED_WRITES
+from heroctl_core.catalogue.records.record_types import MissedWrites
+from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, RecoveryError
+from heroctl_core.errors import (
+    Busy,
+    CommandRejected,
+    LogFull,
+    OutcomeUnknown,
+    RecoveryError,
+)
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node.restores import engine_calls, probing
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
+from heroctl_core.recovery.applying.online_target import RunningClusterTarget
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
-from heroctl_core.snapshot.archive import open_archive
+from heroctl_core.snapshot.archive import open_archive, outline
 from tests.harness.backups.stopped_nodes import CLUSTER, KEY, StoppedNode, is_released
 from tests.harness.polling import wait
 
@@ -236,3 +246,45 @@ def _prepare_isolated_node(tmp_path: Path) -> tuple[Path, Config]:
         raft=Raft(listen=mine, peers={"node-2": second, "node-3": third}),
         backup=Backup(encryption_key_file=(key_file,)),
     )
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_only_a_committed_restore_replaces_an_open_record_of_missed_writes(
+    archive: Path, monkeypatch: pytest.MonkeyPatch, *, is_open: bool
+) -> None:
+    def fail(*_: object) -> None:
+        raise OutcomeUnknown("the leader was lost")
+
+    head = outline(archive).manifest.header
+    options = RestoreOptions(confirm_cluster=head.cluster_id, by="root")
+    checked = {"far": 5} if is_open else {}
+    earlier = MissedWrites("old", "ab", 1, 1, 9, {}, is_continuous=False, checked=checked)
+    with open_backed_up_node(archive.parent, head.cluster_name) as plane:
+        MISSED_WRITES.write(plane.backups, earlier)
+        with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
+            patch.setattr(RunningClusterTarget, "switch", fail)
+            plane.lifecycle.restore_online(archive, options, OPERATOR)
+        kept = MISSED_WRITES.read(plane.backups)
+        assert kept is not None
+        assert (kept.epoch, kept.last_revision) == ((1, 5) if is_open else (2, 0))
+
+        plane.lifecycle.restore_online(archive, options, OPERATOR)
+        record = MISSED_WRITES.read(plane.backups)
+        assert record is not None and record.describe() is None
+        assert (record.cluster_id, record.epoch) == (head.cluster_id[:12], 2)
+
+
+def open_backed_up_node(directory: Path, cluster: str) -> ControlPlane:
+    """Open a new cluster with the archive's key and an empty destination called `far`."""
+    key_file = directory / "backup.key"
+    key_file.write_bytes(b64encode(b"k" * 32))
+    key_file.chmod(0o600)
+    (directory / "far").mkdir()
+    far = Storage("local", "far", path=directory / "far")
+    config = Config(
+        Cluster(name=cluster),
+        Node(data_dir=directory / "node"),
+        Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
+        backup=Backup(enabled=True, encryption_key_file=(key_file,), storage=(far,)),
+    )
+    return ControlPlane.open(config, bootstrap=True)

@@ -17,10 +17,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records.declarations import MISSED_WRITES
-from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.config import model
-from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import (
@@ -29,7 +26,6 @@ from heroctl_core.errors import (
     EpochChanged,
     FileFault,
     NotApplied,
-    OutcomeUnknown,
     RecoveryError,
 )
 from heroctl_core.recovery.applying import execution
@@ -439,46 +435,3 @@ def test_staging_cluster_names_itself(tmp_path: Path) -> None:
         pytest.raises(FileFault, match=r"staging cluster stage .*drill\.token_file"),
     ):
         node.drill_host.admit("Bearer token")
-
-
-@pytest.mark.process
-@pytest.mark.parametrize("is_open", [True, False])
-def test_only_a_committed_restore_replaces_an_open_record_of_missed_writes(
-    archive: Path, monkeypatch: pytest.MonkeyPatch, *, is_open: bool
-) -> None:
-    def fail(*_: object) -> None:
-        raise OutcomeUnknown("the leader was lost")
-
-    head = outline(archive).manifest.header
-    options = build_confirmed_options(archive)
-    checked = {"far": 5 if is_open else 0}
-    earlier = MissedWrites("old", "ab", 1, 1, 9, {}, is_continuous=False, checked=checked)
-    with open_backed_up_node(archive.parent, head.cluster_name) as plane:
-        MISSED_WRITES.write(plane.backups, earlier)
-        with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
-            patch.setattr(RunningClusterTarget, "switch", fail)
-            plane.lifecycle.restore_online(archive, options, ROOT)
-        kept = MISSED_WRITES.read(plane.backups)
-        assert kept is not None
-        assert (kept.epoch, kept.last_revision) == ((1, 5) if is_open else (2, 0))
-
-        plane.lifecycle.restore_online(archive, options, ROOT)
-        record = MISSED_WRITES.read(plane.backups)
-        assert record is not None and record.describe() is None
-        assert (record.cluster_id, record.epoch) == (head.cluster_id[:12], 2)
-
-
-def open_backed_up_node(directory: Path, cluster: str) -> ControlPlane:
-    """Open a new cluster with the archive's key and an empty destination called `far`."""
-    key_file = directory / "backup.key"
-    key_file.write_bytes(b64encode(b"k" * 32))
-    key_file.chmod(0o600)
-    (directory / "far").mkdir()
-    far = Storage("local", "far", path=directory / "far")
-    config = Config(
-        Cluster(name=cluster),
-        Node(data_dir=directory / "node"),
-        Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
-        backup=Backup(enabled=True, encryption_key_file=(key_file,), storage=(far,)),
-    )
-    return ControlPlane.open(config, bootstrap=True)
