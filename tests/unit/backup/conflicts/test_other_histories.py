@@ -15,7 +15,7 @@ from heroctl_core.catalogue.records.earlier_cluster import (
 )
 from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.errors import StorageUnavailable
-from tests.harness.backups.monitored_leader import OTHER_ID, MonitoredLeader
+from tests.harness.backups.monitored_leader import DAY_S, OTHER_ID, MonitoredLeader
 from tests.harness.in_memory.memory_node import CLUSTER
 
 
@@ -92,7 +92,9 @@ def test_rival_in_the_nodes_directory_is_kept(
     if not is_readable:
         monkeypatch.setattr("heroctl_core.backup.inventory.catalog.read_header", fail)
     stored = {listed.name for listed in leader.own.list()}
-    leader.back_up_with_one_expired()
-    leader.open_retention(leader.own).prune_due()
+    for _ in range(3):
+        leader.back_up()
+        leader.open_retention(leader.own).prune_due()
+        leader.clock.advance(DAY_S)
     assert stored < {listed.name for listed in leader.own.list()}
     assert leader.open_retention().plan().blocked
