@@ -6,14 +6,12 @@ directly. HeroCtl also sends a digest of each part, and can resume after an inte
 
 from __future__ import annotations
 
-import asyncio
 import os
 import statistics
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -24,6 +22,7 @@ from botocore.config import Config
 from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
+from benchmarks.helpers.slow_link import SlowLink
 from heroctl_core.backup.storage.s3 import S3Storage
 from tests.harness.servers.s3_server import S3Server, s3_server
 
@@ -103,31 +102,6 @@ def _time_call(call: Callable[[], object]) -> float:
 @contextmanager
 def _limit_bandwidth(server: S3Server) -> Iterator[S3Server]:
     """Yield `server` behind a proxy that limits total traffic to NETWORK_BYTES_S."""
-    host, _, port = server.endpoint_url.removeprefix("https://").partition(":")
-    loop = asyncio.new_event_loop()
-    free_at = 0.0
-
-    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        nonlocal free_at
-        while data := await reader.read(65_536):
-            free_at = max(free_at, loop.time()) + len(data) / NETWORK_BYTES_S
-            await asyncio.sleep(free_at - loop.time())
-            writer.write(data)
-            await writer.drain()
-        writer.close()
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        far_reader, far_writer = await asyncio.open_connection(host, int(port))
-        await asyncio.gather(
-            pump(reader, far_writer), pump(far_reader, writer), return_exceptions=True
-        )
-
-    listening = loop.run_until_complete(asyncio.start_server(serve, "127.0.0.1", 0))
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-    try:
-        port_here = listening.sockets[0].getsockname()[1]
-        yield replace(server, endpoint_url=f"https://127.0.0.1:{port_here}")
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
+    with closing(SlowLink(NETWORK_BYTES_S)) as link:
+        address = link.add_proxy(server.endpoint_url.removeprefix("https://"))
+        yield replace(server, endpoint_url=f"https://{address}")
