@@ -160,6 +160,7 @@ def _age_cluster(site: AgingSite, client: Client, *, is_busy: bool) -> None:
     """
     for number in range(ROWS):
         _write(client, number)
+    site.advance_until(site.bucket.list_upload_times, "the first snapshot is stored")
     site.clock.step((4 * _HOUR_S - site.clock.now_s()) % _DAY_S)
     # A skipped day takes its snapshot late, so none expires on the first day that runs in full.
     full_days = _WINDOW_DAYS if is_busy else 1
