@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from itertools import cycle, takewhile
+from itertools import chain, cycle, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -206,11 +206,12 @@ def main() -> None:
         def log(line: str) -> None:
             print(f"[{time.monotonic() - began_s:6.1f} s] {line}", flush=True)
 
-        until = takewhile(
+        further = takewhile(
             lambda _: time.monotonic() < began_s + options.minutes * 60,
-            cycle(("killed", "stopped", "killed")),
+            cycle(("stopped", "killed", "killed")),
         )
-        counts, violations = run(Path(directory), until, random.Random(options.seed), log)
+        faults = chain(["killed"], further)  # A run without a fault would pass without evidence.
+        counts, violations = run(Path(directory), faults, random.Random(options.seed), log)
     print(", ".join(f"{number} {what}" for what, number in counts.items()))
     for violation in violations:
         print(f"VIOLATION: {violation}")

@@ -38,6 +38,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 
 from ..servers.s3_server import S3Server, s3_server
+from .arguments import parse_count
 from .write_record import (
     EVERY_S,
     PREFIX,
@@ -255,8 +256,10 @@ _PRECEDING_EVENTS: Final[Mapping[str, Callable[[LocalCluster], None]]] = {
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the scenarios. Return 0 if every restore met the guarantees, otherwise 1."""
     parser = argparse.ArgumentParser(prog="scripts/faults site-loss", description=__doc__)
-    parser.add_argument("--runs", type=int, default=100, metavar="N", help="run count (100)")
-    parser.add_argument("--at-once", type=int, default=1, metavar="N", help="clusters (1)")
+    parser.add_argument(
+        "--runs", type=parse_count, default=100, metavar="N", help="run count (100)"
+    )
+    parser.add_argument("--at-once", type=parse_count, default=1, metavar="N", help="clusters (1)")
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="random seed")
     options = parser.parse_args(arguments)
     seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed

@@ -32,6 +32,7 @@ from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 
 from ..polling import wait
+from .arguments import parse_count
 from .storage_writer import SLOTS
 
 _CALLS: Final = ("write", "pwrite", "fsync", "fdatasync", "posix_fallocate", "rename", "replace")
@@ -246,7 +247,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--places", type=int, default=2000, metavar="N", help="damaged places per file (2000)"
     )
-    parser.add_argument("--step", type=int, default=1, metavar="N", help="every Nth call fails (1)")
+    parser.add_argument(
+        "--step", type=parse_count, default=1, metavar="N", help="every Nth call fails (1)"
+    )
     parser.add_argument("--seed", type=int, default=1, metavar="S", help="random seed (1)")
     options = parser.parse_args(arguments)
     rng = random.Random(options.seed)

@@ -61,13 +61,19 @@ def test_worst_excess_is_printed_even_within_the_tolerance() -> None:
 
 def test_checks_fail_without_observations() -> None:
     ageless = AgeSample(ReadKind.STALE, "n1", 0.0, math.inf, 0, 0.0)
-    assert "ages: observed no stale reads" in check_ages([ageless], [], 0.0).list_violations()
+    assert (
+        "ages: observed no stale reads; the run may be too short"
+        in check_ages([ageless], [], 0.0).list_violations()
+    )
     watches = check_watches([WatchRecord("consumer", True, 0)], [], [], 0.0)
-    assert "watches: observed no resumed watches" in watches.list_violations()
+    assert (
+        "watches: observed no resumed watches; the run may be too short"
+        in watches.list_violations()
+    )
     tokens = check_tokens([TokenWrite("n1", "k", 0.0, 9.0, WriteOutcome.UNREACHABLE)], (), 0.0)
     assert tokens.list_violations() == [
-        "tokens: observed no accepted writes with valid tokens",
-        "tokens: observed no writes with revoked tokens",
+        "tokens: observed no accepted writes with valid tokens; the run may be too short",
+        "tokens: observed no writes with revoked tokens; the run may be too short",
     ]
 
 

@@ -25,6 +25,10 @@ class Verdict:
 
     def list_violations(self) -> list[str]:
         """Return the first violations, and what was never observed."""
-        missing = [f"observed no {name}" for name, count in self.observations.items() if not count]
+        missing = [
+            f"observed no {name}; the run may be too short"
+            for name, count in self.observations.items()
+            if not count
+        ]
         messages = [*self.violations[:_SHOWN_VIOLATIONS], *missing]
         return [f"{self.invariant}: {message}" for message in messages]
