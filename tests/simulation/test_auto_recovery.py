@@ -117,10 +117,13 @@ def worker() -> Iterator[Executor]:
         yield executor
 
 
-@pytest.mark.long
 @pytest.mark.process
 @needs_epoll
-@pytest.mark.parametrize("episode", EPISODES)
+@pytest.mark.parametrize(
+    "episode",
+    # No quicker test shows that damaged backups stop an automatic recovery.
+    [pytest.param(name, marks=() if name == "damage" else pytest.mark.long) for name in EPISODES],
+)
 def test_real_node_recovers(worker: Executor, episode: str) -> None:
     assert worker.submit(run_real_recovery, 0, None, episode).result().violation is None
 
