@@ -562,7 +562,7 @@ def test_import_of_a_test_module_is_reported(source: str, is_reported: bool) -> 
 def test_every_test_directory_is_a_package() -> None:
     """Without `__init__.py`, pytest cannot collect two modules that have the same name."""
     packages = {path.with_name("__init__.py") for path in (ROOT / "tests").rglob("test_*.py")}
-    assert [path for path in packages if not path.exists()] == []
+    assert [path for path in packages if not path.exists()] == [], "Create these empty files."
 
 
 def test_unit_tests_mirror_the_directories_of_the_source() -> None:
@@ -573,7 +573,8 @@ def test_unit_tests_mirror_the_directories_of_the_source() -> None:
         for top, prefix in (("heroctl_core", Path()), ("heroctl_cli", Path("cli")))
         for path in (ROOT / top).rglob("__init__.py")
     }
-    assert directories - packages == {"checks", "docs", "harness"}
+    advice = "Move the tests to the directory that has the name of their module's package."
+    assert directories - packages == {"checks", "docs", "harness"}, advice
 
 
 KNOWN = {

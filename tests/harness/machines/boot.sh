@@ -30,7 +30,7 @@ if [ ! -d "$disk/upper/source" ]; then # this is the first boot
   rm -rf "$root"/etc/systemd/system/{default,getty,multi-user,timers}.target.wants # and its services
   mkdir "$root/source" # the checkout; systemd would remove it from /tmp
 fi
-mount --bind "$(dirname "${BASH_SOURCE[0]}")/../.." "$root/source"
+mount --bind "$(dirname "${BASH_SOURCE[0]}")/../../.." "$root/source"
 mount -o remount,bind,ro "$root/source"
 if [ -n "$share" ]; then
   mkdir -p "$root/share"
