@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -183,6 +184,7 @@ def get_module_name(path: Path) -> str:
     return ".".join(name_parts)
 
 
+@cache
 def read_sources() -> dict[str, tuple[Path, str]]:
     """Return the path and source text of every module in both packages, by module name."""
     tops = (ROOT / "heroctl_core", ROOT / "heroctl_cli")
@@ -203,11 +205,17 @@ def get_inner_layer(module: str) -> str:
     return module if module in INNER_LAYERS else module.rpartition(".")[0]
 
 
+@cache
+def _parse_imports(source: str) -> list[ast.Import | ast.ImportFrom]:
+    nodes = ast.walk(ast.parse(source))
+    return [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def iter_imports(
     module: str, source: str, known: set[str], *, is_package: bool
 ) -> Iterator[Import]:
     """Yield every import of a module, including those in functions and under TYPE_CHECKING."""
-    for node in ast.walk(ast.parse(source)):
+    for node in _parse_imports(source):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield _classify_import(alias.name, None, node.lineno, known)
