@@ -24,6 +24,7 @@ from heroctl_core.state.points import (
 )
 from heroctl_core.state.points import decode_samples as decode_points
 from heroctl_core.state.rows import KINDS as SECTIONS
+from heroctl_core.state.staged_changes import STAGED_CHANGES
 from heroctl_core.state.tables import FINGERPRINT_MASK, STAGED, row_digest
 from tests.harness.example_counts import scale_examples
 from tests.harness.samples.command_strategies import BODIES, NOW_MS, commands, junk, packable
@@ -80,6 +81,8 @@ def test_rejected_transaction_changes_nothing(
     machine = make_machine_with_notes()
     run(machine, history)
     before = read_contents(machine)
+    for by_kind in before[3:]:  # Any command must discard the parts of an unfinished call.
+        by_kind.pop(STAGED_CHANGES, None)
     events = machine.history.read_after(0, 10**6)
     if isinstance(machine.apply(*transaction), Rejected):
         assert read_contents(machine)[3:] == before[3:]
