@@ -16,12 +16,12 @@ from heroctl_core.base import pinned_code
 @pytest.fixture
 def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     root = tmp_path / "pinned_example"
-    (root / "base").mkdir(parents=True)
-    for name in ("__init__", "base/__init__", "base/late"):
+    (root / "inner").mkdir(parents=True)
+    for name in ("__init__", "inner/__init__", "inner/late"):
         (root / f"{name}.py").write_text("RELEASE = 1\n")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
-    monkeypatch.setattr(pinned_code, "__file__", str(root / "base/pinned_code.py"))
+    monkeypatch.setattr(pinned_code, "__file__", str(root / "inner/pinned_code.py"))
     importlib.import_module(root.name)
     pinned_code.pin_code.__wrapped__()
     yield root
@@ -31,33 +31,33 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
 
 @pytest.mark.parametrize("new_text", ["RELEASE = 1\n", "RELEASE = 22\n", "RELEASE = (", None])
 def test_module_is_imported_as_it_was_when_pinned(package: Path, new_text: str | None) -> None:
-    path = package / "base/late.py"
+    path = package / "inner/late.py"
     path.unlink()
     if new_text is not None:
         path.write_text(new_text)
-    module = importlib.import_module("pinned_example.base.late")
+    module = importlib.import_module("pinned_example.inner.late")
     assert (module.RELEASE, module.__file__) == (1, str(path))
 
 
 @pytest.mark.parametrize("damage", [b"", b"\x01" * 8, b"0", b"N"])
 def test_module_is_imported_despite_damaged_bytecode(package: Path, damage: bytes) -> None:
-    bytecode = Path(py_compile.compile(str(package / "base/late.py"), doraise=True))
+    bytecode = Path(py_compile.compile(str(package / "inner/late.py"), doraise=True))
     header = bytecode.read_bytes()[:16]
     bytecode.write_bytes(header + damage)
-    assert importlib.import_module("pinned_example.base.late").RELEASE == 1
+    assert importlib.import_module("pinned_example.inner.late").RELEASE == 1
 
 
 def test_module_is_imported_without_a_free_file_descriptor(package: Path) -> None:
     file_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, file_limits[1]))
     try:
-        module = importlib.import_module("pinned_example.base.late")
+        module = importlib.import_module("pinned_example.inner.late")
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, file_limits)
     assert module.RELEASE == 1
 
 
 def test_compiled_module_is_not_replaced_by_its_source(package: Path) -> None:
-    (package / "base/late.cpython-311-x86_64-linux-gnu.so").touch()
+    (package / "inner/late.cpython-311-x86_64-linux-gnu.so").touch()
     names = sorted(name for name, _ in pinned_code._list_source_modules(package))
-    assert names == ["pinned_example", "pinned_example.base"]
+    assert names == ["pinned_example", "pinned_example.inner"]
