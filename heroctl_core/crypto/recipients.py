@@ -1,6 +1,6 @@
 """Public-key wrapping with X25519, for machines that do not hold the backup key.
 
-The format is specified in docs/reference/archive-format.md, "Keys". It follows age's X25519
+The format is specified in docs/internals/archive-format.md, "Keys". It follows age's X25519
 recipients (age-encryption.org/v1): an ephemeral key, and HKDF over the shared secret with both
 public keys as the salt. It differs in two ways. First, it uses AES key wrap, as a backup key does.
 Second, the ephemeral key is derived from the wrapped secret (Encrypt-with-Hash: Bellare, Boldyreva,

@@ -2,7 +2,7 @@
 
 `raft/runtime.py` runs the engine thread. The catalog, backups, alerts and the HTTP server use it
 only through `raft/interface.py`; `node` and `recovery` also use its internals.
-docs/explanation/raft.md has the detailed rules, and says which of them pysyncobj implements.
+docs/internals/raft.md has the detailed rules, and says which of them pysyncobj implements.
 
     consensus/    One Raft member: elections, replication and compaction
     requests/     Writes, reads and admin requests, from their callers to the leader and back
@@ -110,5 +110,5 @@ Terms
 - Engine thread: the thread that runs the event loop of one node.
 - Generation: one Raft history. Every offline restore or forced bootstrap starts a new one.
 - Lineage: the list of generations that led to the current one.
-- Row N: a numbered pysyncobj defect and its workaround in docs/explanation/pysyncobj.md.
+- Row N: a numbered pysyncobj defect and its workaround in docs/internals/pysyncobj.md.
 """

@@ -1,4 +1,4 @@
-"""The snapshot archive format, as specified in docs/reference/archive-format.md.
+"""The snapshot archive format, as specified in docs/internals/archive-format.md.
 
 This package must not depend on Raft or the server.
 """

@@ -1,6 +1,6 @@
 """The interface for writing, inspecting and opening snapshot archives.
 
-The format is specified in docs/reference/archive-format.md. The implementation is in `writer`,
+The format is specified in docs/internals/archive-format.md. The implementation is in `writer`,
 `reader`, `envelope`, `container`, `sections` and `file_keys`.
 """
 

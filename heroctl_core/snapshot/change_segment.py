@@ -1,6 +1,6 @@
 """The change segment format: the changes between two revisions in one small encrypted file.
 
-The format is specified in docs/reference/archive-format.md. Only the header, which identifies the
+The format is specified in docs/internals/archive-format.md. Only the header, which identifies the
 cluster and the revision range, is unencrypted. This module must not know where segments are stored
 or how they are replayed.
 """

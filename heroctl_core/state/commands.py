@@ -1,7 +1,7 @@
 """The catalog commands that the Raft log can carry, each as a frozen dataclass.
 
 The body of a command is the list of its fields in order, so new fields must be added at the end
-(docs/explanation/architecture.md lists the steps). `expect` is the revision that the row must have,
+(docs/internals/architecture.md lists the steps). `expect` is the revision that the row must have,
 0 if the row must not exist, or None for no check.
 """
 

@@ -164,7 +164,7 @@ def test_commit_index_becomes_durable_with_the_next_entries(make: Make) -> None:
 
 
 def test_commit_index_is_clamped_to_the_durable_entries(make: Make) -> None:
-    """See defect 11 in docs/explanation/pysyncobj.md."""
+    """See defect 11 in docs/internals/pysyncobj.md."""
     subject = make()
     fill(subject.log, 2, 9, 1)
     subject.log.set_commit(100)

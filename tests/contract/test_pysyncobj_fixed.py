@@ -1,6 +1,6 @@
 """Our engine keeps the entries, members and dumps that stock pysyncobj loses.
 
-These scenarios cover the safety rows 0 to 6 of docs/explanation/pysyncobj.md. Rows 7 to 13 are in
+These scenarios cover the safety rows 0 to 6 of docs/internals/pysyncobj.md. Rows 7 to 13 are in
 test_pysyncobj_fixed_votes.py, and tests/contract/test_pysyncobj_stock.py shows the defects.
 """
 

@@ -1,6 +1,6 @@
 """Our engine stays live and safe where stock pysyncobj stalls or trusts the network.
 
-These scenarios cover rows 21 to 30 of docs/explanation/pysyncobj.md.
+These scenarios cover rows 21 to 30 of docs/internals/pysyncobj.md.
 test_pysyncobj_stock_liveness.py shows the defects.
 """
 

@@ -1,6 +1,6 @@
 """Our engine ignores the votes, commits and responses that stock pysyncobj wrongly counts.
 
-These scenarios cover the safety rows 7 to 13 of docs/explanation/pysyncobj.md. Rows 0 to 6 are in
+These scenarios cover the safety rows 7 to 13 of docs/internals/pysyncobj.md. Rows 0 to 6 are in
 test_pysyncobj_fixed.py, and tests/contract/test_pysyncobj_stock.py shows the defects.
 """
 

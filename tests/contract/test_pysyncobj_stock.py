@@ -1,6 +1,6 @@
 """The safety defects of stock pysyncobj, which justify our guard, log and overrides.
 
-Each test demonstrates one defect, numbered as in docs/explanation/pysyncobj.md. If a test fails
+Each test demonstrates one defect, numbered as in docs/internals/pysyncobj.md. If a test fails
 with a new version, read its row and decide whether the workaround can be removed. These tests do
 not use our engine, which is covered by the other contract tests and by tests/simulation.
 """

@@ -1,4 +1,4 @@
-"""The other defects of stock pysyncobj: rows 21 to 30 of docs/explanation/pysyncobj.md.
+"""The other defects of stock pysyncobj: rows 21 to 30 of docs/internals/pysyncobj.md.
 
 If a test fails with a new version, read its row and decide whether the workaround can be removed.
 """

@@ -2,7 +2,7 @@
 
 A valid archive is named good-WHAT.tar.gz. A damaged one is named STAGE-WHAT.ERROR.tar.gz, after the
 reading stage that must refuse it and the expected error. All earlier stages are valid, including
-the seal. docs/reference/archive-format.md lists the stages in order.
+the seal. docs/internals/archive-format.md lists the stages in order.
 
 The rows of the older archives are not a valid state. The archives in damaged/ have the same damage
 with restorable rows, so only the damage can stop a restore.

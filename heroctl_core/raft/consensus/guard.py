@@ -1,10 +1,10 @@
 """Validate AppendEntries messages before pysyncobj sees them. This module is pure.
 
 pysyncobj 0.3.17 truncates a follower's log on every AppendEntries, commits unverified entries and
-mistakes late responses for new ones (rows 0, 3, 7 and 13 of docs/explanation/pysyncobj.md). The
+mistakes late responses for new ones (rows 0, 3, 7 and 13 of docs/internals/pysyncobj.md). The
 guard therefore decides what is forwarded to pysyncobj and what is answered directly.
 
-Case numbers refer to docs/explanation/raft.md, "The guard". There, `c` is the highest index known
+Case numbers refer to docs/internals/raft.md, "The guard". There, `c` is the highest index known
 to be committed locally, `F` and `L` are the first and last log index, and a message covers `p`
 (prev_index) to `n`.
 """
@@ -174,7 +174,7 @@ def _make_direct_append_response(
 ) -> AppendVerdict:
     """Return a verdict that answers the leader without passing any entries to pysyncobj.
 
-    pysyncobj receives only the term and the verified `commit_index`. docs/explanation/raft.md
+    pysyncobj receives only the term and the verified `commit_index`. docs/internals/raft.md
     writes this as H(commit_index).
     """
     return AppendVerdict(

@@ -4,7 +4,7 @@
     quarantine/  backups/  spool/  reports/  receipt.json  marker files: left.json, frozen.json, ...
 
 Switching generations is a single rename of CURRENT, so it also works if the directory is a mount
-point. Marker files are durable as soon as they are written. See docs/reference/data-directory.md.
+point. Marker files are durable as soon as they are written. See docs/internals/data-directory.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Transfer a Raft snapshot to a follower that needs entries from before the log's start.
 
-pysyncobj's own transfer has no id, offset or checksum (row 5 of docs/explanation/pysyncobj.md), so
+pysyncobj's own transfer has no id, offset or checksum (row 5 of docs/internals/pysyncobj.md), so
 HeroCtl uses its own frames: `inst` carries a chunk and the snapshot's full identity, and `insta`
 acknowledges the bytes received. The receiver verifies and decodes the snapshot in the background
 before it replaces the log, and responds to the leader only once that is durable. It never responds

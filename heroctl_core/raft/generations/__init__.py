@@ -2,7 +2,7 @@
 
 A restore starts a second history, while the first may still run or return later. The rules about
 such rivals are in five packages, by the place where the histories meet.
-docs/explanation/generations.md explains and numbers those for nodes.
+docs/internals/generations.md explains and numbers those for nodes.
 
 On the network (`raft`):
 

@@ -2,7 +2,7 @@
 
 raft/generations/rules.py makes the decisions, and this module applies them to the data directory
 and the Raft node. Use it only from the engine thread. The rules are in
-docs/explanation/generations.md.
+docs/internals/generations.md.
 """
 
 from __future__ import annotations
@@ -589,7 +589,7 @@ class GenerationActions:
 
         The node writes a marker file, closes the log, moves the generation's directory to
         quarantine and takes a new member id. It then joins like any empty node. Returns a summary
-        for the operator. See rule 4 in docs/explanation/generations.md.
+        for the operator. See rule 4 in docs/internals/generations.md.
         """
         header = self.directory.header
         assert header is not None

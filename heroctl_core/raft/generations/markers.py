@@ -2,7 +2,7 @@
 
 The markers record which members left the parent generation, whether an operator declared the rest
 destroyed, and which generation this node committed to joining. See rules 4, 6 and 7 in
-docs/explanation/generations.md.
+docs/internals/generations.md.
 """
 
 from __future__ import annotations

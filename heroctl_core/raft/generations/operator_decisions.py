@@ -1,6 +1,6 @@
 """Operator commands that resolve a generation conflict: resume and yield.
 
-These functions run on the engine thread. See rules 6 and 7 in docs/explanation/generations.md.
+These functions run on the engine thread. See rules 6 and 7 in docs/internals/generations.md.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 One pure function covers bootstrapping a cluster, joining one or abandoning that, querying peers
 before voting, suspending for a newer generation and resuming, leaving an old generation, and
 split-brain conflicts ("contested") after a restore. The rules are in
-docs/explanation/generations.md and under "First start" in docs/explanation/guarantees.md.
+docs/internals/generations.md and under "First start" in docs/explanation/guarantees.md.
 """
 
 from __future__ import annotations
@@ -214,7 +214,7 @@ def find_conflicting_node(situation: RuleInputs) -> Hello | None:
     Such a node either still has a quorum in the cluster from before the restore, or comes from an
     independent restore. This is checked for as long as the generation is unconfirmed, because the
     old nodes may start after the restored one. See rules 3, 6 and 7 in
-    docs/explanation/generations.md.
+    docs/internals/generations.md.
     """
     if situation.confirmed:
         return None

@@ -239,7 +239,7 @@ def _iter_desired_membership_changes(
 
     A learner that is ready is promoted. A member with a new name or address keeps its id. A new
     node joins as a learner. If its predecessor is a missing member, that member is removed first,
-    because one disk cannot be both (docs/reference/data-directory.md, "Identity").
+    because one disk cannot be both (docs/internals/data-directory.md, "Identity").
     A removed member never returns.
     """
     for member_id, spec in sorted(current.members.items()):

@@ -8,7 +8,7 @@
 A proof is an HMAC over the sender's role, both nonces and the hello, with a key derived from the
 cluster's secrets key. It proves possession of that key, authenticates the hello, is bound to this
 connection and cannot be reflected. A greeting is unauthenticated: at most it causes the connection
-to be closed with a reason (docs/explanation/raft.md). This module is pure.
+to be closed with a reason (docs/internals/raft.md). This module is pure.
 
 During a key change the two sides may present different keys, and each proves its own. A hello also
 carries proofs of newer keys that its sender has installed. They are only evidence for the change.

@@ -3,7 +3,7 @@
 Two nodes exchange Raft messages only if their cluster and lineage are equal. Lineages are compared
 by prefix, never by generation number: after a restore, the longer one extends the shorter. If
 neither is a prefix of the other, the data has forked and nothing is exchanged
-(docs/explanation/generations.md). This module is pure.
+(docs/internals/generations.md). This module is pure.
 """
 
 from __future__ import annotations

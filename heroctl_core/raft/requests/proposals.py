@@ -3,7 +3,7 @@
 Every write has a reply that is guaranteed to complete. The reply is looked up by request id when
 the command is applied locally, regardless of which leader appended it. A write made through a
 follower is therefore visible there when its caller is notified, and a caller never receives another
-entry's outcome (row 10 of docs/explanation/pysyncobj.md).
+entry's outcome (row 10 of docs/internals/pysyncobj.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decide whether an empty node joins a cluster, may found one, restores the backups, or waits.
 
 This module is pure. Each wait has a hint that ends it. The rules are explained under "Automatic
-recovery" in docs/explanation/generations.md.
+recovery" in docs/internals/generations.md.
 """
 
 from __future__ import annotations

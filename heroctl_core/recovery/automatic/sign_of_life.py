@@ -1,7 +1,7 @@
 """The sign of life: the one object that shows whether a cluster runs, and on which machines.
 
 Backups do not name the voters, and an idle cluster stores nothing. Addresses alone prove nothing,
-because a copy of a deployment can have the same ones. See docs/reference/archive-format.md.
+because a copy of a deployment can have the same ones. See docs/internals/archive-format.md.
 """
 
 from __future__ import annotations

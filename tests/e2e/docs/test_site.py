@@ -53,6 +53,6 @@ def test_search_index_contains_the_runbooks(site: Path) -> None:
 
 def test_mermaid_blocks_are_marked_for_rendering(site: Path) -> None:
     """The theme draws only elements of this class, and shows other blocks as source code."""
-    source = (ROOT / "docs/explanation/architecture.md").read_text(encoding="utf-8")
-    page = (site / "docs/explanation/architecture/index.html").read_text(encoding="utf-8")
+    source = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
+    page = (site / "docs/internals/architecture/index.html").read_text(encoding="utf-8")
     assert page.count('class="mermaid"') == source.count("```mermaid") > 0

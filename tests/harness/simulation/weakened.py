@@ -40,7 +40,7 @@ class UnguardedNode(RaftNode):
 class TermIgnoringNode(RaftNode):
     """A node that treats every acknowledgement and vote as belonging to its own term.
 
-    This is how messages without a term would be handled (row 13 of docs/explanation/pysyncobj.md).
+    This is how messages without a term would be handled (row 13 of docs/internals/pysyncobj.md).
     """
 
     def receive(self, sender: str, frame: list[Any]) -> str | None:

@@ -1,4 +1,4 @@
-"""The bounds on everything that could grow. docs/explanation/testing.md lists them."""
+"""The bounds on everything that could grow. docs/internals/testing.md lists them."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ def test_named_source_files_exist(page: Path) -> None:
 
 
 def test_engine_page_lists_exactly_the_overrides() -> None:
-    section = read_page("explanation/raft.md").partition("## Overrides")[2].partition("\n## ")[0]
+    section = read_page("internals/raft.md").partition("## Overrides")[2].partition("\n## ")[0]
     listed = re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)
     overrides = [name for name in vars(pysyncobj_adapter.RaftCore) if hasattr(SyncObj, name)]
     assert sorted(listed) == sorted(
@@ -83,9 +83,7 @@ def test_engine_page_lists_exactly_the_overrides() -> None:
 
 
 def test_workarounds_name_only_private_names_that_the_engine_uses() -> None:
-    rows = re.findall(
-        r"^\| \d+ \|.*\| (.*) \|$", read_page("explanation/pysyncobj.md"), re.MULTILINE
-    )
+    rows = re.findall(r"^\| \d+ \|.*\| (.*) \|$", read_page("internals/pysyncobj.md"), re.MULTILINE)
     names = re.findall(r"(?<!\w)_\w+", " ".join(rows))
     source = Path(pysyncobj_adapter.__file__).read_text(encoding="utf-8")
     assert names and [name for name in names if name not in source] == []

@@ -1,4 +1,4 @@
-"""Check that docs/explanation/pysyncobj.md cites two tests for every pysyncobj defect."""
+"""Check that docs/internals/pysyncobj.md cites two tests for every pysyncobj defect."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.harness.paths import ROOT
 
-TEXT = (ROOT / "docs/explanation/pysyncobj.md").read_text("utf-8")
+TEXT = (ROOT / "docs/internals/pysyncobj.md").read_text("utf-8")
 DEFECTS, TESTS = TEXT.split("## Two tests for each row")
 ROWS = [*range(14), *range(21, 31)]
 

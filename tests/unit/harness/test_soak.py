@@ -146,7 +146,7 @@ def test_recovery_must_bring_back_every_write() -> None:
 def test_each_gauge_has_a_documented_limit(gauge: Gauge) -> None:
     assert not bounds.check_limits(make_samples(gauge, [1, gauge.limit, 1]))
     assert bounds.check_limits(make_samples(gauge, [1, gauge.limit + 1, 1]))
-    manual = (ROOT / "docs/explanation/testing.md").read_text()
+    manual = (ROOT / "docs/internals/testing.md").read_text()
     assert f"| {gauge.label} | {gauge.limit} |" in manual
 
 

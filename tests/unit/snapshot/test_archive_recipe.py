@@ -1,4 +1,4 @@
-"""Tests that the program in docs/reference/archive-format.md reads archives without HeroCtl."""
+"""Tests that the program in docs/internals/archive-format.md reads archives without HeroCtl."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.process
 RELEASES = VECTORS / "releases"
 # These cover steps, a steady rise, a fall, and values with no short decimal form.
 VALUES = (0.0, 5.0, 11.0, 17.0, 23.25, 300.0, 7.0, 8.0, -2.5, 1 / 3, 1e300, 4.0)
-DOCUMENT = ROOT / "docs/reference/archive-format.md"
+DOCUMENT = ROOT / "docs/internals/archive-format.md"
 
 
 @pytest.fixture

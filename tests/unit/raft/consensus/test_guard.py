@@ -132,7 +132,7 @@ CASES: dict[str, tuple[AppendEntries, AppendVerdict]] = {
 
 @pytest.mark.parametrize("case", CASES)
 def test_guard_matches_the_documented_cases(case: str) -> None:
-    """The cases are listed in docs/explanation/raft.md."""
+    """The cases are listed in docs/internals/raft.md."""
     given_message, verdict = CASES[case]
     assert evaluate_append_entries("a", given_message, FACTS) == verdict
 

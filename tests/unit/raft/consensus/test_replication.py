@@ -20,7 +20,7 @@ def take_append_entries(bench: RaftBench, target: str) -> list[list[Any]]:
 
 
 def test_entry_is_sent_before_the_leader_syncs_it() -> None:
-    """But the leader's own copy counts only afterwards (docs/explanation/raft.md, "Event loop")."""
+    """But the leader's own copy counts only afterwards (docs/internals/raft.md, "Event loop")."""
     bench = RaftBench()
     leader = bench.start_cluster()
     synced: list[int] = []
