@@ -39,7 +39,7 @@ def create_data_directory(path: Path) -> None:
         return
     missing = path
     with files.wrap_os_errors(path):
-        path.mkdir(mode=0o700, parents=True)
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)  # The workers of `connect` race here.
     while missing != missing.parent:
         missing = missing.parent
         if os.access(missing, os.R_OK):
