@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import posixpath
 import re
 import shutil
 import subprocess
@@ -17,6 +18,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 GENERATOR = "zensical==0.1.6"
 SITE = ROOT / ".run" / "site"
+INDEX = "docs/README.md"
 # The pages, and the files that they link to.
 SOURCES = (
     *(":(glob)*.md", "LICENSE", "docs", "examples"),
@@ -51,12 +53,17 @@ custom_fences = [
 """
 
 
-def parse_navigation(readme: str, pages: list[str]) -> dict[str, list[str]]:
-    """Return the pages of each section in the README's table, followed by all other pages."""
-    table = re.findall(r"^\| \*\*(.+?)\*\* \| (.*)", readme, re.MULTILINE)
-    found = {name: re.findall(r"\]\(([^)#]+\.md)", links) for name, links in table}
-    named = {"README.md", *(page for listed in found.values() for page in listed)}
-    return {**found, "More": [page for page in pages if page not in named]}
+def parse_navigation(index: str, pages: list[str]) -> dict[str, list[str]]:
+    """Return the pages of each section in the index's table, followed by all other pages."""
+    sections: dict[str, list[str]] = {}
+    for name, links in re.findall(r"^\| \*\*(.+?)\*\* \| (.*)", index, re.MULTILINE):
+        sections[name] = []
+        for link in re.findall(r"\]\(([^)#]+)\.md", links):
+            stem = posixpath.normpath(f"docs/{link}")
+            subpages = [page for page in pages if page.startswith(f"{stem}/")]
+            sections[name] += [f"{stem}.md", *subpages]
+    named = {"README.md", INDEX, *(page for listed in sections.values() for page in listed)}
+    return {**sections, "More": [page for page in pages if page not in named]}
 
 
 def strip_run_markers(page: str) -> str:
@@ -84,12 +91,12 @@ def build(folder: Path) -> int:
                     strip_run_markers(path.read_text(encoding="utf-8")), encoding="utf-8"
                 )
         pages = sorted(str(path.relative_to(work / "pages")) for path in work.rglob("*.md"))
-        readme = (ROOT / "README.md").read_text(encoding="utf-8")
+        index = (ROOT / INDEX).read_text(encoding="utf-8")
         nav = [
             f"{{{json.dumps(k)} = {json.dumps(v)}}}"
-            for k, v in parse_navigation(readme, pages).items()
+            for k, v in parse_navigation(index, pages).items()
         ]
-        settings = SETTINGS.format(nav=", ".join(['"README.md"', *nav]))
+        settings = SETTINGS.format(nav=", ".join(['"README.md"', json.dumps(INDEX), *nav]))
         (work / "zensical.toml").write_text(settings, encoding="utf-8")
         uvx = Path(sys.executable).with_name("uvx")
         command = [uvx, "--quiet", "--from", GENERATOR, "zensical", "build", "--strict"]

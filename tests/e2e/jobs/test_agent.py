@@ -1,4 +1,4 @@
-"""The README's quick start: `heroctl dev --agents` runs a web service as a process."""
+"""As in the tutorial, `heroctl dev --agents` runs a web service as a process."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ CURL = """import sys, urllib.request as request
 print(request.build_opener(request.ProxyHandler({})).open(sys.argv[1]).read().decode())"""
 
 
-def test_quick_start_answers_and_the_service_stops_with_the_cluster(tmp_path: Path) -> None:
+def test_tutorial_service_answers_and_stops_with_the_cluster(tmp_path: Path) -> None:
     (port,) = find_free_ports(1)
     example = (ROOT / "examples" / "hello.yaml").read_text().replace("8080", str(port))
     (tmp_path / "examples").mkdir()
     (tmp_path / "examples" / "hello.yaml").write_text(example)
-    blocks = re.findall(r"(?s)```console\n(.*?)```", (ROOT / "README.md").read_text())
+    page = (ROOT / "docs/tutorials/getting-started.md").read_text()
+    blocks = re.findall(r"(?s)```console\n(.*?)```", page)
     *commands, answer = next(block for block in blocks if "hello.yaml" in block).splitlines()
     script = [
         f'heroctl() {{ {" ".join(HEROCTL)} "$@"; }}',
