@@ -1,41 +1,40 @@
-"""Check that docs/internals/pysyncobj.md cites two tests for every pysyncobj defect."""
+"""Check that every defect in docs/internals/pysyncobj.md has its two tests."""
 
 from __future__ import annotations
 
-import ast
 import re
-from pathlib import Path
 
 from tests.harness.paths import ROOT
 
-TEXT = (ROOT / "docs/internals/pysyncobj.md").read_text("utf-8")
-DEFECTS, TESTS = TEXT.split("## Two tests for each row")
 ROWS = [*range(14), *range(21, 31)]
+# These workarounds are verified by tests of a wider behavior.
+VERIFIED_ELSEWHERE = {
+    24: (
+        "unit/raft/consensus/test_leadership_transfer.py",
+        "test_writes_during_transfers_are_applied_exactly_once",
+    ),
+    27: ("simulation/test_seeds.py", "test_seed_is_deterministic_across_processes"),
+    29: (
+        "e2e/library/test_embedded_faults.py",
+        "test_engine_exception_stops_node_and_fails_pending_writes",
+    ),
+}
 
 
-def parse_numbered_rows(text: str) -> dict[int, list[str]]:
-    """Return the cells of each numbered table row, by row number."""
-    rows = re.findall(r"^\| (\d+) \|(.*)\|$", text, re.MULTILINE)
-    return {int(number): [cell.strip() for cell in rest.split(" | ")] for number, rest in rows}
-
-
-def find_function_names(path: Path) -> set[str]:
-    """Return the names of the functions defined in a file."""
-    tree = ast.parse(path.read_text("utf-8"))
-    return {node.name for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)}
+def find_tested_rows(pattern: str) -> set[int]:
+    source = "".join(path.read_text() for path in (ROOT / "tests/contract").glob(pattern))
+    return set(map(int, re.findall(r"^def test_row_(\d+)_", source, re.MULTILINE)))
 
 
 def test_every_defect_has_its_row() -> None:
     """Rows 0 to 13 are safety defects, and rows 21 to 30 are the others."""
-    assert list(parse_numbered_rows(DEFECTS)) == ROWS
-    assert list(parse_numbered_rows(TESTS)) == ROWS
+    page = (ROOT / "docs/internals/pysyncobj.md").read_text("utf-8")
+    assert list(map(int, re.findall(r"^\| (\d+) \|", page, re.MULTILINE))) == ROWS
 
 
 def test_every_defect_has_its_two_tests() -> None:
     """One test reproduces the defect, and the other verifies the workaround."""
-    for number, (stock, ours) in parse_numbered_rows(TESTS).items():
-        for cell in (stock, ours):
-            path, name = re.fullmatch(r"`(.+\.py)::(test_\w+)`", cell).groups()  # type: ignore[union-attr]
-            assert name in find_function_names(ROOT / "tests" / path), cell
-        assert "pysyncobj_stock" in stock and f"::test_row_{number}_" in stock
-        assert "pysyncobj_stock" not in ours
+    assert find_tested_rows("test_pysyncobj_stock*.py") == set(ROWS)
+    assert find_tested_rows("test_pysyncobj_fixed*.py") | set(VERIFIED_ELSEWHERE) == set(ROWS)
+    for path, name in VERIFIED_ELSEWHERE.values():
+        assert f"\ndef {name}(" in (ROOT / "tests" / path).read_text()
