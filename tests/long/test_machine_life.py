@@ -4,6 +4,8 @@ After each step, a new write reaches the bucket or the status names the cause.
 
 To debug a failure, read `transcript.txt` in the test's temporary directory. With `-n 0 --pdb` the
 machines keep running, and `site.type(site.nodes[0], "sudo heroctl status")` runs a command.
+
+The machines are namespaces of one kernel, so the power cut loses no unsynced writes.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The steps are those of docs/how-to/upgrading.md, with real processes, MinIO and default timers.
 A client of the old release writes throughout, and never repeats a write that failed.
+
+No write may fail, no job may restart, and every flushed write must be restored. The builds are pure
+Python, and run without systemd or containers.
 """
 
 from __future__ import annotations

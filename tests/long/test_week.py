@@ -2,6 +2,10 @@
 
 Each step ends with an audit of its requests and tasks. Wherever HeroCtl waits, it must name the
 cause, and the operator runs the command that it prints.
+
+Deploys, a drain, a lost proxy and a restore must lose no request or task. A new Redis password or a
+lost machine may lose the work that it interrupts. The machines share the loopback interface, so a
+lost one refuses connections instead of ignoring them.
 """
 
 from __future__ import annotations
