@@ -2,6 +2,9 @@
 
 Usage: `python -m heroctl_core.node_process DATA_DIR/workers`. The command returns as soon as a
 node process holds the lock in that directory. The node continues in the background.
+
+After SIGTERM, it exits when its last client has gone or TERMINATION_GRACE_S has passed. It stays
+longer while a client is closing, so that the client's tasks can finish.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""`heroctl setting export`: print the values under a prefix as a .env file, JSON or YAML."""
+"""`heroctl setting export`: print the values under a prefix as a .env file, JSON or YAML.
+
+A POSIX shell, and python-dotenv with `interpolate=False`, read the .env form back unchanged, except
+that a shell does not decode a carriage return. A value that they cannot both read is refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Run a command, and restart it whenever its variables change."""
+"""Run a command, and restart it whenever its variables change.
+
+After a signal that stops it, the command is never restarted. As process 1, this also reaps orphans.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The file that `heroctl template` keeps current, and the commands that check and load it."""
+"""The file that `heroctl template` keeps current, and the commands that check and load it.
+
+A symbolic link is followed only if it belongs to the user or to root. Without `--mode`, the file
+keeps its ACL.
+"""
 
 from __future__ import annotations
 

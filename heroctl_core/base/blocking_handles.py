@@ -3,6 +3,14 @@
 The blocking API starts these before it returns their handle, and they renew themselves. If asyncio
 code drops the handle, nothing can end them, and other processes wait for as long as this one lives.
 Garbage collection cannot be the remedy, because a program may drop a lock that it wants to keep.
+
+`async with` on a blocking handle, or `await` on a blocking lock, therefore ends it and raises
+UsageError. `await` on any other handle raises TypeError and leaves it running, so that a startup
+hook may return one.
+
+If `asyncio.to_thread(cp.lock, ...)` is cancelled, the thread keeps waiting, then releases the lock
+and logs a warning. That does not cover a cancellation in the same loop iteration as the result, or
+another library's threads.
 """
 
 from __future__ import annotations

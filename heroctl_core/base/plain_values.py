@@ -1,6 +1,14 @@
 """Convert annotated Python values to and from the plain values that msgpack and JSON can hold.
 
 Pydantic models are recognized by their methods, so pydantic is not imported.
+
+The stored forms must stay readable. A time keeps its offset and its ZoneInfo. A set is a list, in
+the same order in every process. A union stores the name of its class. The keys of a dict are text,
+and can be declared as int, an enum, UUID, date, datetime or Decimal.
+
+A dataclass field with `init=False` is stored unless the constructor gives it the same value. If it
+also has `compare=False`, it is not stored if it holds a set, a timedelta, a tuple of fixed length
+or keys other than str.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Convert idempotency keys to the 16-byte request ids that the cluster remembers."""
+"""Convert idempotency keys to the 16-byte request ids that the cluster remembers.
+
+A node's own ids have a 6-byte millisecond timestamp and 10 random bytes. Hashed keys and the ids of
+a client have no timestamp, so a retry is applied again once its outcome is forgotten.
+"""
 
 from __future__ import annotations
 

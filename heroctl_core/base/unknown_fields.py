@@ -5,6 +5,20 @@ fields. Those fields would be erased if only the loaded object were stored.
 
 Three forms of one value are compared: the `value` with its Python objects, the `stored` plain data
 that it was loaded from, and its `dumped` plain data, which has only what the classes know.
+
+An object that `apply` returns gets its unknown fields by these rules, also with `extra="forbid"`:
+
+- An object that was read keeps its own, wherever it is moved. If it leaves one row before another
+  is read, it may count as new there.
+- A copy or a new object gets those of the object of the same class under that key or field name.
+- In a list, tuple or set, it gets those of the equal item that it replaces, if the number of equal
+  items stays the same. Items of a set that differ only in unknown fields appear as one.
+- A field is dropped if it would change the value that is read back, as when a validator migrates
+  it.
+
+With `extra="allow"`, and in a dict without a class, no field is unknown. A field that is removed
+from a class stays in the rows. It survives `upgrade` only in an object of the same class, with the
+same `serialize`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""The read path: an optional read barrier, followed by a lookup in this node's state."""
+"""The read path: an optional read barrier, followed by a lookup in this node's state.
+
+A node without the cluster's state refuses stale reads too, because it would answer as an empty
+cluster. The exception is an empty founder without `recover`, until it meets a cluster that was
+founded without it. Alerts keep working, and so do the status, the metrics and the stale list of
+members where they need no token.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Interpret a list of Raft addresses that is the same on every node of a cluster."""
+"""Interpret a list of Raft addresses that is the same on every node of a cluster.
+
+Peers are not discovered through DNS, because partial answers could create two clusters.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Check and call the functions that users pass to `task`, `elect` and `control`."""
+"""Check and call the functions that users pass to `task`, `elect` and `control`.
+
+A function with `*args` receives the run, lock or context, unless `functools.wraps` points to one
+that would not. To keep a default that would be replaced, users can pass `lambda: function()`.
+"""
 
 from __future__ import annotations
 

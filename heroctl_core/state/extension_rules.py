@@ -1,4 +1,9 @@
-"""The rules for extension calls. See extensions.py."""
+"""The rules for extension calls. See extensions.py.
+
+If the log carries a call instead of its effects, every node runs it, also during replay. The code
+must then be deterministic and cannot return a Reply, and an exception stops every node. A node
+needs the extension to restart with such a call in its log, and an offline save stops before it.
+"""
 
 from __future__ import annotations
 

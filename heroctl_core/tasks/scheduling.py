@@ -7,6 +7,13 @@ entry in the history.
 The cluster's clock can be ahead and later be corrected. Decisions about times that are then in the
 future again are undone, so that those runs happen when their time really arrives. A run that
 started for a time in the past is never started again.
+
+A pending retry survives a restart and fires no alert. A newer run or a restore drops it. An attempt
+that a shutdown ends increases `attempt`, but counts toward the limit and the backoff only if the
+process could not announce the shutdown, or the run passes through a node of release 0.9.0.
+
+A restore skips the runs that were due before a process holds the task again. An automatic recovery
+skips only those that were due before the restore, and none after a final sign.
 """
 
 from __future__ import annotations

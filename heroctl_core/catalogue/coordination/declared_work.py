@@ -2,6 +2,9 @@
 
 When a notebook's cell runs again, it declares its task again, often through a new client. The first
 declaration still holds the task's lock, so the old function would keep running.
+
+A run in progress finishes first. If several results of `connect` declare one task with different
+functions, the newest open client runs it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Send the writes that are passed to `submit` in the background, one batch after another."""
+"""Send the writes that are passed to `submit` in the background, one batch after another.
+
+Writes with the same timeout share a queue, so a slow one delays the rest. At its timeout, a queued
+write fails with NotApplied, and one in flight with OutcomeUnknown. Canceling a future drops its
+write only if it has not been sent.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Open and close a node with `cluster.recover`, so that an empty successor can take its place."""
+"""Open and close a node with `cluster.recover`, so that an empty successor can take its place.
+
+`open` and readiness wait for the first snapshot, so that a release that fails immediately can be
+rolled back. Readiness waits at most 30 seconds after the node is confirmed and has a quorum.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""`connect`: a client of this machine's node, which is started if it is not running."""
+"""`connect`: a client of this machine's node, which is started if it is not running.
+
+If the node cannot start with a caller's arguments, that caller gets the error, and the connected
+workers restart it with their own. A caller is refused if its module would hide one that the node
+imported for another program. Root may create the data directory and hand it over with `chown -R`,
+and is refused from then on.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Compare what the node has inherited from the process that started it with what a caller has."""
+"""Compare what the node has inherited from the process that started it with what a caller has.
+
+The user, `AWS_*`, proxy and CA variables, and the `${NAME}` of a configuration file count. A caller
+that omits one of the node's variables changes nothing, unless it has new `AWS_*` values.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,10 @@ Only the state machine grants locks, so exclusion does not depend on this module
 the order by refusing every attempt except that of the first waiter. The queues last for one term.
 Waiters report every second how long they have waited, from which the next leader rebuilds them.
 A parked waiter does not report: it stays in line while its session's long poll is pending.
+
+The order is best effort for about a second after an election, and beyond LOCK_WAITERS or 1,000
+waiters in one process. While sessions are parked, a dead waiter can stay listed for 15 seconds, and
+one whose node hangs can miss its turns for 20.
 """
 
 from __future__ import annotations
