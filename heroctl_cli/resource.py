@@ -409,6 +409,9 @@ def _stream_watch_events(
 
     Raise an error if events were lost (Compacted, EpochChanged), or if no node responds within
     `RECONNECT_TIMEOUT_S`.
+
+    Only an interrupted transaction can be delivered twice. A deletion includes the last spec and
+    labels. Nothing is delivered after the token has expired or was deleted.
     """
     has_started = False
     disconnected_at_s = None  # The monotonic time at which the stream broke.

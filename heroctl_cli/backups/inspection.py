@@ -1,4 +1,7 @@
-"""The `heroctl backup timeline` and `heroctl backup verify` commands."""
+"""The `heroctl backup timeline` and `heroctl backup verify` commands.
+
+The count `acl` is that of policies and tokens, not of rules.
+"""
 
 from __future__ import annotations
 

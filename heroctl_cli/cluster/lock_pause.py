@@ -1,4 +1,7 @@
-"""Describe the pause of locks after a restore, for `heroctl status` and the console."""
+"""Describe the pause of locks after a restore, for `heroctl status` and the console.
+
+`lock_pause_s` is what remains of the pause. Time in which no member runs does not count.
+"""
 
 from __future__ import annotations
 

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 @click.command(
     "members",
-    help="List the members as seen by the leader. KEY is the newest key that each has loaded.",
+    help="List the members as seen by the leader. KEY is the newest key that each has loaded, "
+    "and MATCH the last log entry that it is known to have.",
 )
 @connection.add_connection_options
 def list_members(addr: str | None) -> None:

@@ -37,7 +37,10 @@ _PORT = click.IntRange(1, 65535)
     "--wildcard-tls", is_flag=True,
     help="Allow new TLS routes for hosts such as *.example.org. Caddy needs a DNS challenge.",
 )  # fmt: skip
-@click.option("--once", is_flag=True, help="Write FILE once and exit.")
+@click.option(
+    "--once", is_flag=True,
+    help="Write FILE once and exit. With --reload or --name, fail unless every route is served.",
+)  # fmt: skip
 @click.option("--bind", metavar="IP", help="The address on which the proxy listens (default: all).")
 @click.option("--http-port", type=_PORT, default=80, show_default=True, help="For plain routes.")
 @click.option("--https-port", type=_PORT, default=443, show_default=True, help="For TLS routes.")

@@ -1,4 +1,9 @@
-"""`heroctl job status`, `heroctl job wait`, and the waiting of `apply --wait`."""
+"""`heroctl job status`, `heroctl job wait`, and the waiting of `apply --wait`.
+
+A wait notices a changed secret or a new drain immediately only if its token may list that secret or
+read `heroctl/drains/*`. Otherwise it may briefly see the previous state. The machines must confirm
+a stable job, but the proxies are not checked again.
+"""
 
 from __future__ import annotations
 

@@ -137,7 +137,8 @@ def _parse_duration_option(
     "--step",
     metavar="SPAN",
     callback=_parse_duration_option,
-    help="Show one value per interval, such as 5m, 1h or 1d.",
+    help="Show one value per interval, such as 5m, 1h or 1d. Intervals are aligned to UTC, and "
+    "empty ones are omitted.",
 )
 @click.option(
     "--aggregate",

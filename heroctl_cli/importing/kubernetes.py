@@ -1,4 +1,7 @@
-"""Convert Kubernetes Secrets to secrets and ConfigMaps to settings, named OBJECT/KEY."""
+"""Convert Kubernetes Secrets to secrets and ConfigMaps to settings, named OBJECT/KEY.
+
+Objects other than Secrets and ConfigMaps are left out, and so is all metadata.
+"""
 
 from __future__ import annotations
 

@@ -79,7 +79,12 @@ def _describe_failure_tolerance(facts: AlertFacts) -> str:
 
 
 def find_new_members(facts: AlertFacts) -> ProblemsBySubject:
-    """Report the members that have joined within NEW_MEMBER_MS."""
+    """Report the members that have joined within NEW_MEMBER_MS.
+
+    A cluster's first join is missed if the leader stops within about a second of it. After a
+    restore, joins up to the former size are expected. If that is unknown, it is the size of
+    `raft.peers`, or three.
+    """
     return {
         name: _describe_new_member(name, at_ms, is_removed=name in facts.removed)
         for name, at_ms in facts.joined.items()
@@ -154,7 +159,11 @@ def check_disk_space(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def find_slow_disks(facts: AlertFacts) -> ProblemsBySubject:
-    """Report the members whose disks have stayed slow."""
+    """Report the members whose disks have stayed slow.
+
+    The alert clears after 10 s of fast syncs, or 90 s without any. It discounts waits for the GIL,
+    which the status includes in DISK SYNC.
+    """
     return {
         name: AlertProblem(f"the disk of {name} is slow: its sync time is {format_latency(sync_s)}")
         for name, sync_s in facts.slow_disks.items()

@@ -71,6 +71,8 @@ def make_json_encodable(content: dict[str, Any]) -> dict[str, Any]:
     """Return a document in which values that JSON cannot represent are replaced by text.
 
     If a value was replaced, the field `meta.problem` of the result says so.
+
+    This concerns bytes, NaN and infinity, which the embedded library returns unchanged.
     """
     if encode_if_valid(content) is not None:
         return content

@@ -1,6 +1,9 @@
 """Routes for scheduled tasks, used by operators and by task runners that are not nodes.
 
 catalogue/coordination/tasks.py checks the permissions.
+
+A task whose time zone or cron expression this node cannot interpret has a null `next_at`. One that
+cannot be decoded shows only its name.
 """
 
 from __future__ import annotations

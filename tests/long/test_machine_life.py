@@ -205,7 +205,7 @@ def write_secrets_as_root(site: LifeSite, machine: Machine, directory: str) -> N
 
 def install_secrets(site: LifeSite, *machines: Machine) -> None:
     """Put root's secret files in place with the manual's command."""
-    (command,) = re.findall(r"\$ (sudo install .*s3\.id.*)", (MANUAL / "backups.md").read_text())
+    (command,) = re.findall(r"\$ (sudo install .*s3\.id.*)", (MANUAL / "install.md").read_text())
     for machine in machines:
         write_secrets_as_root(site, machine, ".")
         site.type(machine, command.replace("s3.id", "chat.url s3.id"))

@@ -2,6 +2,13 @@
 
 The node that receives a write checks its permissions, and the leader does not check them again. A
 node whose state may be more than a second old must therefore catch up first.
+
+Renewals of locks do not wait, so that a slow node does not cost a lock. Neither do stale reads,
+requests that need no quorum, or the operator, who has no token.
+
+In an embedded node, the check covers writes with an actor from `authenticate`, and linearizable
+`get` and `list` calls for jobs, secrets and settings. A copy from `dataclasses.replace` is not
+checked again. A future's callback cannot wait, so its `submit` then gets NotApplied.
 """
 
 from __future__ import annotations

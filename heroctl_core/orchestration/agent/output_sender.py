@@ -1,4 +1,9 @@
-"""The agent's answers to requests for the output of its jobs. Without one, it only watches."""
+"""The agent's answers to requests for the output of its jobs. Without one, it only watches.
+
+A reader that follows the output skips some, with a notice, if more than a MiB accumulates. It can
+miss the last lines of a version that is being removed, and its stream can end when the job's only
+container is created again.
+"""
 
 from __future__ import annotations
 

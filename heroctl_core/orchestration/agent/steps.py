@@ -54,6 +54,10 @@ def plan_steps(
     """Yield the steps that are possible now, the most urgent first.
 
     `drained` are the retiring instances that no longer get traffic.
+
+    An old replica that exits before its replacement is ready is restarted if the job may overlap,
+    unless the agent has restarted since it created the replacement. Otherwise it waits for the
+    rollback.
     """
     wanted = order.digest
     stable = order.allocation.stable

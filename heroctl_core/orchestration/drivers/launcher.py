@@ -119,7 +119,10 @@ def _copy_output(read_fd: int) -> None:
 
 
 def _await_processes(child: int) -> int:
-    """Reap all descendants, and return the exit code of `child` as a shell would."""
+    """Reap all descendants, and return the exit code of `child` as a shell would.
+
+    If the command exits by itself, as one that starts a daemon does, the rest are killed.
+    """
     awaited = {signal.SIGTERM, signal.SIGCHLD, ORDERED_STOP_SIGNAL} & signal.valid_signals()
     code = None
     stop_signal = None

@@ -2,6 +2,9 @@
 
 Exit codes are not evidence: `nginx -s reload` succeeds before nginx has tried the file. The file
 therefore has a marker, which is a host that answers with the file's digest.
+
+A load counts once the reload command has succeeded, _CONFIRMATIONS new connections in a row return
+that digest, and nginx's old worker accepts no more connections.
 """
 
 from __future__ import annotations

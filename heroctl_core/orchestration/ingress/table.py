@@ -197,7 +197,10 @@ def _parse_routes(document: Any) -> dict[str, RouteEntry]:
 def merge_routes(
     known: Mapping[str, RouteEntry], rows: Iterable[IngressRoute], history: History
 ) -> dict[str, RouteEntry]:
-    """Return the routes to serve: rows written since the restore, then known and restored ones."""
+    """Return the routes to serve: rows written since the restore, then known and restored ones.
+
+    A route from before a restore stays until one with its name, or its host and path, is put.
+    """
     routes: dict[str, RouteEntry] = {}
     restored: dict[str, RouteEntry] = {}
     for row in rows:

@@ -1,4 +1,8 @@
-"""Execute the writes of a request to POST /v1/batch, each with its own checks and result."""
+"""Execute the writes of a request to POST /v1/batch, each with its own checks and result.
+
+Each write has its own audit record, but the request log has one line for the batch. For a token's
+rate limit, each write after the first counts as a quarter of a request; without a token, as one.
+"""
 
 from __future__ import annotations
 

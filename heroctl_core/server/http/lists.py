@@ -1,6 +1,8 @@
 """Stream lists that are longer than a page, so that one response shows one revision.
 
 A stream that fails is aborted, and the client starts the list again.
+
+Fields that are not stored in a row, such as a lock's waiters, are read as the row is sent.
 """
 
 from __future__ import annotations

@@ -45,8 +45,8 @@ def dependencies() -> list[str]:
 
 def test_manual_lists_every_dependency_in_order() -> None:
     page = (ROOT / "docs/how-to/install.md").read_text(encoding="utf-8")
-    table = page.partition("## Dependencies")[2]
-    assert re.findall(r"^\| ([\w-]+) \| [\d.]+ \| \S", table, re.MULTILINE) == dependencies()
+    section = page.partition("## Dependencies")[2]
+    assert re.findall(r"`([\w-]+)`", section) == dependencies()
 
 
 @pytest.mark.process
