@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Tokens expire early, because a clock was wrong
-          description: See "A clock was wrong" in docs/reference/errors.md
+          description: See "A clock was wrong" in docs/how-to/runbooks.md
 
   # These rules detect the absence of success, so they also fire when no node is left to report a failure.
   # A destination that never had a copy reports the time 0. Node directories (local@NODE) count only

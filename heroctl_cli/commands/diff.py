@@ -30,7 +30,8 @@ _COUNT_ONLY_KIND: Final = "metrics"
 @click.command(
     "diff",
     help="Show the differences between two states. A and B are each a snapshot, or `live` for the "
-    "cluster's current state. --latest, --at or --before can replace A.",
+    "cluster's current state. --latest, --at or --before can replace A. Timestamps and statuses "
+    "are ignored, and secrets are never shown. Exits with 0 even if there are differences.",
 )
 @click.argument("before", type=stored_names.ArchiveParamType(), metavar="A", required=False)
 @click.argument("after", type=stored_names.ArchiveParamType(), metavar="B", required=False)

@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     "restore-object",
     cls=RestoreCommand,
     help="Restore individual objects from a backup. Select them as job/web or 'job/shop-*'. "
+    "Patterns use `*`, `?` and `[abc]`, and `*` also matches a slash. Settings under heroctl/ need "
+    "their exact names. Nothing is written if a pattern matches nothing or a permission is "
+    "missing. "
     f"All other objects are left unchanged. {archives.FILE_HELP}",
 )
 @click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True), required=False)

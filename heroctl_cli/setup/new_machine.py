@@ -3,6 +3,9 @@
 The node then has the identity and certificates of the archive's cluster, whose old members would
 join it and lose their later writes. The operator must therefore declare them destroyed first.
 
+The node's key must open the archive's shared configuration. `--key-file` counts as that key only if
+none is installed.
+
 Every offline restore imports this module, so the code that sets up a machine is imported on use.
 """
 

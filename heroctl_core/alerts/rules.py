@@ -377,7 +377,7 @@ RULES: Final = (
         _WARNING,
         nodes.check_state_time_ahead,
         "correct the clocks if they are behind; otherwise "
-        "reset the state's time as described in docs/reference/errors.md, A clock was wrong",
+        "reset the state's time as described in docs/how-to/runbooks.md, A clock was wrong",
     ),
     AlertRule(
         "time_behind",

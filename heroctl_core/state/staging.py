@@ -3,6 +3,9 @@
 The rows of the archive are staged in separate tables, and a single command then swaps them in.
 Until then, the old state remains readable and writable. Staged tables are included in Raft
 snapshots, so that a lagging node receives them, but not in backup archives.
+
+The swap also replaces the keyring, so a secret that was sealed with the previous one in the
+meantime is rejected with `conflict`.
 """
 
 from __future__ import annotations

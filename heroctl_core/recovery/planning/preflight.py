@@ -50,7 +50,10 @@ def format_own_start_instruction(start: str, options: RestoreOptions) -> str:
 
 
 def is_foreign(archive: ArchiveFacts, target_facts: TargetFacts) -> bool:
-    """Return whether the data directory and the archive belong to unrelated clusters."""
+    """Return whether the data directory and the archive belong to unrelated clusters.
+
+    A copy whose id was derived from the archive's cluster is related, so its name confirms.
+    """
     copy_id = derive_copy_id(archive.header, target_facts)
     return target_facts.cluster_id not in (None, archive.header.cluster_id, copy_id)
 

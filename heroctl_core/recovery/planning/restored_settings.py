@@ -55,6 +55,7 @@ def plan_restored_settings(
     """Return the consequences of restoring an archive of `source_cluster` on a node with `config`.
 
     `archived` is None unless the data directory is empty and the node's key opens that row.
+    Under the same cluster name, its destinations are also searched for a newer state.
     """
     members: list[str] = []
     destinations: list[Storage] = []

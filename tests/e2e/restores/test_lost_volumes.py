@@ -1,4 +1,4 @@
-"""Runbook 8: three nodes lose their volumes, restart empty, and get their state back."""
+"""As on Kubernetes, three nodes lose their volumes, restart empty, and get their state back."""
 
 from __future__ import annotations
 

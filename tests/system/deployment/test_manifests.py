@@ -27,8 +27,8 @@ from tests.harness.tls import connect_strictly
 DEPLOY = ROOT / "examples" / "deploy"
 KUBERNETES = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text(encoding="utf-8"))]
 EMBEDDED = [*yaml.safe_load_all((DEPLOY.parent / "statefulset/kubernetes.yaml").read_bytes())]
-RUNBOOKS = (DEPLOY.parents[1] / "docs/how-to/runbooks.md").read_text(encoding="utf-8")
-RESTORE = [*map(yaml.safe_load, re.findall(r"(?s)```yaml\n( *apiVersion.*?)```", RUNBOOKS))]
+RUNBOOK = (DEPLOY / "README.md").read_text(encoding="utf-8")
+RESTORE = [*map(yaml.safe_load, re.findall(r"(?s)```yaml\n( *apiVersion.*?)```", RUNBOOK))]
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))
 # Packages that carry the schemas; they are read, not installed.
 COMPOSE_SCHEMAS = "check-jsonschema==0.40.0"

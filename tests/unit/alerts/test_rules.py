@@ -290,7 +290,7 @@ def test_clock_alerts_name_node_offset_and_consequences() -> None:
     assert n2.text == "the clock of n2 is 365 days ahead of the others"
     assert n3.text == "the clock of n3 is 2 hours behind the others"
     assert "365 days ahead of the clocks: tokens expire early" in ahead.text
-    assert "docs/reference/errors.md" in ahead.action
+    assert "docs/how-to/runbooks.md" in ahead.action
 
 
 def test_alert_has_cause_start_time_and_quoted_commands() -> None:
