@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from tests.harness.paths import ROOT
 
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+OTHER_PAGES = sorted([*ROOT.glob("examples/**/*.md"), ROOT / "benchmarks/README.md"])
 SOURCES = [
     path
     for top in ("heroctl_core", "heroctl_cli", "tests", "scripts", "benchmarks")
@@ -21,6 +23,12 @@ LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 FENCE = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 NAMED_PAGE = re.compile(r"\bdocs/[a-z/-]+\.md")
+_PAGE = rf"(?P<page>{NAMED_PAGE.pattern})"
+NAMED_SECTIONS = [
+    re.compile(rf"{_PAGE}, (?P<heading>[A-Z0-9][^.,;)]*)"),
+    re.compile(rf'{_PAGE}, "(?P<heading>[^"]+)"'),
+    re.compile(rf'"(?P<heading>[^"]+)" in {_PAGE}'),
+]
 NAMED_MODULE = re.compile(r"`((?:\w+/)+[a-z_]+\.py)`(?:,\s+`(\w+)`)?")
 
 
@@ -47,17 +55,48 @@ def find_broken_links(page: Path, text: str) -> list[str]:
     return found
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", PAGES + OTHER_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_relative_links_resolve(page: Path) -> None:
     assert find_broken_links(page, page.read_text(encoding="utf-8")) == []
 
 
 def test_pages_that_the_code_names_exist() -> None:
-    named = {
-        name for path in SOURCES for name in NAMED_PAGE.findall(path.read_text(encoding="utf-8"))
-    }
+    paths = [*SOURCES, *ROOT.glob("examples/deploy/*.yaml")]
+    named = {name for path in paths for name in NAMED_PAGE.findall(path.read_text("utf-8"))}
     assert len(named) > 3
     assert [name for name in sorted(named) if not (ROOT / name).exists()] == []
+
+
+def find_named_sections(path: Path) -> set[tuple[str, str]]:
+    """Return the page and heading of each section that a module's strings or a YAML file name."""
+    text = path.read_text("utf-8")
+    if not NAMED_PAGE.search(text):
+        return set()
+    passages = text.splitlines()
+    if path.suffix == ".py":
+        nodes = ast.walk(ast.parse(text))
+        passages = [str(node.value) for node in nodes if isinstance(node, ast.Constant)]
+    return {
+        (match["page"], match["heading"])
+        for passage in passages
+        for pattern in NAMED_SECTIONS
+        for match in pattern.finditer(" ".join(passage.split()))
+    }
+
+
+def has_section(page: str, heading: str) -> bool:
+    """Return whether a page has this heading, with or without a runbook's number."""
+    headings = HEADING.findall(FENCE.sub("", (ROOT / page).read_text("utf-8")))
+    return heading in {re.sub(r"^\d+\. ", "", found) for found in headings}
+
+
+@pytest.mark.parametrize(
+    "files", ["heroctl_core/**/*.py", "heroctl_cli/**/*.py", "examples/deploy/*.yaml"]
+)
+def test_named_sections_exist(files: str) -> None:
+    named = {section for path in ROOT.glob(files) for section in find_named_sections(path)}
+    assert named
+    assert [section for section in sorted(named) if not has_section(*section)] == []
 
 
 @pytest.mark.parametrize("files", [PAGES, LIBRARY_SOURCES], ids=["pages", "library"])
