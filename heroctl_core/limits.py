@@ -1,6 +1,7 @@
 """Size and count limits.
 
-Exceeding a limit raises an error that names it. docs/reference/limits.md lists the limits.
+Exceeding a limit raises an error that names it. docs/reference/limits.md has those that a caller
+can meet. Most are not configurable, because replicas with different limits would diverge.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ ENTRY_OVERHEAD_BYTES: Final = 64  # reserved in each entry for its type, time an
 NAME_BYTES: Final = 253
 ACTOR_CHARACTERS: Final = 4096  # for an actor's name and source, which audit records store
 TRANSACTION_OPERATIONS: Final = 500
+# Locks and backup records may exceed this. No other row is added until the count is below it again,
+# not even in exchange for a deleted one.
 ROWS: Final = 1_000_000
 STATE_BYTES: Final = 2048 * MIB  # checked before proposing, so it can be exceeded slightly
 HISTORY_VERSIONS: Final = 10  # previous versions of a job, secret or setting
@@ -30,7 +33,7 @@ LOCK_WAITERS: Final = 10_000  # waiters whose queue position the leader remember
 SEMAPHORE_SLOTS: Final = 64  # a waiter joins the queue of every slot
 METRIC_SERIES: Final = 1_000
 METRIC_SAMPLES: Final = 500_000  # per response; each takes 400 bytes of memory
-HEARTBEAT_NODES: Final = 10_000  # catalog nodes that send heartbeats
+HEARTBEAT_NODES: Final = 10_000  # catalog nodes that send heartbeats; forgotten after an hour
 METRIC_WINDOW_MS: Final = 7 * 24 * 3600 * 1000
 REQUEST_IDS: Final = 65_536
 MESSAGE_BYTES: Final = 500  # a rejection message, which is stored with its request id
@@ -45,6 +48,7 @@ AUDIT_BYTES: Final = 16 * MIB
 WATCHERS: Final = 10_000
 WATCH_EVENTS: Final = 100_000  # events retained so that a watcher can resume
 WATCH_BYTES: Final = 64 * MIB  # total size of the rows in those events
+# Beyond each of the next three limits, the leader takes a snapshot.
 JOURNAL_BYTES: Final = 64 * MIB  # recent changes that a new leader may have to upload
 SPOOL_BYTES: Final = 1024 * MIB  # change segments on disk that are waiting for upload
 SEGMENTS_PER_SNAPSHOT: Final = 10_000  # a restore downloads each segment after its snapshot
@@ -53,14 +57,14 @@ INITIAL_SYNCS: Final = 4  # watchers that may run an initial sync at the same ti
 
 APPEND_BATCH_BYTES: Final = ENTRY_BYTES  # a follower waits only a few seconds for one message
 PROPOSAL_QUEUE: Final = 65_536  # pending proposals on one node
-FRAME_BYTES: Final = 4 * MIB
+FRAME_BYTES: Final = 4 * MIB  # a peer that sends a larger frame is disconnected
 RENEWAL_BYTES: Final = 3 * MIB  # the leases and waiters in one frame to or from the leader
 DUMP_CHUNK_BYTES: Final = 128 * KIB  # heartbeats queue behind the few chunks in flight
 OUTPUT_BYTES: Final = MIB  # of a replica's output that is saved, or buffered for one reader
 OUTPUT_CHUNK_BYTES: Final = 64 * KIB
 OUTPUT_REQUESTS: Final = 16  # replicas whose output is being read, in the whole cluster
 OUTPUT_EXPIRY_S: Final = 30  # after a reader's last poll
-LEADER_TIME_SLACK_MS: Final = 60_000
+LEADER_TIME_SLACK_MS: Final = 60_000  # how far a jump of the leader's clock moves the state time
 LOG_QUEUE_BYTES: Final = MIB  # log lines that wait for a slow reader of stderr
 LOG_REPEATS_PER_MINUTE: Final = 60  # warnings and errors from one logging statement
 RESERVED_FILES: Final = 200  # descriptors for the log, Raft snapshots, peers and the Unix socket
@@ -90,6 +94,7 @@ ARCHIVE_ROW_BYTES: Final = MIB  # above ROW_BYTES: an exported keyring is a sing
 ARCHIVE_KEY_BYTES: Final = 4 * KIB
 ARCHIVE_EXTENSIONS: Final = 64  # sections added by embedding services
 # The plaintext of one change segment. A single transaction can produce 94 MiB.
+# A snapshot is taken instead of a larger segment.
 CHANGE_SEGMENT_BYTES: Final = 256 * MIB
 KEY_FILE_BYTES: Final = 4 * KIB
 TEXT_BYTES: Final = 64 * MIB  # YAML or JSON input, which could be endless, like /dev/zero

@@ -255,7 +255,11 @@ def _describe_segment_retention_plan(changes: SegmentPlanJson) -> str:
     return f"{action}: {changes['reason']}"
 
 
-@click.command("delete", help="Delete the backup NAME from one or all destinations.")
+@click.command(
+    "delete",
+    help="Delete the backup NAME from one or all destinations. Exits with code 10 if a copy "
+    "remains, for example on another node.",
+)
 @click.argument("name", shell_complete=stored_names.complete_backup_name)
 @dest_option
 @click.option("--newest", is_flag=True, help="Allow deleting the newest verified backup.")

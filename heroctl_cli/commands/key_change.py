@@ -77,7 +77,7 @@ def _load_changeable_config() -> Config:
     if config.secrets.key_file is not None:
         raise UsageError(
             "this node has a separate secrets.key_file, so its keys are changed manually",
-            hint='see "With a separate secrets key" in the runbook "A key has leaked"',
+            hint='see "With a separate secrets key" in docs/how-to/keys.md',
         )
     return config
 

@@ -34,7 +34,12 @@ if TYPE_CHECKING:
 
 @click.command("save", help="Save a snapshot of the cluster's state to FILE. Use - for stdout.")
 @click.argument("file", type=click.Path(allow_dash=True))
-@click.option("--upload", is_flag=True, help="Also upload the snapshot to all backup destinations.")
+@click.option(
+    "--upload",
+    is_flag=True,
+    help="Also upload the snapshot to all backup destinations. Needs backup.enabled, and write "
+    "permission on backup. Exits with code 10 if an upload fails.",
+)
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")
 @local.unencrypted_option
 @local.data_dir_option

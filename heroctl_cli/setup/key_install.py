@@ -1,4 +1,8 @@
-"""Replace a node's key file with a newer kit, and restart the node without losing the quorum."""
+"""Replace a node's key file with a newer kit, and restart the node without losing the quorum.
+
+Under systemd, simultaneous commands take turns through the lock `heroctl/key-install`. A restored
+cluster grants no locks until it is confirmed, so there the operator must run them one at a time.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,12 @@
 """Read the cluster key from the operator, and format the recovery kit.
 
 A kit is a key file whose comments explain how to recover, so it works wherever a key file does.
+
+Its last line alone opens no backup from before a key change. `key confirm`, `install` and `finish`
+refuse that line, and `join` and `recover` warn about it.
+
+The recovery commands have each destination's endpoint, region, CA file, addressing style and proxy.
+For a node opened from arguments, these may come from the AWS environment variables.
 """
 
 from __future__ import annotations

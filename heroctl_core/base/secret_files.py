@@ -2,6 +2,10 @@
 
 Such files come from editors, shells, password managers and container engines, and this module
 defines the single rule for interpreting them. It must not depend on what a secret is used for.
+
+A file must have mode 600. Two kinds are exempt, because the operator cannot change their mode: a
+systemd credential, and a root-owned file on a read-only tmpfs, such as a Kubernetes or Swarm
+secret. UTF-16 is accepted, and surrounding quotes or invisible characters are reported.
 """
 
 from __future__ import annotations

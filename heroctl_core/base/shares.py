@@ -1,4 +1,9 @@
-"""The rule that keeps one token from using all of a limit that it shares with others."""
+"""The rule that keeps one token from using all of a limit that it shares with others.
+
+It applies to locks, lock waiters, and the connections of watches and long polls. Watchers and
+metric series are stricter: as many must stay free as the token has, so one token gets half, and two
+get a third each. A token's series are all those that it may write. The operator is exempt.
+"""
 
 from __future__ import annotations
 

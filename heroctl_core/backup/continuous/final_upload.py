@@ -1,6 +1,12 @@
 """Wait until every destination has the last writes of a closing member with `recover`.
 
 The threads of continuous backup do the uploads. This module decides when they are complete.
+
+Once its tasks and hooks have ended, the member refuses writes with NodeFault. It retries every
+second, and a follower also asks the leader to upload. A failure is logged, not raised.
+
+A closing client of `connect` requests an ordinary flush instead. Without a quorum, that takes its
+full time and logs an error, because the node cannot confirm its upload.
 """
 
 from __future__ import annotations

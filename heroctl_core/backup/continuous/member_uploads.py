@@ -2,6 +2,10 @@
 
 Its disk may be discarded, and the leader may be stopping too, or be gone. Segments contain only
 committed rows, so those of several members may overlap.
+
+It uploads its committed changes while it closes, and for up to a minute after it loses its quorum.
+It uploads nothing if it is unconfirmed, contested or paused, if its changes would follow a gap, or
+if the destination has a state that it does not know.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Each destination holds a chain: a snapshot and all changes since. Changes can be lost before they
 are uploaded, because memory and the spool are bounded and a restore replaces the state. Later
 segments are still uploaded, and a newer snapshot turns them into a usable chain.
+
+Writes between a restore and its first snapshot are held in memory. If they exceed JOURNAL_BYTES, or
+that snapshot is taken by a node that started from a later Raft snapshot, the states before it
+cannot be restored.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Upload records say what was stored. Verification and restore tests say what of it is unusable.
 `derive_safety` combines the two, and the status, metrics, alerts and console all show its result.
 Only the functions that take `Backups` read anything.
+
+A bad change segment lowers the recovery point to the revision before it, and a bad snapshot to the
+previous one. If a restore test fails with intact objects, it falls back to the tested snapshot if
+only the replay failed, and otherwise to the previous one at every destination.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ bounded, are not part of any archive, and can be rebuilt from any destination. W
 reconciliation they would drift, and a lost copy would go unnoticed.
 
 The records also show whether the 3-2-1 rule is met: three copies, on two media, one offsite.
+
+A node's own copy counts only while that node is a member. To avoid downloading the whole history, a
+restored cluster verifies a copy that it finds only if a node has the same file. The others stay
+`unverified`, even after `heroctl snapshot verify`, but restores, tests and retention use them.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A frequent schedule takes more snapshots within the recovery window than the cluster keeps records
 of. Retention and self-repair still need the older ones, so they take them from a listing.
+
+Damage to such a snapshot is therefore found, but its disappearance is not.
 """
 
 from __future__ import annotations

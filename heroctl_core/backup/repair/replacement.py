@@ -3,6 +3,9 @@
 Only authenticated bytes are uploaded, under the name that their digest gives them, so a concurrent
 writer of that name can only write the same bytes. A replacement is a plain upload: it needs no
 permission to delete, and in a versioned or locked bucket it adds a version.
+
+A copy comes from another destination, a node's disk or a former version in the bucket. One that has
+only former keys cannot replace a missing snapshot, because that could undo a rewrap.
 """
 
 from __future__ import annotations

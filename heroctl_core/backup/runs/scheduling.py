@@ -7,6 +7,9 @@ halve the number of backups for two years.
 A wall clock can go back, so recorded times prove nothing on their own. The log order determines
 which run was last, and a run dated more than an hour ahead does not count as a success. After a
 clock is set back by more than an hour, a scheduled time may get two backups, but none is skipped.
+
+A new or restored cluster is backed up immediately, unless it is the target of restore tests. A
+scheduled time that daylight saving skips or repeats gets one run.
 """
 
 from __future__ import annotations

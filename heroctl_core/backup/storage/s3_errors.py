@@ -2,6 +2,9 @@
 
 Error codes differ between servers, and a HEAD response has none, so the HTTP status and the clock
 skew are considered too. This module performs no I/O.
+
+A request is retried after no response, 408, 429, or any 5xx except 501 and 507. An unknown error
+fails the operation, and says nothing about what is stored.
 """
 
 from __future__ import annotations

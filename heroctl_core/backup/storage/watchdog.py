@@ -2,6 +2,9 @@
 
 Only silence counts. Any response, even an error, and any transferred data show that a destination
 is alive, so a long listing or transfer is never cut short.
+
+`snapshot restore` gives up even its only destination after SILENCE_LIMIT_S. With `--dest`, it waits
+for that destination's `timeout_s`. A snapshot upload to a directory may be silent for 120 seconds.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A denied read proves nothing. Some providers answer an expired token as they answer a missing
 permission, and a directory of another user denies everything. Only an accepted upload between two
 denied reads shows that a destination is write-only.
+
+A destination that also denies the probe counts as failed, so automatic recovery, uploads and
+retention wait for it. In a bucket that forbids overwrites, the probe's name gets a random suffix.
 """
 
 from __future__ import annotations

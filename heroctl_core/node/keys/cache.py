@@ -1,4 +1,8 @@
-"""The copy of the key state in a data directory, which applies until the node has caught up."""
+"""The copy of the key state in a data directory, which applies until the node has caught up.
+
+A restore into an empty directory makes the kit's newest key current. If the newest snapshot has an
+earlier key, clients see that key's CA until `heroctl key finish`.
+"""
 
 from __future__ import annotations
 

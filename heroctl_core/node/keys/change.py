@@ -1,4 +1,9 @@
-"""Move a cluster through the stages of a key change, each only when there is evidence for it."""
+"""Move a cluster through the stages of a key change, each only when there is evidence for it.
+
+Every stage needs every member, because one without the new key would be locked out. It is refused
+if a member has a newer kit, or if `backup.encryption_recipients` lists an old key. A node without
+the current key writes no backups.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Read and authenticate every snapshot and change segment, at each destination separately."""
+"""Read and authenticate every snapshot and change segment, at each destination separately.
+
+An unreadable object counts as neither intact nor damaged. With a server.yaml and the key, no node
+has to run. Otherwise the node does the work with its own keys, for a caller with `restore` on
+`snapshot`. Recording the result needs `list` and `write` on `backup`.
+"""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ kubectl() {{
 
 def _read_steps(heading: str) -> dict[int, list[str]]:
     """Return the commands under a heading by step. Those before the first step have number 0."""
-    page = (ROOT / "docs/how-to/runbooks.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/how-to/keys.md").read_text(encoding="utf-8")
     steps: dict[int, list[str]] = {}
     number = 0
     for line in page.split(f"# {heading}\n")[1].split("\n#")[0].splitlines():
@@ -60,7 +60,7 @@ class Servers:
 
     def __init__(self, site: OperatedSite) -> None:
         self.site = site
-        self.steps = _read_steps("9. A key has leaked")
+        self.steps = _read_steps("A key has leaked")
         self.ca_file = site.directory / "ca.crt"
         self.nodes = self._create_nodes()
         self.first = self.nodes[0]

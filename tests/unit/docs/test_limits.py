@@ -1,4 +1,4 @@
-"""Check that docs/reference/limits.md lists every limit with the value in the code."""
+"""Check that the figures in docs/reference/limits.md are those of the code."""
 
 from __future__ import annotations
 
@@ -8,56 +8,128 @@ import re
 import pytest
 
 from heroctl_core import limits
+from heroctl_core.base.shares import exceeds_share
 from tests.harness.paths import ROOT
 
-PAGE = ROOT / "docs/reference/limits.md"
-ROW = re.compile(
-    r"^\| `([A-Za-z_.]+)` \| ([0-9 ]+?) ?(B|KiB|MiB|ms|s|min|h|days)? \|", re.MULTILINE
-)
-UNITS_S = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "days": 24 * 3600}
-UNITS_BYTES = {"B": 1, "KiB": 1024, "MiB": 1024 * 1024}
-ARE_UNITS = {"KIB", "MIB"}
+PAGE = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
+UNITS = {
+    "KiB": 2**10,
+    "MiB": 2**20,
+    "GiB": 2**30,
+    "MB": 10**6,
+    "minutes": 60,
+    "hours": 3600,
+    "days": 86_400,
+    "%": 0.01,
+}
+# "UTF-8" and "gets 401" are not figures.
+FIGURE = re.compile(rf"(?<![\w-])(?<!gets )(\d+(?:,\d{{3}})*) ?({'|'.join(UNITS)})?")
+# The first two cells of a table row that is not a header.
+ROW = re.compile(r"^\| (.+?) \| (.+?) \|.*\n(?!\|-)", re.MULTILINE)
+
+# The constants behind the figures of each table row, in order.
+CONSTANTS_BY_SUBJECT = {
+    "A name": "NAME_BYTES",
+    "A row, such as a job, secret, setting or policy": "ROW_BYTES NESTING",
+    "A transaction": "TRANSACTION_OPERATIONS ENTRY_BYTES",
+    "The state": "ROWS STATE_BYTES",
+    "Locks": "LOCKS SEMAPHORE_SLOTS HOLD_NOTE_BYTES",
+    "Scheduled tasks": "TASKS TASK_RETRIES CRON_BYTES",
+    "Extensions": "ARCHIVE_EXTENSIONS RESULT_BYTES",
+    "Metrics": (
+        "METRIC_SERIES state.metrics.LABEL_BYTES METRIC_SAMPLES METRIC_WINDOW_MS "
+        "state.metrics.BLOCK_MS"
+    ),
+    "The policies of one token": "TOKEN_RULES",
+    "A label selector": "SELECTOR_TERMS",
+    "An input file": "TEXT_BYTES KEY_FILE_BYTES",
+    "An HTTP request body": "API_BODY_BYTES",
+    "`/v1/batch`": "BATCH_WRITES BATCH_BYTES",
+    "`/v1/read`, `/v1/check`": "API_OPERATIONS",
+    "`/v1/values`": "VALUE_PREFIXES VALUE_PREFIXES",
+    "Earlier versions of a job, secret or setting": "HISTORY_VERSIONS HISTORY_BYTES",
+    "Outcomes of writes, for safe retries": "REQUEST_AGE_MS REQUEST_IDS RESULTS_BYTES",
+    "Changes, for a watch that resumes": "WATCH_EVENTS WATCH_BYTES",
+    "Audit log": "AUDIT_ROWS AUDIT_BYTES",
+    "Metric samples": "METRIC_WINDOW_MS",
+    "Records of backup runs, snapshots and restore tests": "BACKUP_RECORDS",
+    "Removed members, and revoked certificates": "raft.members.membership.KEPT_REMOVED",
+    "A replica's output": "OUTPUT_BYTES orchestration.drivers.interface.LOG_LIMIT_BYTES",
+    "Requests of one token": "API_REQUESTS_PER_S",
+    "Requests without a valid token": "API_UNAUTHENTICATED_PER_S",
+    "Connections": "API_CONNECTIONS RESERVED_FILES",
+    "Watches": "WATCHERS WATCH_QUEUE",
+    "Long lists": "server.http.lists.LIST_STREAMS",
+    "First loads of caches": "INITIAL_SYNCS",
+    "Snapshot transfers over TCP": "server.http.transfers._SPOOLED_MAX",
+    "A request on a node": "raft.interface.READ_TIMEOUT_S raft.interface.WRITE_TIMEOUT_S",
+    "A call of `Client`, with its retries": "client.retry.REQUEST_TIMEOUT_S",
+    "A response to the command line": "FAIL_FAST_TIMEOUT_S",
+    "A leader, for `heroctl cluster` commands": "raft.requests.admin_requests.ADMIN_TIMEOUT_S",
+    "A client, while a node saves or restores a snapshot": "TRANSFER_TIMEOUT_S",
+    "An idle HTTP connection": "server.http.connection._IDLE_TIMEOUT_S",
+    "A stalled HTTP client": (
+        "server.http.connection._BODY_TIMEOUT_S server.http.listeners._UNREAD_TIMEOUT_MS"
+    ),
+}
+# The same for paragraphs, by their first words.
+CONSTANTS_BY_PARAGRAPH = {
+    "A cluster holds": "ROWS STATE_BYTES ROW_BYTES",
+    "A page of a list": "server.pages.PAGE_ITEMS server.pages.PAGE_BYTES EVENT_BYTES",
+    "The alert `limit_nearly_reached`": "alerts.limit_rules.WARNING_FRACTION",
+    "A node also raises": "alerts.capacity.SMALL_STATE_BYTES alerts.limit_rules.WARNING_FRACTION",
+    "The whole cluster": "HEARTBEAT_NODES OUTPUT_REQUESTS LOCK_WAITERS",
+}
 
 
-def read_documented_limits() -> dict[str, float]:
-    """Return each documented value by name, converted to the unit of its constant."""
-    found = {}
-    for name, number, unit in ROW.findall(PAGE.read_text(encoding="utf-8")):
-        value = float(number.replace(" ", ""))
-        if unit in UNITS_S:
-            value *= UNITS_S[unit] * (1000 if name.endswith("_MS") else 1)
-        elif unit:
-            value *= UNITS_BYTES[unit]
-        assert name not in found, f"{name} is listed twice"
-        found[name] = value
-    return found
+def parse_figures(text: str) -> list[float]:
+    """Return the figures of a text, with sizes in bytes and times in seconds."""
+    return [
+        int(number.replace(",", "")) * UNITS.get(unit, 1) for number, unit in FIGURE.findall(text)
+    ]
 
 
 def read_constant(name: str) -> float:
-    """Return the value of `NAME` in limits.py, or of `module.NAME`."""
+    """Return the value of `NAME` in limits.py, or of `module.NAME`, with times in seconds."""
     module, _, constant = name.rpartition(".")
-    return float(getattr(importlib.import_module(f"heroctl_core.{module or 'limits'}"), constant))
+    value = float(getattr(importlib.import_module(f"heroctl_core.{module or 'limits'}"), constant))
+    return value / 1000 if name.endswith("_MS") else value
 
 
-def test_every_limit_is_on_the_page() -> None:
-    named = {name for name in vars(limits) if name.isupper()} - ARE_UNITS
-    assert {name for name in read_documented_limits() if "." not in name} == named
+def read_paragraph(start: str, page: str = PAGE) -> str:
+    return page[page.index(start) :].partition("\n\n")[0]
 
 
-@pytest.mark.parametrize("name", sorted(read_documented_limits()))
-def test_documented_value_matches_the_code(name: str) -> None:
-    assert read_documented_limits()[name] == read_constant(name)
+@pytest.mark.parametrize(("subject", "names"), CONSTANTS_BY_SUBJECT.items())
+def test_table_row_matches_the_code(subject: str, names: str) -> None:
+    cell = dict(ROW.findall(PAGE))[subject]
+    assert parse_figures(cell) == [read_constant(name) for name in names.split()]
 
 
-def test_every_table_row_is_parsed() -> None:
-    """An unparsed row could name a constant that no longer exists."""
-    lines = PAGE.read_text(encoding="utf-8").splitlines()
-    assert [line for line in lines if line.startswith("| `") and not ROW.match(line)] == []
+@pytest.mark.parametrize(("start", "names"), CONSTANTS_BY_PARAGRAPH.items())
+def test_paragraph_matches_the_code(start: str, names: str) -> None:
+    assert parse_figures(read_paragraph(start)) == [read_constant(name) for name in names.split()]
+
+
+def test_every_table_row_is_checked() -> None:
+    assert sorted(subject for subject, _ in ROW.findall(PAGE)) == sorted(CONSTANTS_BY_SUBJECT)
+
+
+def test_one_token_gets_the_documented_number_of_locks() -> None:
+    total = limits.LOCKS
+    share = next(own for own in range(total) if exceeds_share(own, total - own, total))
+    assert parse_figures(read_paragraph("One token can use")) == [share]
+
+
+def test_limits_on_the_backups_page_match_the_code() -> None:
+    page = (ROOT / "docs/how-to/backups.md").read_text(encoding="utf-8")
+    rounds_per_day = UNITS["days"] / read_constant("backup.repair.verification.ROUND_INTERVAL_S")
+    assert parse_figures(read_paragraph("It reads at most", page)) == [
+        rounds_per_day * read_constant("backup.repair.verification.ROUND_REQUESTS"),
+        rounds_per_day * read_constant("backup.repair.verification.ROUND_BYTES"),
+    ]
+    assert parse_figures(read_paragraph("While a destination is", page)) == [limits.SPOOL_BYTES]
 
 
 def test_units_are_converted() -> None:
-    found = read_documented_limits()
-    assert len(found) > 40
-    assert found["ROW_BYTES"] == 196_608
-    assert found["METRIC_WINDOW_MS"] == 604_800_000
-    assert found["raft.generations.rules.LEAVE_AFTER_NO_QUORUM_S"] == 30
+    assert parse_figures("192 KiB of UTF-8, 7 days, 10,000, 30 s") == [196_608, 604_800, 10_000, 30]
