@@ -88,6 +88,17 @@ def test_commands_in_sample_output_and_prose_exist(page: Path) -> None:
     assert errors == []
 
 
+def fails_in_zsh(line: str) -> bool:
+    """An interactive zsh passes comments as arguments, and refuses a pattern without a match."""
+    unquoted = re.sub(r"""'[^']*'|"[^"]*"|\$\?""", "''", line)
+    return bool(re.search(r"(^|\s)#|\?|\w\[|jobs -p|mkdir --", unquoted))
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_documented_commands_can_be_pasted_into_zsh(page: Path) -> None:
+    assert list(filter(fails_in_zsh, find_shell_lines(page.read_text(encoding="utf-8")))) == []
+
+
 def test_top_of_scripts_has_only_a_few_documented_commands() -> None:
     commands = [path for path in (ROOT / "scripts").glob("[!.]*") if path.is_file()]
     mentions = INLINE.findall((ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8"))
