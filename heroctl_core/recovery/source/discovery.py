@@ -1,4 +1,9 @@
-"""Recover a lost cluster from one destination and from all the others that can be found."""
+"""Recover a lost cluster from one destination and from all the others that can be found.
+
+The others are those in the kit and in the stored or replayed shared configuration. A directory
+without a snapshot of the cluster counts as unreachable, and a node's own backup directory never
+makes up for an unreachable destination.
+"""
 
 from __future__ import annotations
 
