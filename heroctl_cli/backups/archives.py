@@ -210,7 +210,10 @@ def _format_key_id_with_file(metadata: dict[str, Any], key_id: str) -> str:
 
 
 def print_archive_metadata(metadata: dict[str, Any]) -> None:
-    """Print an archive's metadata and its table of sections."""
+    """Print an archive's metadata and its table of sections.
+
+    The section `acl` counts rows, such as policies and tokens, whereas a save reports rules.
+    """
     lines = {
         "cluster": f"{metadata['cluster']} ({metadata['cluster_id']})",
         "created": f"{metadata['created_at']} on {metadata['node']}",

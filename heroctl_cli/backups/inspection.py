@@ -1,7 +1,4 @@
-"""The `heroctl backup timeline` and `heroctl backup verify` commands.
-
-The count `acl` is that of policies and tokens, not of rules.
-"""
+"""The `heroctl backup timeline` and `heroctl backup verify` commands."""
 
 from __future__ import annotations
 

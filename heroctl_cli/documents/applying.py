@@ -86,7 +86,7 @@ def plan_missing_resource_creation(
 
 def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) -> PlanStep:
     key = document.kind, document.name
-    if document.kind == "metrics":
+    if document.kind == "metrics":  # Samples are appended on each run, and never pruned.
         return PlanStep("create", *key, document=document, reason="samples are added")
     try:
         current = rows.get(key)

@@ -79,12 +79,7 @@ def _describe_failure_tolerance(facts: AlertFacts) -> str:
 
 
 def find_new_members(facts: AlertFacts) -> ProblemsBySubject:
-    """Report the members that have joined within NEW_MEMBER_MS.
-
-    A cluster's first join is missed if the leader stops within about a second of it. After a
-    restore, joins up to the former size are expected. If that is unknown, it is the size of
-    `raft.peers`, or three.
-    """
+    """Report the members that have joined within NEW_MEMBER_MS."""
     return {
         name: _describe_new_member(name, at_ms, is_removed=name in facts.removed)
         for name, at_ms in facts.joined.items()

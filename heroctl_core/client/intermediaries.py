@@ -1,8 +1,8 @@
 """Recognize responses that come from a proxy or another web server instead of a node. Pure.
 
-After such a 429, a client waits for Retry-After. A 413 is `too_large`. After another 4xx, nothing
-was written, so it tries the other addresses. A 5xx, a redirect or a page with 2xx counts as a lost
-response, and the request is repeated only where that is safe.
+After a proxy's 429, a client waits for Retry-After. A 413 is `too_large`. After another 4xx,
+nothing was written, so it tries the other addresses. A 5xx, a redirect or a page with 2xx counts as
+a lost response, and the request is repeated only where that is safe.
 """
 
 from __future__ import annotations

@@ -145,7 +145,7 @@ class Acl(Service):
         creation yet.
 
         Each write with the actor checks its token and policies again. Authenticate every request
-        anyway, because not every read does.
+        anyway, because not every read does. A copy from `dataclasses.replace` is not checked again.
 
         Args:
             text: The text of the token.

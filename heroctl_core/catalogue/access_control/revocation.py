@@ -7,8 +7,8 @@ Renewals of locks do not wait, so that a slow node does not cost a lock. Neither
 requests that need no quorum, or the operator, who has no token.
 
 In an embedded node, the check covers writes with an actor from `authenticate`, and linearizable
-`get` and `list` calls for jobs, secrets and settings. A copy from `dataclasses.replace` is not
-checked again. A future's callback cannot wait, so its `submit` then gets NotApplied.
+`get` and `list` calls for jobs, secrets and settings. A future's callback cannot wait for the node
+to catch up, so its `submit` then gets NotApplied.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NotRequired, TypedDict
 
 EXPECTED_FOR_MS: Final = 7 * 24 * 3600 * 1000
-_USUAL_SIZE: Final = 3
+_USUAL_SIZE: Final = 3  # Assumed if neither the backup nor `raft.peers` gives the former size.
 
 
 @dataclass(frozen=True, slots=True)

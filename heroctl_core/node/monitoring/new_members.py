@@ -20,6 +20,7 @@ class NewMemberRecorder:
     """Compares the members with the record of the known ones. Use it from one thread.
 
     Until the first join there is no record, and the members that this node first saw are known.
+    That join is therefore missed if the leader stops within about a second of it.
     """
 
     def __init__(

@@ -3,7 +3,7 @@
 An agent sends no heartbeats and takes no orders until the previous one has been silent for
 TAKEOVER_S, or the machine is lost. It starts a stopped job that may not overlap only once its claim
 and the order are confirmed, or after UNREACHABLE_S without the cluster. Other jobs start
-immediately, and no running job is ever stopped.
+immediately, and these rules never stop a running job.
 """
 
 from __future__ import annotations
