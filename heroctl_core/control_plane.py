@@ -406,6 +406,7 @@ class ControlPlane(NodeCoordination):
                 or an existing directory. S3 uses the credentials that the AWS tools would find.
                 For other settings, pass the configuration's `backup` block as a mapping, in which
                 `enabled` and `continuous` are on, and `storage` also takes URLs and paths.
+                The key is always `key_file`, and restore tests always use a temporary node.
             alerts: The channels that receive alerts: entries of the configuration's `alerts` block
                 as mappings, and functions, which may be named as `"module:attribute"`. A function
                 is called with each message in a separate thread, and again if it raises.
@@ -851,7 +852,8 @@ class ControlPlane(NodeCoordination):
         """Let running work finish, hand over leadership, and close the sockets, log and directory.
 
         The call waits for running tasks, controllers, elected work and hooks. After those, it takes
-        at most eight seconds, even if peers or backup destinations hang. Pending calls fail.
+        at most eight seconds, even if peers or backup destinations hang. That does not include
+        writes to its own disk, such as a restore or a Raft snapshot. Pending calls fail.
         Acknowledged writes are durable even if this is never called. It is idempotent and does
         nothing in a forked child.
         """

@@ -68,7 +68,10 @@ class TypedExtension(Extension, Generic[C, R, T]):
 
     A field with a default can be added to a dataclass or pydantic model of the rows or results
     without a new version. Code without the field ignores it, and keeps it when it changes the
-    row. A command with an unknown field is refused.
+    row. A command with an unknown field is refused. A field that you remove from a class stays in
+    the rows, until they are deleted or a new version converts them to another class.
+
+    The keys of a declared dict can be str, int, an enum, UUID, date, datetime or Decimal.
 
     Args:
         name: The name of the extension. Its table is called ext-NAME.
@@ -88,7 +91,8 @@ class TypedExtension(Extension, Generic[C, R, T]):
         previous: The definition of the preceding version, which is required after version 1. It
             decodes that version's rows, and applies the commands of older clients.
         upgrade: A function of a row from an older version and that version's number, which
-            returns the row as this version's type. It is required after version 1.
+            returns the row as this version's type. It is required after version 1, and sees only
+            the fields that the older version declares.
         hooks: `before_save`, `after_save`, `after_restore` and `on_mode_change`, as for Extension.
 
     Raises:

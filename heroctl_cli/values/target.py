@@ -1,8 +1,4 @@
-"""The file that `heroctl template` keeps current, and the commands that check and load it.
-
-A symbolic link is followed only if it belongs to the user or to root. Without `--mode`, the file
-keeps its ACL.
-"""
+"""The file that `heroctl template` keeps current, and the commands that check and load it."""
 
 from __future__ import annotations
 

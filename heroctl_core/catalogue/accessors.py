@@ -65,7 +65,8 @@ class CatalogueParts(HidesNames, ResourceServices):
         Returns:
             A future that completes within about 5 s with Applied or Rejected. It can instead fail
             with NotApplied, which is safe to retry, or with OutcomeUnknown, which must be retried
-            with the same `request_id`.
+            with the same `request_id`. `within` does not limit it, so pass a timeout to `result`.
+            Its callbacks may call `submit` or a stale `get`, but a blocking call raises UsageError.
 
         Raises:
             Denied: The actor does not have permission.

@@ -1,7 +1,7 @@
 """Check and call the functions that users pass to `task`, `elect` and `control`.
 
 A function with `*args` receives the run, lock or context, unless `functools.wraps` points to one
-that would not. To keep a default that would be replaced, users can pass `lambda: function()`.
+that would not.
 """
 
 from __future__ import annotations

@@ -162,7 +162,8 @@ class Extension:
         version: The version of `apply`, starting at 1.
         before_save: A hook that is called before a snapshot is saved.
         after_save: A hook that is called with the revision of a saved snapshot.
-        after_restore: A hook that is called after a restore.
+        after_restore: A hook that is called after a restore. With `connect`, a worker skips it if
+            it starts after another worker has completed it.
         on_mode_change: A hook that is called with the node's new `Mode`, which is a string.
 
     Raises:

@@ -90,6 +90,7 @@ class ConfigFile:
         return self.path.with_name(f".{self.path.name}.reload")
 
     def _follow_link(self) -> Path:
+        """Return the file to write. Only a link of this user or of root is followed."""
         if not self.path.is_symlink() or is_descriptor_link(self.path):
             return self.path
         if not portable.IS_WINDOWS and self.path.lstat().st_uid not in (0, os.geteuid()):

@@ -309,7 +309,8 @@ class CoordinationMixin:
 
         An optional first parameter keeps a default that is plain data, such as `dry_run=False`,
         unless it is named `run` or annotated as ActiveRun. The run replaces any other default,
-        including None; without that name or annotation, a warning is logged.
+        including None; without that name or annotation, a warning is logged. To keep such a
+        default, register `lambda: function()`.
 
         ```python
         @cp.task("invoices", "0 3 * * *", zone="Europe/Berlin")
@@ -328,6 +329,7 @@ class CoordinationMixin:
             on_lost: What happens to a run whose process dies. "leave" does not repeat it, so
                 nothing is done twice. "again" restarts it in the next process.
             retries: How often a failed run is attempted again, unless a newer run starts first.
+                A pending retry fires no alert, and survives a restart but not a restore.
             backoff_s: The delay before the first retry. It doubles each time, up to an hour.
             max_s: A run that takes longer than this counts as failed, and its `check()` raises.
             grace_s: How long `close()` lets a run in progress continue before it loses its lock.

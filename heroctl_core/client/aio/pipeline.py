@@ -1,8 +1,7 @@
 """Send the writes that are passed to `submit` in the background, one batch after another.
 
 Writes with the same timeout share a queue, so a slow one delays the rest. At its timeout, a queued
-write fails with NotApplied, and one in flight with OutcomeUnknown. Canceling a future drops its
-write only if it has not been sent.
+write fails with NotApplied, and one in flight with OutcomeUnknown.
 """
 
 from __future__ import annotations

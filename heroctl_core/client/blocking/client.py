@@ -248,6 +248,7 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
             A future for Applied, or for Rejected, whose `revision` is 0, after a conflict or for a
             missing row. It can instead fail with Denied, Invalid, TooLarge, NotApplied,
             OutcomeUnknown or Unreachable. Its callbacks must not block.
+            Canceling it drops the write only if that has not been sent.
 
         Raises:
             Invalid: `command` is not a write.

@@ -1,7 +1,7 @@
 """Open and close a node with `cluster.recover`, so that an empty successor can take its place.
 
 `open` and readiness wait for the first snapshot, so that a release that fails immediately can be
-rolled back. Readiness waits at most 30 seconds after the node is confirmed and has a quorum.
+rolled back. Readiness waits at most _UNREADY_MAX_S after the node is confirmed and has a quorum.
 """
 
 from __future__ import annotations

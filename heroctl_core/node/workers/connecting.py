@@ -1,9 +1,6 @@
 """`connect`: a client of this machine's node, which is started if it is not running.
 
-If the node cannot start with a caller's arguments, that caller gets the error, and the connected
-workers restart it with their own. A caller is refused if its module would hide one that the node
-imported for another program. Root may create the data directory and hand it over with `chown -R`,
-and is refused from then on.
+A caller is refused if its module would hide one that the node imported for another program.
 """
 
 from __future__ import annotations
@@ -165,11 +162,13 @@ def connect(
     restarted.
 
     The call blocks until the node has started, and then until it has a quorum or `wait_s` has
-    elapsed. It raises the errors of `ControlPlane.open`.
+    elapsed. It raises the errors of `ControlPlane.open`. If the node cannot start with this call's
+    arguments, connected workers restart it with their own, and the same call fails for a minute.
 
     Args:
         config: The path of a configuration file. Omit it to use the next arguments.
-        data_dir: The data directory.
+        data_dir: The data directory. Root may create it and hand it over with `chown -R`, and is
+            refused from then on.
         key_file: The cluster key file. Every member needs the same key.
         listen: The HOST:PORT on which this member listens for its peers.
         peers: The addresses of all members, as for `ControlPlane.open`.
