@@ -49,7 +49,11 @@ dest_option = click.option(
 )  # fmt: skip
 
 
-@click.command("list", help=f"List stored backups, newest first. {url_source.URL_HELP}")
+@click.command(
+    "list",
+    help=f"List stored backups, newest first. {url_source.URL_HELP} Exits with code 10 if a "
+    "destination does not respond.",
+)
 @dest_option
 @local.key_file_option
 @url_source.add_url_source

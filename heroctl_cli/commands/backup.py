@@ -28,7 +28,11 @@ if TYPE_CHECKING:
     from heroctl_core.responses.backups import PositionJson, RestoreTestJson
 
 
-@click.command("flush", help="Store pending changes at every destination now.")
+@click.command(
+    "flush",
+    help="Store pending changes at every destination now. Exits with code 10 if one is still "
+    "behind. This is checked by listing the objects, not by reading them.",
+)
 @connection.add_connection_options
 def flush_changes(addr: str | None) -> None:
     """Upload pending changes. Exit with code 10 if a destination is still behind."""

@@ -1,9 +1,8 @@
 """Keep a running node in line with the cluster's shared configuration, and change it.
 
-It can be read and changed only through the Unix socket. A document that omits a setting is refused,
-so that it cannot turn off backups by accident; only `test_restore: {enabled: true}` may be omitted.
-A new destination is refused if it cannot be written, or has only the backups of another cluster
-with this name. A node with another key runs without the configuration.
+It can be read and changed only through the Unix socket. A new destination is refused if it cannot
+be written, or has only the backups of another cluster with this name. A node with another key runs
+without the configuration.
 """
 
 from __future__ import annotations

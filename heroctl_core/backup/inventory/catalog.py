@@ -56,7 +56,7 @@ from .findings import find_latest_window_start_ms
 from .segments import SegmentStore, Warn, get_segment_timeline
 
 _MAX_FORMER_VERSIONS: Final = 10
-_DIRECTORY_TIMEOUT_S: Final = 120.0
+_DIRECTORY_TIMEOUT_S: Final = 120.0  # how long a directory may be silent; it has no `timeout_s`
 _TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
 _PARALLEL_SEGMENT_BYTES: Final = 256 * 1024  # Larger ones would take too much memory together.
 

@@ -4,9 +4,8 @@ Every finding passes through the replicated damage record, whatever its source. 
 all of them. Another node acts only on snapshots that its own backup directory has, because the
 leader cannot read those.
 
-Nothing is repaired while the cluster is paused, unconfirmed or a rehearsal, or where another
-history forbids it. An unreadable object is left alone, and so is a directory without any of its
-snapshots, because its disk may not be mounted.
+An unreadable object is left alone, and so is a directory without any of its snapshots, because its
+disk may not be mounted.
 """
 
 from __future__ import annotations

@@ -7,8 +7,7 @@ server reports the MD5 of the local bytes.
 boto3's managed uploads are not used, because they cannot resume, send no Content-MD5 for parts, and
 choose their own concurrency.
 
-An upload can be resumed for a week. A success without an ETag may be a proxy's maintenance page, so
-it counts only if the destination reports a matching object.
+An upload can be resumed for a week.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Only silence counts. Any response, even an error, and any transferred data show 
 is alive, so a long listing or transfer is never cut short.
 
 `snapshot restore` gives up even its only destination after SILENCE_LIMIT_S. With `--dest`, it waits
-for that destination's `timeout_s`. A snapshot upload to a directory may be silent for 120 seconds.
+for that destination's `timeout_s`.
 """
 
 from __future__ import annotations

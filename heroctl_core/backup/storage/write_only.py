@@ -5,7 +5,7 @@ permission, and a directory of another user denies everything. Only an accepted 
 denied reads shows that a destination is write-only.
 
 A destination that also denies the probe counts as failed, so automatic recovery, uploads and
-retention wait for it. In a bucket that forbids overwrites, the probe's name gets a random suffix.
+retention wait for it.
 """
 
 from __future__ import annotations
