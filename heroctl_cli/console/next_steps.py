@@ -20,6 +20,8 @@ from .page import Tone
 _TIME: Final = re.compile(r"\b[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:]{8}Z")
 _ARCHIVE_NAME: Final = re.compile(r"\bheroctl-[\w.-]+\.tar\.gz")
 _LEADING_NAME: Final = re.compile(r"[\w@.-]+: ")  # A leading name, as in "near: access denied".
+_MIN_GROUP_SIZE: Final = 3
+_NAMED_SUBJECTS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +43,24 @@ class AlertItem:
 
 
 @dataclass(frozen=True, slots=True)
+class AlertGroup:
+    """An alert that is shown in full, and the similar alerts that are collapsed below it."""
+
+    first: AlertItem
+    others: tuple[AlertItem, ...] = ()
+
+    @property
+    def summary(self) -> str:
+        """The line that stands for the collapsed alerts."""
+        subjects = ", ".join(alert.subject for alert in self.others[:_NAMED_SUBJECTS])
+        text = f"{len(self.others)} similar alerts: {subjects}"
+        if unnamed := self.others[_NAMED_SUBJECTS:]:
+            text += f" and {len(unnamed)} more"
+        acknowledged = sum(bool(alert.acknowledgement) for alert in self.others)
+        return f"{text} ({acknowledged} acknowledged)" if acknowledged else text
+
+
+@dataclass(frozen=True, slots=True)
 class SetupStep:
     """A setup step for a new cluster. `blocks` are snippets of configuration."""
 
@@ -55,6 +75,22 @@ def build_alert_items(status: StatusJson, now_ms: int) -> tuple[AlertItem, ...]:
     """Return the active alerts for display, critical ones first."""
     active = [*filter_alerts(status, "critical"), *filter_alerts(status, "warning")]
     return tuple(_build_alert_item(alert, now_ms) for alert in active)
+
+
+def group_alerts(alerts: Sequence[AlertItem]) -> tuple[AlertGroup, ...]:
+    """Group the alerts of the same rule and severity, if there are at least three."""
+    by_rule: dict[tuple[str, Tone], list[AlertItem]] = {}
+    for alert in alerts:
+        by_rule.setdefault((alert.name, alert.tone), []).append(alert)
+    groups: list[AlertGroup] = []
+    for similar in by_rule.values():
+        if len(similar) < _MIN_GROUP_SIZE:
+            groups += map(AlertGroup, similar)
+            continue
+        # An acknowledged alert must not hide one that still needs attention.
+        first, *others = sorted(similar, key=lambda alert: bool(alert.acknowledgement))
+        groups.append(AlertGroup(first, tuple(others)))
+    return tuple(groups)
 
 
 def _build_alert_item(alert: ActiveAlertJson, now_ms: int) -> AlertItem:

@@ -87,7 +87,8 @@ class OverviewPage:
     """
 
     verdict: HealthSummary
-    alerts: tuple[next_steps.AlertItem, ...]
+    alert_count: int
+    alert_groups: tuple[next_steps.AlertGroup, ...]
     warnings: tuple[str, ...]
     lock_pause: str | None
     steps: tuple[next_steps.SetupStep, ...]
@@ -164,9 +165,11 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
     backup_table = None
     if backups and backups["snapshots"]:
         backup_table = copies.build_backup_table(backups, 1, _BACKUP_ROWS)
+    alerts = next_steps.build_alert_items(status, now_ms)
     return OverviewPage(
         verdict=summarize_health(status, now_ms, steps_left=steps_left, recovery_s=recovery_s),
-        alerts=next_steps.build_alert_items(status, now_ms),
+        alert_count=len(alerts),
+        alert_groups=next_steps.group_alerts(alerts),
         warnings=tuple(status["warnings"]),
         lock_pause=describe_lock_pause(status),
         steps=steps,

@@ -23,6 +23,8 @@ async function refreshPage() {
   }
   if (performance.now() - ignoredClickMs > NOTICE_MS) showChangeNotice('');
   if (forms.some(isChanged)) actionsChangedMs = performance.now();
+  // What the user has expanded stays expanded, even if it moves.
+  for (const { id } of document.querySelectorAll('details[open]')) page.getElementById(id)?.setAttribute('open', '');
   for (const part of LIVE_SELECTORS) patchNode(document.querySelector(part), page.querySelector(part));
 }
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,8 +13,12 @@ from playwright.sync_api import Browser, Page, expect
 
 from heroctl_cli.console import web
 from heroctl_core import Client
+from heroctl_core.alerts.acknowledgements import Acknowledgements
+from heroctl_core.alerts.alerts import Alerts
+from heroctl_core.alerts.facts import AlertFacts
+from heroctl_core.base.clock import SystemClock
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
-from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.in_memory.memory_node import CLUSTER, ServedNode, serve
 from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
 
 pytestmark = pytest.mark.system
@@ -244,3 +250,36 @@ def test_reader_is_denied_every_action(browser: Browser, served: ServedNode) -> 
         _visit(page, "/tokens")
         _check(page, "never")
     assert served.node.revision == revision
+
+
+def test_similar_alerts_are_grouped_and_stay_expanded(browser: Browser, tmp_path: Path) -> None:
+    with serve(tmp_path) as served:
+        node = served.node
+        now_ms = node.replicator.clock_ms()
+        warnings = {f"worker-{n:02}": ["the agent cannot save its state"] for n in range(28)}
+        facts = AlertFacts(now_ms=now_ms, since_ms=now_ms, node=CLUSTER, agent_warnings=warnings)
+        acknowledgements = Acknowledgements(node.backups, CLUSTER)
+        node.alerts = Alerts(
+            node.replicator, lambda _: facts, acknowledgements, (), tmp_path, SystemClock(),
+            cluster=CLUSTER, node=CLUSTER,
+        )  # fmt: skip
+        node.alerts.evaluate()
+        with _open_console(browser, f"unix:{served.socket}") as page:
+            buttons = page.get_by_role("button", name="Acknowledge")
+            _check(page, "27 similar alerts: worker-01, worker-02, worker-03 and 24 more")
+            assert buttons.count() == 1
+            page.locator("summary").press("Enter")
+            expect(buttons).to_have_count(28)
+
+            # A critical alert comes first, so the refresh moves the group.
+            facts = replace(facts, contested=True)
+            node.alerts.evaluate()
+            _check(page, "29 alerts")
+            assert buttons.count() == 29
+
+            page.reload()  # The console ignores a click right after its buttons have changed.
+            page.locator("summary").click()
+            with page.expect_navigation():
+                buttons.filter(has_text="worker-17").click()
+            _check(page, "and 24 more (1 acknowledged)")
+            expect(page.locator("details li", has_text="worker-17")).to_contain_text("Acknowledged")
