@@ -51,26 +51,28 @@ from .schemas import Json, Schema, map_of
 _Destination = Annotated[str | None, DESTINATION]
 
 
-@operation("GET /v1/backup/schedule")
+@operation("GET /v1/backup/schedule", permission="read on backup")
 def get_backup_schedule(node: ApiNode, actor: Actor) -> ScheduleJson:
     """Return a description of this node's backup schedule and the next run times."""
     return node._planned.timetable(actor=actor).to_json()
 
 
-@operation("GET /v1/backup/runs")
+@operation("GET /v1/backup/runs", permission="list on backup")
 def list_backup_runs(node: ApiNode, actor: Actor) -> ListJson[BackupRunJson]:
     """List the recorded backup runs and the copies that they made, newest first."""
     items = [progress.to_json() for progress in node._planned.runs(actor=actor)]
     return {"kind": "backup run", "items": items}
 
 
-@operation("GET /v1/backup/runs/{name}")
+@operation("GET /v1/backup/runs/{name}", permission="read on backup")
 def get_backup_run(node: ApiNode, actor: Actor, name: str) -> BackupRunJson:
     """Return one backup run, or its latest attempt if it was restarted."""
     return node._planned.progress(name, actor=actor).to_json()
 
 
-@operation("POST /v1/backup/runs", retry=Retry.WITH_KEY, body="backup run")
+@operation(
+    "POST /v1/backup/runs", permission="write on backup", retry=Retry.WITH_KEY, body="backup run"
+)
 def start_backup(
     node: ApiNode, actor: Actor, request_id: bytes | None, *, accept_older: bool = False
 ) -> BackupRunJson:
@@ -79,7 +81,7 @@ def start_backup(
     return run.to_json()
 
 
-@operation("GET /v1/backup/status")
+@operation("GET /v1/backup/status", permission="list on backup")
 def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     """Return the backup status.
 
@@ -134,7 +136,7 @@ _HISTORY: Final = {
 }
 
 
-@operation("GET /v1/backup/history", returns=_HISTORY)
+@operation("GET /v1/backup/history", permission="list on backup", returns=_HISTORY)
 def get_backup_history(node: ApiNode, actor: Actor) -> Json:
     """Return the backup records as they are stored, with times in Unix milliseconds."""
     for name in ("*", RUNS.prefix, RESTORE_TESTS.prefix):
@@ -151,7 +153,7 @@ def get_backup_history(node: ApiNode, actor: Actor) -> Json:
     }
 
 
-@operation("GET /v1/backup/position", is_bound=True)
+@operation("GET /v1/backup/position", permission="list on backup", is_bound=True)
 def get_backup_position(node: ApiNode, actor: Actor) -> PositionJson:
     """Return the id of the cluster's history and the latest revision at each destination."""
     return node.continuous_backup.position(actor=actor).to_json()
@@ -160,13 +162,13 @@ def get_backup_position(node: ApiNode, actor: Actor) -> PositionJson:
 _AnyDest = Annotated[bool, flag("wait only until one destination has the changes, as restores do")]
 
 
-@operation("POST /v1/backup/flush", is_bound=True)
+@operation("POST /v1/backup/flush", permission="write on backup", is_bound=True)
 def flush_backup(node: ApiNode, actor: Actor, any_dest: _AnyDest) -> PositionJson:
     """Upload pending changes now, and return the latest revision at each destination."""
     return node.continuous_backup._flush(actor, needs_all=not any_dest).to_json()
 
 
-@operation("GET /v1/backup/timeline", is_bound=True)
+@operation("GET /v1/backup/timeline", permission="list on backup", is_bound=True)
 def get_backup_timeline(node: ApiNode, actor: Actor, dest: _Destination) -> TimelineReportJson:
     """Return the restorable ranges, gaps, required keys and conflicts of stored backups."""
     actor.check("list", "backup", "*")
@@ -175,6 +177,7 @@ def get_backup_timeline(node: ApiNode, actor: Actor, dest: _Destination) -> Time
 
 @operation(
     "POST /v1/backup/verify",
+    permission="restore on snapshot",
     guard=lambda actor: actor.check("restore", "snapshot", "*"),
     is_bound=True,
     is_exempt_from_catch_up=True,
@@ -184,7 +187,7 @@ def verify_backup(node: ApiNode, dest: _Destination) -> VerificationJson:
     return node.repository.verify(dest).to_json()
 
 
-@operation("GET /v1/backup/findings")
+@operation("GET /v1/backup/findings", permission="list on backup")
 def list_backup_findings(node: ApiNode, actor: Actor) -> FindingListJson:
     """Return what each destination should hold, and what is known to be damaged or lost there."""
     # This import loads the archive code.
@@ -200,7 +203,12 @@ def list_backup_findings(node: ApiNode, actor: Actor) -> FindingListJson:
 _Findings = Annotated[list[Json], [FindingJson]]
 
 
-@operation("POST /v1/backup/findings/{dest}", retry=Retry.SAFE, body="findings")
+@operation(
+    "POST /v1/backup/findings/{dest}",
+    permission="write on backup",
+    retry=Retry.SAFE,
+    body="findings",
+)
 def record_backup_findings(
     node: ApiNode, actor: Actor, dest: str, *, found: _Findings, disproved: _Findings
 ) -> DestinationNameJson:
@@ -219,13 +227,13 @@ def record_backup_findings(
     return {"dest": dest}
 
 
-@operation("GET /v1/backup/archives", is_bound=True)
+@operation("GET /v1/backup/archives", permission="list on backup", is_bound=True)
 def list_backup_archives(node: ApiNode, actor: Actor, dest: _Destination) -> ArchiveListJson:
     """List the cluster's archives at one or all destinations, newest first."""
     return node._stored.list(dest, actor=actor).to_json()
 
 
-@operation("POST /v1/backup/archives", body=IGNORED, is_bound=True)
+@operation("POST /v1/backup/archives", permission="write on backup", body=IGNORED, is_bound=True)
 def reconcile_backup_archives(node: ApiNode, actor: Actor) -> WarningsJson:
     """Update the backup records from what the destinations currently hold.
 
@@ -238,7 +246,7 @@ _Newest = Annotated[bool, flag("allow deleting the newest verified archive")]
 _Versions = Annotated[bool, flag("plan for the noncurrent object versions that a bucket keeps")]
 
 
-@operation("DELETE /v1/backup/archives/{name}", is_bound=True)
+@operation("DELETE /v1/backup/archives/{name}", permission="delete on backup", is_bound=True)
 def delete_backup_archive(
     node: ApiNode, actor: Actor, name: str, dest: _Destination, newest: _Newest
 ) -> dict[str, DeletionJson]:
@@ -247,7 +255,7 @@ def delete_backup_archive(
     return {destination: deleted.to_json() for destination, deleted in result.items()}
 
 
-@operation("GET /v1/backup/retention", is_bound=True)
+@operation("GET /v1/backup/retention", permission="list on backup", is_bound=True)
 def get_backup_retention(
     node: ApiNode, actor: Actor, dest: _Destination, versions: _Versions
 ) -> dict[str, RetentionPlanJson]:
@@ -259,7 +267,9 @@ def get_backup_retention(
     return {name: plan.to_json() for name, plan in by_destination.items()}
 
 
-@operation("POST /v1/backup/retention/{dest}", body="prune", is_bound=True)
+@operation(
+    "POST /v1/backup/retention/{dest}", permission="delete on backup", body="prune", is_bound=True
+)
 def prune_backups(
     node: ApiNode,
     actor: Actor,
@@ -280,7 +290,7 @@ def prune_backups(
     return node._stored.prune_segments(dest, changes, versions=versions, actor=actor).to_json()
 
 
-@operation("GET /v1/backup/tests")
+@operation("GET /v1/backup/tests", permission="list on backup")
 def list_backup_tests(node: ApiNode, actor: Actor) -> RestoreTestListJson:
     """List the recorded restore tests, newest first, and name the one running on this node."""
     return build_restore_test_list(node, actor)
@@ -293,7 +303,11 @@ def build_restore_test_list(node: ApiNode, actor: Actor) -> RestoreTestListJson:
 
 
 @operation(
-    "POST /v1/backup/tests", body=IGNORED, returns={"name": str}, is_exempt_from_catch_up=True
+    "POST /v1/backup/tests",
+    permission="write on backup",
+    body=IGNORED,
+    returns={"name": str},
+    is_exempt_from_catch_up=True,
 )
 def start_restore_test(node: ApiNode, actor: Actor) -> Json:
     """Start a restore test on this node and return the name under which it will be listed."""
@@ -324,13 +338,19 @@ def serialize_restore_test(test: RestoreTest, cluster: str) -> RestoreTestJson:
     }
 
 
-@operation("POST /v1/backup/doctor", body=IGNORED, is_bound=True, is_exempt_from_catch_up=True)
+@operation(
+    "POST /v1/backup/doctor",
+    permission="write on backup",
+    body=IGNORED,
+    is_bound=True,
+    is_exempt_from_catch_up=True,
+)
 def examine_backups(node: ApiNode, actor: Actor) -> ItemsJson[DiagnosisJson]:
     """Check everything that backups depend on, including one access to each destination."""
     return {"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]}
 
 
-@operation("POST /v1/backup/key-copies", body="key copy")
+@operation("POST /v1/backup/key-copies", permission="write on backup", body="key copy")
 def confirm_backup_key(
     node: ApiNode, actor: Actor, *, key_id: str, earlier_key_ids: list[str] | None = None
 ) -> KeyIdJson:

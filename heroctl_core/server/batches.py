@@ -24,6 +24,7 @@ _RESULT: Final = Schema(
 
 @operation(
     "POST /v1/batch",
+    permission="any token",
     retry=Retry.SAFE,
     body="batch",
     returns={"items": [_RESULT]},

@@ -44,7 +44,7 @@ from .wire import ApiCall
 _REVISION_LIST: Final = re.compile(r"[0-9]{1,18}(,[0-9]{1,18})*")
 
 
-@operation("GET /v1/status", is_bound=True)
+@operation("GET /v1/status", permission="any token", is_bound=True)
 def get_status(node: ApiNode, actor: Actor) -> StatusJson:
     """Return the status of the cluster as this node sees it."""
     status = node.status().to_json(actor)
@@ -53,7 +53,7 @@ def get_status(node: ApiNode, actor: Actor) -> StatusJson:
     return {**status, "listings": listings} if listings else status
 
 
-@operation("GET /v1/revisions")
+@operation("GET /v1/revisions", permission="any token")
 def get_revisions(node: ApiNode) -> RevisionsJson:
     """Return the revisions of the latest restore and of the confirmed upgrade, or 0 for none."""
     return {"restored": node.restored_revision(), "upgraded": node.upgraded_revision()}
@@ -69,7 +69,7 @@ _AUDIT_QUERY: Final = {
 }
 
 
-@operation("GET /v1/audit", query=_AUDIT_QUERY)
+@operation("GET /v1/audit", permission="read on operator", query=_AUDIT_QUERY)
 def list_audit(node: ApiNode, actor: Actor, call: ApiCall) -> ListJson[AuditRecordJson]:
     """List the latest audit records, or those after record number `after`, oldest first."""
     query = {name: value for name, value in read_query(_AUDIT_QUERY, call).items() if value}
@@ -80,7 +80,7 @@ def list_audit(node: ApiNode, actor: Actor, call: ApiCall) -> ListJson[AuditReco
 _Revisions = Annotated[str, Query("comma-separated revisions, such as 17,42")]
 
 
-@operation("GET /v1/audit/authors")
+@operation("GET /v1/audit/authors", permission="read on operator")
 def get_audit_authors(node: ApiNode, actor: Actor, revisions: _Revisions = "") -> AuditAuthorsJson:
     """Return the author of each given revision that is still in the audit log."""
     actor.check("read", "operator", "audit")
@@ -90,14 +90,14 @@ def get_audit_authors(node: ApiNode, actor: Actor, revisions: _Revisions = "") -
     return {"authors": {str(revision): by for revision, by in by_revision.items()}}
 
 
-@operation("GET /v1/audit/chain")
+@operation("GET /v1/audit/chain", permission="read on operator")
 def get_audit_chain(node: ApiNode, actor: Actor, consistency: Consistency) -> AuditChainJson:
     """Return the stored audit chain in base64, so that the caller can verify it."""
     data = node.audit.chain(consistency=consistency, actor=actor)
     return {"chain": base64.b64encode(data).decode()}
 
 
-@operation("GET /v1/cluster/members")
+@operation("GET /v1/cluster/members", permission="any token")
 def list_cluster_members(node: ApiNode, actor: Actor, consistency: Consistency) -> MemberListJson:
     """List all members as the leader sees them, or as this node does in a stale read.
 
@@ -115,7 +115,9 @@ def list_cluster_members(node: ApiNode, actor: Actor, consistency: Consistency) 
 _Revoke = Annotated[bool, flag("also revoke the member's certificates")]
 
 
-@operation("DELETE /v1/cluster/members/{name}", returns={"removed": str})
+@operation(
+    "DELETE /v1/cluster/members/{name}", permission="delete on operator", returns={"removed": str}
+)
 def delete_cluster_member(node: ApiNode, actor: Actor, name: str, revoke: _Revoke) -> Json:
     """Remove a member by name or id, and optionally revoke its certificates."""
     if revoke and node.status().tls is None:
@@ -127,13 +129,15 @@ def delete_cluster_member(node: ApiNode, actor: Actor, name: str, revoke: _Revok
     return {"removed": name}
 
 
-@operation("POST /v1/cluster/transfer-leader", body="transfer-leader")
+@operation(
+    "POST /v1/cluster/transfer-leader", permission="write on operator", body="transfer-leader"
+)
 def transfer_leader(node: ApiNode, actor: Actor, *, to: str | None = None) -> MemberJson:
     """Transfer leadership to the voter in `to`, or to the most up-to-date voter."""
     return serialize_members([node.members.transfer_leader(to or "", actor=actor)], actor)[0]
 
 
-@operation("POST /v1/cluster/sync-time")
+@operation("POST /v1/cluster/sync-time", permission="write on operator")
 def sync_time(node: ApiNode, actor: Actor) -> TimeSyncJson:
     """Advance the cluster's time to match the members' clocks. This cannot be undone."""
     return {"moved_s": node.members.sync_time(actor=actor)}
@@ -141,6 +145,7 @@ def sync_time(node: ApiNode, actor: Actor) -> TimeSyncJson:
 
 @operation(
     "POST /v1/cluster/join",
+    permission="the machine's operator",
     body="join",
     guard=lambda actor: actor.check_operator("a node can join a cluster"),
     is_exempt_from_catch_up=True,
@@ -157,6 +162,7 @@ def _require_operator(actor: Actor) -> None:
 
 @operation(
     "POST /v1/cluster/resume",
+    permission="the machine's operator",
     body="resume",
     guard=_require_operator,
     is_bound=True,
@@ -171,6 +177,7 @@ def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = Fals
 
 @operation(
     "POST /v1/cluster/yield",
+    permission="the machine's operator",
     body="yield",
     guard=_require_operator,
     is_bound=True,
@@ -185,7 +192,12 @@ def _require_operator_for_shared_config(actor: Actor) -> None:
     actor.check_operator("the shared configuration can be used")
 
 
-@operation("GET /v1/cluster/config", guard=_require_operator_for_shared_config, is_bound=True)
+@operation(
+    "GET /v1/cluster/config",
+    permission="the machine's operator",
+    guard=_require_operator_for_shared_config,
+    is_bound=True,
+)
 def get_shared_config(node: ApiNode, actor: Actor) -> SharedConfigJson:
     """Return the shared configuration, without its secrets and defaults."""
     if (shared := node.shared_config.get(actor=actor)) is None:
@@ -199,6 +211,7 @@ def get_shared_config(node: ApiNode, actor: Actor) -> SharedConfigJson:
 
 @operation(
     "PUT /v1/cluster/config",
+    permission="the machine's operator",
     body="shared configuration",
     guard=_require_operator_for_shared_config,
     is_bound=True,
@@ -216,19 +229,24 @@ def _require_operator_for_config_check(actor: Actor) -> None:
     actor.check_operator("a node checks its configuration file")
 
 
-@operation("GET /v1/cluster/config/check", guard=_require_operator_for_config_check, is_bound=True)
+@operation(
+    "GET /v1/cluster/config/check",
+    permission="the machine's operator",
+    guard=_require_operator_for_config_check,
+    is_bound=True,
+)
 def check_config_file(node: ApiNode) -> ConfigCheckJson:
     """Check whether this node could reload its server.yaml and read the files that it names."""
     return node._check_config_file()
 
 
-@operation("GET /v1/cluster/key", is_bound=True)
+@operation("GET /v1/cluster/key", permission="read on operator", is_bound=True)
 def get_key_change(node: ApiNode, actor: Actor) -> KeyChangeJson:
     """Return the ids of this node's keys, newest first, and the stage of the change to that one."""
     return node._key_change.describe(actor)
 
 
-@operation("POST /v1/cluster/key/finish", body="key change")
+@operation("POST /v1/cluster/key/finish", permission="write on operator", body="key change")
 def advance_key_change(
     node: ApiNode, actor: Actor, *, key_ids: list[str], cut_off_clients: bool = False
 ) -> KeyChangeJson:
@@ -236,14 +254,20 @@ def advance_key_change(
     return node._key_change.advance(key_ids, actor, cut_off_clients=cut_off_clients)
 
 
-@operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED, is_exempt_from_catch_up=True)
+@operation(
+    "POST /v1/alerts/test",
+    permission="write on operator",
+    id="test_alerts",
+    body=IGNORED,
+    is_exempt_from_catch_up=True,
+)
 def send_test_alerts(node: ApiNode, actor: Actor) -> ChannelTestJson:
     """Send a test message to each of this node's alert channels and return the results."""
     problems = node.alerts.test(actor=actor)
     return {"channels": [{"name": name, "problem": problem} for name, problem in problems.items()]}
 
 
-@operation("POST /v1/alerts/acknowledge", body="acknowledgement")
+@operation("POST /v1/alerts/acknowledge", permission="write on operator", body="acknowledgement")
 def acknowledge_alerts(
     node: ApiNode, actor: Actor, *, name: str, subject: str | None = None
 ) -> ActiveAlertJson:

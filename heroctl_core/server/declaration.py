@@ -3,7 +3,7 @@
 One declaration provides request validation, OpenAPI, the reference page and the client's retry
 rule. Run scripts/generate after changing one, to regenerate the last two.
 
-    @operation("POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED)
+    @operation("POST /v1/task-run/{name:.+}", permission="write on task", retry=Retry.MANUAL)
     def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> TaskRunJson:
         """Request a manual run of a task."""
 
@@ -58,6 +58,7 @@ class Document(NamedTuple):
 def operation(
     request: str,
     *,
+    permission: str,
     id: str = "",  # noqa: A002
     returns: object = None,
     retry: Retry | None = None,
@@ -70,6 +71,7 @@ def operation(
 
     Args:
         request: The method and the path, such as "GET /v1/jobs/{name:.+}".
+        permission: What the caller needs; see `Route`. The function must enforce it.
         id: The operation id, if it is not the function's name.
         returns: The type of the response, if the function does not return a TypedDict. The default
             is the result of a write.
@@ -126,6 +128,7 @@ def operation(
             handle_call,
             id or function.__name__,
             " ".join((function.__doc__ or "").split()),
+            permission,
             retry or (Retry.SAFE if method == "GET" else Retry.NEVER),
             all_query,
             body_schema,
@@ -138,12 +141,21 @@ def operation(
 
 
 def declare_streaming_route(
-    request: str, handler: StreamRoute, name: str, query: Json, returns: object = Any, **flags: bool
+    request: str,
+    handler: StreamRoute,
+    name: str,
+    query: Json,
+    returns: object = Any,
+    *,
+    permission: str,
+    **flags: bool,
 ) -> Route:
     """Declare an operation that streams its request or response. `name` is the operation id."""
     method, path = request.split()
     retry = Retry.SAFE if method == "GET" else Retry.NEVER
-    return Route(method, path, handler, name, handler.value, retry, query, Any, returns, **flags)
+    return Route(
+        method, path, handler, name, handler.value, permission, retry, query, Any, returns, **flags
+    )
 
 
 def _find_response_type(function: Handler) -> object:

@@ -28,6 +28,7 @@ _KEY: Final = Query("the key of a single row to return")
 
 @operation(
     "GET /v1/extensions/{name}",
+    permission="list on extension",
     query={"key": _KEY, **PAGE_QUERY, "consistency": CONSISTENCY},
     returns=PageJson[ExtensionRowJson],
     is_streamable=True,
@@ -53,7 +54,13 @@ def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -
     return build_list_reply(ListSource(table._table, table._right, read_rows), call)
 
 
-@operation("POST /v1/extensions/{name}", retry=Retry.WITH_KEY, body="call", returns=CallResultJson)
+@operation(
+    "POST /v1/extensions/{name}",
+    permission="write on extension",
+    retry=Retry.WITH_KEY,
+    body="call",
+    returns=CallResultJson,
+)
 def call_extension(
     node: ApiNode, actor: Actor, name: str, call: ApiCall, *, payload: Base64
 ) -> ApiReply:

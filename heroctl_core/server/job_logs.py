@@ -15,7 +15,9 @@ from .declaration import operation
 from .route import Retry
 
 
-@operation("POST /v1/job-logs/{name:.+}", retry=Retry.SAFE, body="log request")
+@operation(
+    "POST /v1/job-logs/{name:.+}", permission="write on job", retry=Retry.SAFE, body="log request"
+)
 def poll_job_logs(
     node: ResourceServices,
     actor: Actor,
@@ -37,7 +39,9 @@ def poll_job_logs(
     return {"data": "", "ending": None, "silent_s": 0.0}
 
 
-@operation("POST /v1/node-logs/{name:.+}", retry=Retry.SAFE, body="log chunk")
+@operation(
+    "POST /v1/node-logs/{name:.+}", permission="run on node", retry=Retry.SAFE, body="log chunk"
+)
 def post_node_logs(
     node: ResourceServices,
     actor: Actor,

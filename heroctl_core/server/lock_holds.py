@@ -23,7 +23,13 @@ from .wire import ApiReply
 _Holder = Annotated[str, Query("the name of the holder")]
 
 
-@operation("PUT /v1/lock-holds/{name:.+}", retry=Retry.WITH_KEY, body="lock", is_nonblocking=True)
+@operation(
+    "PUT /v1/lock-holds/{name:.+}",
+    permission="write on lock",
+    retry=Retry.WITH_KEY,
+    body="lock",
+    is_nonblocking=True,
+)
 def put_lock_hold(
     node: ApiNode, name: str, *, holder: str, ttl_s: float, note: str = ""
 ) -> Command:
@@ -36,6 +42,7 @@ def put_lock_hold(
 
 @operation(
     "POST /v1/lock-hold-renewals/{name:.+}",
+    permission="write on lock",
     retry=Retry.SAFE,
     body="renewal",
     returns=LockJson,
@@ -50,13 +57,18 @@ def renew_lock_hold(node: ApiNode, actor: Actor, name: str, *, holder: str) -> A
     return _build_hold_reply(name, holder, node.locks._renew_hold(name, holder, actor), actor)
 
 
-@operation("GET /v1/lock-holds/{name:.+}", returns=LockJson)
+@operation("GET /v1/lock-holds/{name:.+}", permission="write on lock", returns=LockJson)
 def get_lock_hold(node: ApiNode, actor: Actor, name: str, holder: _Holder = "") -> ApiReply:
     """Return a lock if the named holder has it, without renewing it."""
     return _build_hold_reply(name, holder, node.locks._find_hold(name, holder, actor), actor)
 
 
-@operation("DELETE /v1/lock-holds/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
+@operation(
+    "DELETE /v1/lock-holds/{name:.+}",
+    permission="write on lock",
+    retry=Retry.WITH_KEY,
+    is_nonblocking=True,
+)
 def release_lock_hold(name: str, expect: int | None, holder: _Holder = "") -> Command:
     """Release a named holder's lock.
 

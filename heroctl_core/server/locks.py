@@ -41,6 +41,7 @@ READS: Final = declare_read_routes("lock", LockJson)
 
 @operation(
     "PUT /v1/locks/{name:.+}",
+    permission="write on lock",
     id="take_lock",
     retry=Retry.WITH_KEY,
     body="lock",
@@ -62,7 +63,12 @@ def acquire_lock(
 _Now = Annotated[bool, flag("free the lock immediately, although its holder may still be using it")]
 
 
-@operation("DELETE /v1/locks/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
+@operation(
+    "DELETE /v1/locks/{name:.+}",
+    permission="write on lock",
+    retry=Retry.WITH_KEY,
+    is_nonblocking=True,
+)
 def break_lock(node: ApiNode, name: str, expect: int | None, now: _Now) -> Command:
     """Break a lock. It becomes free after its TTL, or immediately with `now=1`."""
     return node.locks.drop_command(name, now=now, expect=expect)
@@ -70,6 +76,7 @@ def break_lock(node: ApiNode, name: str, expect: int | None, now: _Now) -> Comma
 
 @operation(
     "POST /v1/lock-renewals",
+    permission="write on lock",
     retry=Retry.SAFE,
     body="renewal",
     returns=LockRenewalJson,
@@ -114,6 +121,7 @@ def is_waiter_report(route: Route, data: bytes) -> bool:
 # A client abandons a repeatable request after a silent second, so this one is sent only once.
 @operation(
     "POST /v1/lock-turns",
+    permission="write on lock",
     body="turn",
     returns=LockTurnJson,
     is_nonblocking=True,
@@ -151,6 +159,7 @@ def await_lock_turn(
 
 @operation(
     "POST /v1/lock-withdrawals",
+    permission="write on lock",
     retry=Retry.SAFE,
     body="withdrawal",
     returns={"withdrawn": int},
@@ -190,7 +199,12 @@ def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:
 _Lease = Annotated[str | None, Query("the id of the lease that holds the lock")]
 
 
-@operation("DELETE /v1/lock-leases/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
+@operation(
+    "DELETE /v1/lock-leases/{name:.+}",
+    permission="write on lock",
+    retry=Retry.WITH_KEY,
+    is_nonblocking=True,
+)
 def release_lock(name: str, lease: _Lease) -> Command:
     """Release a lock that is held by the given lease."""
     return DropLocks([[name, _parse_hex_id("lease", lease)]])

@@ -32,11 +32,17 @@ _EVENTS: Final = Schema(
 _ROWS: Final = flag("send all rows first, unless the watch can resume from `since`")
 _WATCH_QUERY: Final = {"prefix": PREFIX, "since": SINCE, "rows": _ROWS}
 WATCH: Final = declare_streaming_route(
-    "GET /v1/watch", StreamRoute.WATCH, "watch", _WATCH_QUERY, _EVENTS, is_long_lived=True
+    "GET /v1/watch",
+    StreamRoute.WATCH,
+    "watch",
+    _WATCH_QUERY,
+    _EVENTS,
+    permission="`list` or `read` on at least one object; results are filtered",
+    is_long_lived=True,
 )
 
 
-@operation("GET /livez", returns={"status": str}, is_public=True, is_bound=True)
+@operation("GET /livez", permission="none", returns={"status": str}, is_public=True, is_bound=True)
 def get_livez(node: ApiNode) -> Json:
     """Check that this node's Raft thread is running (liveness probe)."""
     age_s = node.status().raft.tick_age_s
@@ -45,7 +51,13 @@ def get_livez(node: ApiNode) -> Json:
     return {"status": "ok"}
 
 
-@operation("GET /readyz", returns={"status": str, "mode": Mode}, is_public=True, is_bound=True)
+@operation(
+    "GET /readyz",
+    permission="none",
+    returns={"status": str, "mode": Mode},
+    is_public=True,
+    is_bound=True,
+)
 def get_readyz(node: ApiNode) -> Json:
     """Check that this node accepts writes (readiness probe)."""
     node_status = node.status()
@@ -60,7 +72,9 @@ def get_readyz(node: ApiNode) -> Json:
     return {"status": "ok", "mode": str(node_status.mode)}
 
 
-@operation("GET /metrics", returns=Any, is_public=True, is_scrape=True, is_bound=True)
+@operation(
+    "GET /metrics", permission="none", returns=Any, is_public=True, is_scrape=True, is_bound=True
+)
 def get_node_metrics(node: ApiNode) -> ApiReply:
     """Return the node's own metrics in the Prometheus text format."""
     return _render_metrics(node, OPERATOR)

@@ -146,7 +146,12 @@ _INDEPENDENT_TABLES: Final = [
 ]
 
 
-@operation("POST /v1/transaction", retry=Retry.WITH_KEY, body="transaction")
+@operation(
+    "POST /v1/transaction",
+    permission="that of each operation; `read` for a revision check, `write` for a lock check",
+    retry=Retry.WITH_KEY,
+    body="transaction",
+)
 def transact(node: ApiNode, actor: Actor, *, operations: _Writes) -> Command:
     """Apply all operations atomically, with a single revision."""
     kinds = (*_TRANSACTION_KINDS, "lock")
@@ -187,7 +192,14 @@ def _build_transaction_part(
     return part
 
 
-@operation("POST /v1/read", id="read", body="read", returns=ReadJson[_Document], is_query=True)
+@operation(
+    "POST /v1/read",
+    permission="any token",
+    id="read",
+    body="read",
+    returns=ReadJson[_Document],
+    is_query=True,
+)
 def read_documents(
     node: ApiNode, actor: Actor, call: ApiCall, consistency: Consistency, *, operations: _Reads
 ) -> ApiReply:
@@ -231,7 +243,14 @@ def _build_rejection_document(error: HeroctlError, call: ApiCall) -> ProblemJson
     return wire.build_problem_document(error)
 
 
-@operation("POST /v1/check", id="check", retry=Retry.SAFE, body="check", is_query=True)
+@operation(
+    "POST /v1/check",
+    permission="any token",
+    id="check",
+    retry=Retry.SAFE,
+    body="check",
+    is_query=True,
+)
 def check_operations(
     node: ApiNode, actor: Actor, call: ApiCall, *, operations: _Checks
 ) -> CheckJson:

@@ -53,6 +53,7 @@ def declare_read_routes(
 
     @operation(
         f"GET {path}",
+        permission=f"list on {KINDS[kind].resource}",
         id=list_id,
         query={**PAGE_QUERY, **filters, "contains": _CONTAINS},
         returns=PageJson[document],
@@ -100,6 +101,7 @@ def declare_read_routes(
 def _declare_get_route(kind: str, document: Any) -> Callable[[Handler], Route]:
     return operation(
         f"GET {build_collection_path(kind)}/{{name:.+}}",
+        permission=f"read on {KINDS[kind].resource}",
         id=f"get_{kind}",
         returns=document,
         is_point_read=kind not in _SLOW_KINDS,
@@ -150,6 +152,7 @@ def declare_delete_route(kind: str, *, is_nonblocking: bool) -> Route:
 
     @operation(
         f"DELETE {build_collection_path(kind)}/{{name:.+}}",
+        permission=f"delete on {KINDS[kind].resource}",
         id=f"delete_{kind}",
         retry=Retry.WITH_KEY,
         is_nonblocking=is_nonblocking,
@@ -185,7 +188,10 @@ def declare_version_routes(kind: str, document: Any) -> list[Route]:
         )
 
     @operation(
-        f"GET /v1/{kind}-history/{{name:.+}}", id=f"get_{kind}_history", returns=PageJson[document]
+        f"GET /v1/{kind}-history/{{name:.+}}",
+        permission=f"read on {KINDS[kind].resource}",
+        id=f"get_{kind}_history",
+        returns=PageJson[document],
     )
     def list_versions(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> Json:
         """List the retained versions of the resource, newest first.
@@ -209,7 +215,13 @@ def declare_version_routes(kind: str, document: Any) -> list[Route]:
 
     revert = f"POST /v1/{kind}-revert/{{name:.+}}"
 
-    @operation(revert, id=f"revert_{kind}", retry=Retry.WITH_KEY, body=Document("revert", "Revert"))
+    @operation(
+        revert,
+        permission=f"write on {KINDS[kind].resource}",
+        id=f"revert_{kind}",
+        retry=Retry.WITH_KEY,
+        body=Document("revert", "Revert"),
+    )
     def revert_resource(
         node: ApiNode,
         actor: Actor,

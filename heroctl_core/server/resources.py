@@ -86,6 +86,7 @@ def _declare_resource_routes(
         body = Document(kind, f"{kind.title()}Document")
         put = PUT_ROUTES[kind] = operation(
             request,
+            permission=f"write on {KINDS[kind].resource}",
             returns=returns,
             retry=retry,
             body=body,
@@ -116,6 +117,7 @@ def put_job(
 
 @operation(
     "PUT /v1/job-status/{name:.+}",
+    permission="status on job",
     retry=Retry.WITH_KEY,
     body=Document("job status"),
     is_nonblocking=True,
@@ -221,7 +223,12 @@ def put_token(
     return build_write_reply(written)
 
 
-@operation("POST /v1/token-replace/{name:.+}", retry=Retry.MANUAL, body=Document("token"))
+@operation(
+    "POST /v1/token-replace/{name:.+}",
+    permission="write on acl",
+    retry=Retry.MANUAL,
+    body=Document("token"),
+)
 def replace_token(
     node: ApiNode,
     actor: Actor,
@@ -304,6 +311,7 @@ def put_node(
 
 @operation(
     "PUT /v1/node-status/{name:.+}",
+    permission="run on node",
     retry=Retry.WITH_KEY,
     body=Document("node status"),
     is_nonblocking=True,
@@ -316,6 +324,7 @@ def put_node_status(node: ResourceServices, name: str, *, status: Json) -> Comma
 
 @operation(
     "PUT /v1/node-heartbeat/{name:.+}",
+    permission="status on node",
     retry=Retry.SAFE,
     body=Document("heartbeat"),
     is_urgent=True,
@@ -329,13 +338,20 @@ def send_heartbeat(
     return {"state": "ready"}
 
 
-@operation("POST /v1/acl/bootstrap", body=IGNORED, returns=_FIRST_TOKEN)
+@operation(
+    "POST /v1/acl/bootstrap",
+    permission="the machine's operator",
+    body=IGNORED,
+    returns=_FIRST_TOKEN,
+)
 def bootstrap_acl(node: ApiNode, actor: Actor) -> ApiReply:
     """Create the first token."""
     return build_write_reply(node.acl.bootstrap(actor=actor))
 
 
-@operation("POST /v1/acl/reset", body=IGNORED, returns=_FIRST_TOKEN)
+@operation(
+    "POST /v1/acl/reset", permission="the machine's operator", body=IGNORED, returns=_FIRST_TOKEN
+)
 def reset_acl(node: ApiNode, actor: Actor) -> ApiReply:
     """Revoke all tokens and create a new first token."""
     return build_write_reply(node.acl.reset(actor=actor))
@@ -350,7 +366,7 @@ _WHO_QUERY: Final = {
 _CAN_QUERY: Final = {"token": Query("the name of the token to check"), **_WHO_QUERY}
 
 
-@operation("GET /v1/acl/can", id="can", query=_CAN_QUERY)
+@operation("GET /v1/acl/can", permission="read on acl", id="can", query=_CAN_QUERY)
 def check_token_permission(node: ApiNode, actor: Actor, call: ApiCall) -> DecisionJson:
     """Check whether a token may perform an action, and return the decision with its reason."""
     query: Json = {key: value or "" for key, value in read_query(_CAN_QUERY, call).items()}
@@ -360,7 +376,7 @@ def check_token_permission(node: ApiNode, actor: Actor, call: ApiCall) -> Decisi
     return decision
 
 
-@operation("GET /v1/acl/who", query=_WHO_QUERY)
+@operation("GET /v1/acl/who", permission="read on acl", query=_WHO_QUERY)
 def who_can(node: ApiNode, actor: Actor, call: ApiCall) -> ListJson[TokenDecisionJson]:
     """List the tokens that may perform an action, by name, each with the reason."""
     query: Json = {key: value or "" for key, value in read_query(_WHO_QUERY, call).items()}
@@ -371,13 +387,15 @@ def who_can(node: ApiNode, actor: Actor, call: ApiCall) -> ListJson[TokenDecisio
     return {"kind": "decision", "items": items}
 
 
-@operation("GET /v1/keyring")
+@operation("GET /v1/keyring", permission="write on operator")
 def get_keyring(node: ApiNode, actor: Actor) -> KeyRotationJson:
     """Return the progress of rotating the key that encrypts secrets."""
     return node.rotation.progress(actor=actor).to_json()
 
 
-@operation("POST /v1/keyring/rotate", retry=Retry.WITH_KEY, body=IGNORED)
+@operation(
+    "POST /v1/keyring/rotate", permission="write on operator", retry=Retry.WITH_KEY, body=IGNORED
+)
 def rotate_keyring(node: ApiNode, actor: Actor, request_id: bytes | None) -> KeyRotationJson:
     """Start rotating the key that encrypts secrets, or return the rotation in progress."""
     return node.rotation.begin(request_id=request_id, actor=actor).to_json()

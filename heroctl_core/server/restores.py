@@ -74,9 +74,19 @@ def _build_restore_report_schema() -> Json:
 
 
 TRANSFERS: Final = [
-    declare_streaming_route("GET /v1/snapshot", StreamRoute.SNAPSHOT, "get_snapshot", _SAVE_QUERY),
     declare_streaming_route(
-        "GET /v1/backup/export", StreamRoute.EXPORT, "export_backup", _EXPORT_QUERY
+        "GET /v1/snapshot",
+        StreamRoute.SNAPSHOT,
+        "get_snapshot",
+        _SAVE_QUERY,
+        permission="save on snapshot",
+    ),
+    declare_streaming_route(
+        "GET /v1/backup/export",
+        StreamRoute.EXPORT,
+        "export_backup",
+        _EXPORT_QUERY,
+        permission="restore on snapshot",
     ),
     declare_streaming_route(
         "POST /v1/snapshot",
@@ -84,9 +94,16 @@ TRANSFERS: Final = [
         "restore_snapshot",
         _ONLINE_QUERY,
         _build_restore_report_schema,
+        permission="restore on snapshot",
     ),
     declare_streaming_route(
-        "POST /v1/drill", StreamRoute.DRILL, "drill", {}, _TEST_RESULT, is_public=True
+        "POST /v1/drill",
+        StreamRoute.DRILL,
+        "drill",
+        {},
+        _TEST_RESULT,
+        permission="the token of `drill.token_file`, no other",
+        is_public=True,
     ),
     declare_streaming_route(
         "POST /v1/restore",
@@ -94,6 +111,7 @@ TRANSFERS: Final = [
         "force_bootstrap",
         _FORCED_QUERY,
         _build_restore_report_schema,
+        permission="the machine's operator",
         is_bound=True,
         is_exempt_from_catch_up=True,
     ),
@@ -161,6 +179,7 @@ def parse_restore_options(
 
 @operation(
     "POST /v1/backup/restore/{name}",
+    permission="restore on snapshot",
     body=IGNORED,
     query=_STORED_QUERY,
     returns=_build_restore_report_schema,

@@ -55,6 +55,9 @@ class Route:
         handler: Returns the reply, a future for it, or a command to propose for the actor.
         id: The operation id, which becomes a method name in generated clients.
         summary: The description for OpenAPI and the reference page.
+        permission: What the caller needs, for the reference page: "ACTION on RESOURCE", "none",
+            "any token", "the machine's operator" or a description. It enforces nothing;
+            tests/unit/server/test_permissions.py compares it with a running server.
         retry: Whether a client may repeat the request.
         query: The allowed query parameters.
         takes: The type of the request body; see schemas.py.
@@ -82,6 +85,7 @@ class Route:
     handler: RouteHandler | StreamRoute
     id: str
     summary: str
+    permission: str
     retry: Retry
     query: Mapping[str, Query]
     takes: object

@@ -26,7 +26,7 @@ from .schemas import Json
 from .wire import ApiReply, encode
 
 
-@operation("GET /v1/openapi.json", returns=Json, is_public=True)
+@operation("GET /v1/openapi.json", permission="none", returns=Json, is_public=True)
 def get_openapi() -> ApiReply:
     """Return this OpenAPI document."""
     return ApiReply(_encode_openapi_document())

@@ -44,7 +44,7 @@ _SAMPLES_QUERY: Final = {
 }
 
 
-@operation("GET /v1/metrics")
+@operation("GET /v1/metrics", permission="list on metrics")
 def list_metrics(
     node: ApiNode, actor: Actor, prefix: Annotated[str | None, PREFIX], consistency: Consistency
 ) -> PageJson[SeriesJson]:
@@ -54,7 +54,7 @@ def list_metrics(
     return {"kind": "metrics", "items": items, "next": None}
 
 
-@operation("GET /v1/metrics/{name:.+}", query=_SAMPLES_QUERY)
+@operation("GET /v1/metrics/{name:.+}", permission="read on metrics", query=_SAMPLES_QUERY)
 def get_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> PageJson[SeriesJson]:
     """Return the samples of a metric series, grouped by labels.
 
@@ -78,7 +78,12 @@ def get_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> PageJs
     return {"kind": "metrics", "items": items, "next": None}
 
 
-@operation("POST /v1/metrics", retry=Retry.WITH_KEY, body=DOCUMENT | [DOCUMENT])
+@operation(
+    "POST /v1/metrics",
+    permission="write on metrics",
+    retry=Retry.WITH_KEY,
+    body=DOCUMENT | [DOCUMENT],
+)
 def append_metrics(node: ApiNode, actor: Actor, call: ApiCall) -> SamplesWrittenJson:
     """Append the samples of one metrics document, or of a list of documents in one write.
 
@@ -97,7 +102,12 @@ def append_metrics(node: ApiNode, actor: Actor, call: ApiCall) -> SamplesWritten
     return {"revision": revision, "samples": len(samples)}
 
 
-@operation("DELETE /v1/metrics/{name:.+}", retry=Retry.WITH_KEY, query=LABELS)
+@operation(
+    "DELETE /v1/metrics/{name:.+}",
+    permission="delete on metrics",
+    retry=Retry.WITH_KEY,
+    query=LABELS,
+)
 def delete_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> WrittenJson:
     """Delete the metric series with this name, optionally filtered by `label.KEY=VALUE`."""
     written = node.metrics.delete(name, labels=call.labels, request_id=call.request_id, actor=actor)

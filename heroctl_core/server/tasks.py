@@ -37,7 +37,13 @@ DELETE: Final = declare_delete_route("task", is_nonblocking=False)
 
 
 # Clients do not repeat this request, because a node of release 0.5.0 ignores its key.
-@operation("POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED, returns=_REQUESTED_RUN)
+@operation(
+    "POST /v1/task-run/{name:.+}",
+    permission="write on task",
+    retry=Retry.MANUAL,
+    body=IGNORED,
+    returns=_REQUESTED_RUN,
+)
 def run_task(
     node: ApiNode, actor: Actor, name: str, expect: int | None, request_id: bytes | None
 ) -> TaskRunJson:
@@ -45,7 +51,12 @@ def run_task(
     return node.tasks.run(name, expect=expect, request_id=request_id, actor=actor).to_json()
 
 
-@operation("PUT /v1/task-pause/{name:.+}", body="pause", returns={"paused": bool})
+@operation(
+    "PUT /v1/task-pause/{name:.+}",
+    permission="write on task",
+    body="pause",
+    returns={"paused": bool},
+)
 def pause_task(node: ApiNode, actor: Actor, name: str, expect: int | None, *, paused: bool) -> Json:
     """Pause or resume the scheduled runs of a task."""
     (node.tasks.pause if paused else node.tasks.resume)(name, expect=expect, actor=actor)
@@ -54,6 +65,7 @@ def pause_task(node: ApiNode, actor: Actor, name: str, expect: int | None, *, pa
 
 @operation(
     "POST /v1/task-claim/{name:.+}",
+    permission="write on task",
     retry=Retry.SAFE,
     body="claim",
     returns=TaskClaimJson[Annotated[Json, Schema(_CLAIMED)]],
@@ -89,7 +101,13 @@ def claim_task(
     return {"run": None, "idle": {"revision": idle[0], "seconds": idle[1]} if idle else None}
 
 
-@operation("POST /v1/task-end/{name:.+}", retry=Retry.SAFE, body="end", returns={})
+@operation(
+    "POST /v1/task-end/{name:.+}",
+    permission="write on task",
+    retry=Retry.SAFE,
+    body="end",
+    returns={},
+)
 def end_task(
     node: ApiNode,
     actor: Actor,

@@ -24,7 +24,14 @@ from .route import Retry
 from .wire import ApiReply
 
 
-@operation("POST /v1/values", retry=Retry.SAFE, body="selection", returns=ValuesJson, is_query=True)
+@operation(
+    "POST /v1/values",
+    permission="that of reading each selected secret and setting",
+    retry=Retry.SAFE,
+    body="selection",
+    returns=ValuesJson,
+    is_query=True,
+)
 def read_values(
     node: ApiNode,
     actor: Actor,

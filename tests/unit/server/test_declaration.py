@@ -19,7 +19,13 @@ from heroctl_core.server.wire import ApiCall, ApiReply
 Copies = Annotated[int, integer("the number of copies", 9)]
 
 
-@operation("PUT /v1/notes/{name}", body="note", retry=Retry.WITH_KEY, returns={"text tags?": str})
+@operation(
+    "PUT /v1/notes/{name}",
+    permission="any token",
+    body="note",
+    retry=Retry.WITH_KEY,
+    returns={"text tags?": str},
+)
 def put_note(
     name: str, consistency: Consistency, copies: Copies = 1, *, text: str, pinned: bool = True
 ) -> Json:
@@ -79,7 +85,7 @@ def test_description_follows_the_signature() -> None:
 
 
 def test_write_is_not_retried_and_takes_no_body_by_default() -> None:
-    route = operation("POST /v1/reset")(do_nothing)
+    route = operation("POST /v1/reset", permission="any token")(do_nothing)
     assert (route.retry, route.headers) == (Retry.NEVER, ())
     with pytest.raises(CommandRejected, match="takes no fields"):
         send(route, {"force": True})
@@ -90,7 +96,10 @@ def test_guard_runs_before_the_fields_are_checked() -> None:
         raise CommandRejected("denied", f"{actor.name} may not do this")
 
     with pytest.raises(CommandRejected, match="may not do this"):
-        send(operation("POST /v1/reset", guard=deny)(do_nothing), {"force": True})
+        send(
+            operation("POST /v1/reset", permission="any token", guard=deny)(do_nothing),
+            {"force": True},
+        )
 
 
 def test_fields_without_a_body_kind_are_a_programming_error() -> None:
@@ -98,11 +107,11 @@ def test_fields_without_a_body_kind_are_a_programming_error() -> None:
         return {"text": text}
 
     with pytest.raises(TypeError, match="body=KIND"):
-        operation("PUT /v1/text")(put_text)
+        operation("PUT /v1/text", permission="any token")(put_text)
 
 
 def test_field_may_be_a_prefix_of_the_path_parameter() -> None:
-    @operation("PUT /v1/counters/{name}", body="counter")
+    @operation("PUT /v1/counters/{name}", permission="any token", body="counter")
     def put_counter(name: str, *, n: int) -> Json:
         return {name: n}
 
