@@ -173,7 +173,8 @@ def mypy_run(
     for page in pages:
         for number, code in enumerate(PYTHON.findall(page.read_text(encoding="utf-8")), 1):
             if "heroctl_core" in code:  # Other blocks show code that does not use HeroCtl.
-                (tmp_path / f"{page.stem.replace('-', '_')}_{number}.py").write_text(code)
+                name = re.sub(r"\W", "_", str(page.relative_to(ROOT).with_suffix("")))
+                (tmp_path / f"{name}_{number}.py").write_text(code)
     assert len(list(tmp_path.iterdir())) > 10
     return subprocess.run(
         [sys.executable, "-m", "mypy", "--config-file", ROOT / "pyproject.toml", tmp_path],

@@ -81,22 +81,32 @@ def test_jedi_completes_the_names_of_dir(
     assert not differences
 
 
+def list_described(section: str) -> set[str]:
+    """Return the methods and properties that a section of the reference describes or links to."""
+    links = " ".join(re.findall(r"(?m)^Also has.*", section))
+    return {
+        *re.findall(r"(?m)^### \S+\.(\w+)$", section),
+        *re.findall(r"(?m)^- `(\w+) -> ", section),
+        *re.findall(r"\.(\w+)`\]", links),
+    }
+
+
 def test_reference_describes_the_visible_methods_and_no_others(objects: dict[str, Any]) -> None:
-    page = (ROOT / "docs/reference/python.md").read_text(encoding="utf-8")
-    sections = dict(re.findall(r"^###? ([^\n]+)\n(.*?)(?=^###? )", page, re.S | re.M))
+    pages = (ROOT / "docs/reference/python").glob("*.md")
+    text = "".join(page.read_text(encoding="utf-8") for page in pages)
+    sections = dict(re.findall(r"^## ([^\n]+)\n(.*?)(?=^##? |\Z)", text, re.S | re.M))
     shared = sections["Methods of every resource"] + sections["Versions"]
     titles = {"cp": "ControlPlane", "client": "Client", "async_client": "AsyncClient"}
     titles |= {path: path for path in objects if re.fullmatch(r"cp(\.\w+)+", path)}
     assert {title for title in sections if re.fullmatch(r"cp(\.\w+)+", title)} <= {*titles}
     for path, title in titles.items():
         value = objects[path]
-        entry = re.compile(r"^- `(?:async )?(\w+)[( ]", re.M)
-        described = set(entry.findall(sections[title]))
+        described = list_described(sections[title])
         members = filter(inspect.isroutine, (getattr(value, name) for name in list_shown(value)))
         # A shortcut such as `acl.put_token` has no entry of its own.
         methods = {method.__name__ for method in members} & list_shown(value)
         assert not described & list_hidden_names(type(value)), path
-        assert methods <= described | set(entry.findall(shared)), path
+        assert methods <= described | list_described(shared), path
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")

@@ -54,6 +54,7 @@ def update_files(texts: Mapping[Path, str], *, dry_run: bool) -> list[str]:
         name = str(path.relative_to(ROOT))
         outdated.append(name)
         if not dry_run:
+            path.parent.mkdir(exist_ok=True)
             path.write_text(text, encoding="utf-8")
             print(f"wrote {name}")
     return outdated

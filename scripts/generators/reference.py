@@ -10,14 +10,10 @@ import json
 import re
 import sys
 import textwrap
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-import click
-
-from heroctl_cli.main import heroctl
-from heroctl_cli.terminal.sections import SectionedGroup
 from heroctl_core.client.intermediaries import NODE_KEYS
 from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.keys import KEYS
@@ -25,6 +21,9 @@ from heroctl_core.config.options import REQUIRED, Key
 from heroctl_core.server.route import Retry, Route
 from heroctl_core.server.routes import ROUTES
 
+from .api_page import render_api
+from .commands_page import render_commands
+from .markdown import GENERATED_NOTE, WIDTH, format_row
 from .public_surface import (
     UNLISTED_ADVICE,
     find_unlisted,
@@ -34,25 +33,22 @@ from .public_surface import (
     surface,
     update_list,
 )
-from .python_page import python_page
+from .python_page import render_python
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-WIDTH: Final = 100
 SURFACE: Final = "docs/reference/surface.txt"
-PYTHON_PAGE: Final = "docs/reference/python.md"
-GENERATED_NOTE: Final = "<!-- Made by scripts/generate: change the code, not this page. -->"
 
 # The keys that a new installation sets. All other keys are commented out in the sample.
 ACTIVE_KEYS: Final = {"cluster", "cluster.name", "backup", "backup.encryption_key_file"}
 LISTS: Final = {"alerts"}
-TIME: Final = re.compile(r"(start: |expires: )\S+")  # The --help examples use today's date.
 EXAMPLE_NAMES: Final = {"clusters": "staging-cluster"}
 
 SAMPLE_HEAD: Final = """\
 # The configuration of one HeroCtl node. Every key is listed with its default or an example. To set
 # a key, remove the # before it and before its enclosing blocks. Then check and reload:
 #   heroctl config check
-#   systemctl reload heroctl-server     (the log lists the keys that need a restart)
+#   systemctl reload heroctl-server
+# The log then lists the keys that need a restart.
 # ${NAME} is replaced by that environment variable, also for numbers and booleans. If this file
 # contains a secret, run: chmod o= FILE
 """
@@ -103,22 +99,6 @@ Run scripts/generate instead. Each entry is a prefix, and `?` marks the end of a
 """
 
 '''
-API_HEAD: Final = f"""\
-# HTTP API operations
-{GENERATED_NOTE}
-
-[http.md](http.md) explains requests, tokens and errors. Every node serves the full description,
-with all schemas, in OpenAPI 3.1 at `/v1/openapi.json`. A request marked ○ needs no token. Required
-body fields are bold. "Retry" says whether to repeat a request whose outcome is unknown; the key is
-its [`Idempotency-Key`](http.md#idempotent-retries).
-"""
-
-COMMANDS_HEAD: Final = f"""\
-# Commands
-{GENERATED_NOTE}
-
-The `--help` text of every command, by task. See also the [exit codes](errors.md#exit-codes).
-"""
 
 
 def format_sample_value(key: Key) -> str:
@@ -162,7 +142,9 @@ def describe_allowed(key: Key) -> str:
         return ", ".join(f"`{word}`" for word in key.option.choices)
     if key.type is int and key.option.bounds:
         return "{} to {}".format(*key.option.bounds)
-    return "`true`, `false`" if key.type is bool else ""
+    # A default of `true` or `false` already shows that the key is a boolean.
+    has_plain_default = isinstance(key.default, bool) and not key.option.computed
+    return "`true`, `false`" if key.type is bool and not has_plain_default else ""
 
 
 def render_configuration() -> str:
@@ -170,7 +152,7 @@ def render_configuration() -> str:
     lines = [CONFIGURATION_HEAD]
     for block in (name for name in KEYS if "." not in name):
         lines += [f"## {block}", KEYS[block].option.description, ""]
-        lines += ["| Key | Default | Example | Allowed | Meaning |", "|---|---|---|---|---|"]
+        lines += ["| Key | Default | Meaning |", "|---|---|---|"]
         lines += [row(name, key) for name, key in KEYS.items() if name.startswith(f"{block}.")]
         lines.append("")
     return "\n".join(lines)
@@ -189,66 +171,13 @@ def describe_default(key: Key) -> str:
 def row(name: str, key: Key) -> str:
     """Return the row of the configuration reference for one key."""
     default = key.option.computed or ("" if key.is_block else describe_default(key))
-    example = f"`{key.option.example}`" if key.option.example else ""
-    cells = (f"`{name}`", default, example, describe_allowed(key), key.option.doc)
-    return "".join(f"| {cell} " if cell else "| " for cell in cells) + "|"
-
-
-def iter_help_texts(command: click.Command, context: click.Context) -> Iterator[tuple[str, str]]:
-    """Yield the full name and help text of a command and all its subcommands."""
-    if (
-        not isinstance(command, click.Group)
-        or isinstance(command, SectionedGroup)
-        or command.invoke_without_command
-        or any(isinstance(parameter, click.Argument) for parameter in command.params)
-    ):
-        yield context.command_path, command.get_help(context)
-    if not isinstance(command, click.Group):
-        return
-    names = command.list_commands(context)
-    if isinstance(command, SectionedGroup):
-        names = [name for section in command.arrange_commands(context).values() for name in section]
-    for name in names:
-        inner = command.get_command(context, name)
-        assert inner is not None
-        yield from iter_help_texts(inner, click.Context(inner, info_name=name, parent=context))
-
-
-def render_commands() -> str:
-    """Render docs/reference/commands.md."""
-    top = click.Context(heroctl, info_name="heroctl", terminal_width=WIDTH, max_content_width=WIDTH)
-    texts = (
-        (path, TIME.sub(r"\1YYYY-MM-DDThh:mm:ssZ", text))
-        for path, text in iter_help_texts(heroctl, top)
-    )
-    pages = [f"## {path}\n```text\n{text}\n```\n" for path, text in texts]
-    return "\n".join([COMMANDS_HEAD, *pages])
-
-
-def render_api() -> str:
-    """Render docs/reference/api.md."""
-    lines = [
-        API_HEAD,
-        "| Request | Description | Query | Body | Headers | Retry |",
-        "|---" * 6 + "|",
-    ]
-    for route in ROUTES:
-        required = route.body.get("required", ())
-        fields = [
-            f"**`{name}`**" if name in required else f"`{name}`"
-            for name in route.body.get("properties", ())
-            if name in required or name not in ("kind", "name", "meta")
-        ]
-        cells = (
-            f"`{route.method} {route.template}`" + " ○" * route.is_public,
-            route.summary,
-            ", ".join(f"`{name}`" for name in route.query),
-            ", ".join(fields),
-            ", ".join(f"`{name}`" for name in route.headers),
-            route.retry.value,
-        )
-        lines.append("".join(f"| {cell} " if cell else "| " for cell in cells) + "|")
-    return "\n".join(lines) + "\n"
+    sentences = [key.option.doc]
+    if allowed := describe_allowed(key):
+        sentences.append(f"Allowed: {allowed}.")
+    if key.option.example:
+        sentences.append(f"Example: `{key.option.example}`")
+    cells = (f"`{name}`", default, " ".join(sentences))
+    return format_row(cells)
 
 
 def render_request_rules() -> str:
@@ -314,5 +243,5 @@ def generate_files(publish: list[str]) -> dict[Path, str]:
         print(UNLISTED_ADVICE, *unlisted, sep="\n", file=sys.stderr)
     rendered = {name: make() for name, make in FILES.items()}
     rendered[SURFACE] = "\n".join([*listed, ""])
-    rendered[PYTHON_PAGE] = f"# Python API\n{GENERATED_NOTE}\n\n{python_page(listed)}\n"
+    rendered |= {f"docs/reference/{name}": text for name, text in render_python(listed).items()}
     return {ROOT / name: text for name, text in rendered.items()}

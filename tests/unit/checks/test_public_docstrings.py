@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import inspect
-import runpy
 from collections.abc import Callable, Iterator
 
 import pytest
+
+from scripts.generators.public_surface import names
+from scripts.generators.python_entries import is_internal
 
 pytestmark = pytest.mark.process
 
@@ -25,13 +27,12 @@ def find_missing_sections(function: Callable[..., object]) -> Iterator[str]:
 
 def test_public_functions_document_arguments_and_results() -> None:
     """Constructors are exempt, because the docstring of the class describes them."""
-    page = runpy.run_module("scripts.generators.python_page")
     functions = {
         name.path: name.value
-        for name in page["names"]()
+        for name in names()
         if inspect.isfunction(name.value)
         and name.value.__name__ != "__init__"
-        and not page["is_internal"](name)
+        and not is_internal(name)
     }
     assert {"ControlPlane.jobs.put", "Client.get", "Lock.release"} <= set(functions)
     missing = [

@@ -18,6 +18,9 @@ from heroctl_core.config.model import Config
 from tests.harness.paths import ROOT
 
 SAMPLE = (ROOT / "examples" / "deploy" / "server.yaml").read_text(encoding="utf-8")
+REFERENCE = ROOT / "docs" / "reference"
+TOPIC_PAGES = sorted(f"python/{page.name}" for page in (REFERENCE / "python").glob("*.md"))
+PYTHON_TEXT = "".join((REFERENCE / page).read_text(encoding="utf-8") for page in TOPIC_PAGES)
 
 
 @pytest.mark.process
@@ -28,7 +31,7 @@ def test_reference_is_up_to_date() -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize("page", ["api.md", "python.md"])
+@pytest.mark.parametrize("page", ["api.md", "python.md", *TOPIC_PAGES])
 def test_reference_spells_catalog_like_the_manual(page: str) -> None:
     text = (ROOT / "docs" / "reference" / page).read_text(encoding="utf-8")
     assert re.findall(r" catalogue\b(?![./]\w)", text) == []
@@ -90,7 +93,7 @@ def test_python_reference_starts_with_the_essential_names() -> None:
     """Every exported name but the internal ones is in the index, the essential ones first."""
     index = (ROOT / "docs/reference/python.md").read_text().partition("## Common arguments")[0]
     essential, _, others = index.partition("## Other names by topic")
-    assert "[`Client`](#client)" in essential
+    assert "[`Client`](python/clients.md#client)" in essential
     assert "`RaftStatus`" in others
     assert 15 < essential.count("\n| [`") <= 25
     omitted = [name for name in heroctl_core.__all__ if f"`{name}`" not in index]
@@ -102,14 +105,12 @@ def test_python_reference_starts_with_the_essential_names() -> None:
 
 def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:
     """Indented docstring sections would run together as one Markdown paragraph."""
-    page = (ROOT / "docs/reference/python.md").read_text()
-    assert "  Arguments:\n\n  - `path`: The file to create.\n" in page
-    assert not re.findall(r"(?m)^ *(?:Args|Attributes|Returns|Raises):\n +\S.*", page)
-    assert not re.findall(r"`(?:look|of_row|tell)\(|[Dd]eprecated|internal use", page)
+    assert "\n\n- `path`: The file to create.\n" in PYTHON_TEXT
+    assert not re.findall(r"(?m)^ *(?:Args|Attributes|Returns|Raises):\n +\S.*", PYTHON_TEXT)
+    assert not re.findall(r"`(?:look|of_row|tell)\(|[Dd]eprecated|internal use", PYTHON_TEXT)
 
 
 def test_python_reference_marks_coroutines_and_omits_lock_internals() -> None:
-    page = (ROOT / "docs/reference/python.md").read_text()
-    assert "- `async release() -> None`" in page
-    assert "- `release() -> None`" in page
-    assert "enter_block" not in page
+    assert "### AsyncLock.release\n`async release()`" in PYTHON_TEXT
+    assert "### Lock.release\n`release()`" in PYTHON_TEXT
+    assert "enter_block" not in PYTHON_TEXT

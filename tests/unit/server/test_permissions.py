@@ -21,19 +21,9 @@ from tests.harness.raw_http import send_raw
 from tests.harness.samples.route_requests import BODIES, EVERYTHING, QUERIES
 
 PAGE = (ROOT / "docs/how-to/access-control.md").read_text("utf-8")
-HTTP_PAGE = (ROOT / "docs/reference/http.md").read_text("utf-8")
-SECTION = HTTP_PAGE.partition("## Permissions by route")[2]
-CALLS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+) \|$", SECTION, re.MULTILINE)
-# A table row with KIND applies to each of these paths and its resource.
-KINDS = {"jobs": "job", "secrets": "secret", "settings": "setting"}
-KINDS |= {"ingress": "ingress", "nodes": "node"} | {
-    f"acl/{kind}": "acl" for kind in ("policies", "roles", "tokens")
-}
-TABLE = [
-    (method, path.replace("KIND", kind), right.replace("on it", f"on `{resource}`"))
-    for method, path, right in CALLS
-    for kind, resource in (KINDS.items() if "KIND" in path else [("", "")])
-]
+API_PAGE = (ROOT / "docs/reference/api.md").read_text("utf-8")
+ROWS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+?) \|", API_PAGE, re.MULTILINE)
+TABLE = [(method, re.sub(r"\{\w+\}", "NAME", path), needed) for method, path, needed in ROWS]
 PERMISSION_PATTERN = re.compile(r"`(\w+)` on `(\w+)`")
 
 
