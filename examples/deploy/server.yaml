@@ -1,7 +1,8 @@
 # The configuration of one HeroCtl node. Every key is listed with its default or an example. To set
 # a key, remove the # before it and before its enclosing blocks. Then check and reload:
 #   heroctl config check
-#   systemctl reload heroctl-server     (the log lists the keys that need a restart)
+#   systemctl reload heroctl-server
+# The log then lists the keys that need a restart.
 # ${NAME} is replaced by that environment variable, also for numbers and booleans. If this file
 # contains a secret, run: chmod o= FILE
 

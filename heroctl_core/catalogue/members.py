@@ -158,7 +158,7 @@ class Members(Service):
     def confirm_upgrade(self, *, actor: Actor = OPERATOR) -> int:
         """Record that every member protects the settings under `heroctl/allocations/`.
 
-        Release 0.5.0 lets anyone who may write settings write allocations. The scheduler calls this
+        Until then, anyone who may write settings might write allocations. The scheduler calls this
         before it places a job. Only the first successful call writes anything.
 
         Args:

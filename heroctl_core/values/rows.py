@@ -113,7 +113,7 @@ class Job:
         status_ms: The time at which the status was written, in Unix milliseconds.
         problem: The reason why this node cannot show the whole row, or None.
         status_revision: The state revision at which the status was written. It is None without a
-            status, or if the cluster still had a member of release 0.5.0.
+            status, or if a member did not support this field at that time.
     """
 
     name: str

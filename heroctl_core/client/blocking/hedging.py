@@ -5,6 +5,9 @@ A slow node and a dead one look alike at first, so the first useful response end
 Workers only dial and read. The caller alone starts attempts, so none starts after it has returned.
 All attempts at a write carry one request id, which the cluster applies once, and `RetryState`
 reports any failure after an overdue attempt as an unknown outcome.
+
+Attempts that are no longer needed are reset, so that a frozen node drops their writes instead of
+applying them after the id is forgotten. A proxy or a Unix socket does not pass the reset on.
 """
 
 from __future__ import annotations

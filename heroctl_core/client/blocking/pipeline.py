@@ -1,5 +1,9 @@
 # Made by scripts/generate from aio/pipeline.py
-"""Send the writes that are passed to `submit` in the background, one batch after another."""
+"""Send the writes that are passed to `submit` in the background, one batch after another.
+
+Writes with the same timeout share a queue, so a slow one delays the rest. At its timeout, a queued
+write fails with NotApplied, and one in flight with OutcomeUnknown.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,10 @@
 # Made by scripts/generate from aio/watching.py
-"""The client's watch, which streams changes and fails over between nodes."""
+"""The client's watch, which streams changes and fails over between nodes.
+
+A silent stream stays open until its replacement works. If a node no longer has the changes, the
+other nodes are tried before Compacted is raised. An embedded watch has no such fallback when its
+node loads a Raft snapshot.
+"""
 
 from __future__ import annotations
 
