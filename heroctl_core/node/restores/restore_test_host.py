@@ -94,7 +94,7 @@ class DrillHost(Service):
                 "denied",
                 f"cluster {config.cluster.name} does not allow restore tests to wipe it",
                 hint="add to its server.yaml: drill: {may_be_wiped: true, token_file: FILE}, "
-                "and restart its nodes",
+                "and reload its nodes",
             )
         try:
             token = extract_token(read_secret(drill.token_file, allow_any_text=True))

@@ -395,12 +395,12 @@ class StagingCluster:
             raise ConfigError(
                 f"backup.test_restore.target is {self.name}, which is not defined in clusters",
                 hint=f"add it to server.yaml: clusters: {{{self.name}: {{addr: https://HOST:PORT, "
-                "token_file: FILE}}, and restart the server",
+                "token_file: FILE}}, and reload the server",
             )
         if self._cluster.token_file is None:
             raise ConfigError(
                 f"clusters.{self.name} has no token_file",
-                hint="set it to a copy of that cluster's drill.token_file, and restart the server",
+                hint="set it to a copy of that cluster's drill.token_file, and reload the server",
             )
         try:
             token = extract_token(read_secret(self._cluster.token_file, allow_any_text=True))

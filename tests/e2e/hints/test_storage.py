@@ -163,10 +163,14 @@ def allow_restore_tests(machine: SiteMachine, token_file: Path) -> None:
     machine.edit_config(drill={"may_be_wiped": True, "token_file": str(token_file)})
 
 
-def define_target(node: SiteMachine, url: str, token_file: Path | None) -> None:
+def write_target(node: SiteMachine, url: str, token_file: Path | None) -> None:
     node.edit_config(
         clusters={"staging": {"addr": url, "token_file": token_file and str(token_file)}}
     )
+
+
+def define_target(node: SiteMachine, url: str, token_file: Path | None) -> None:
+    write_target(node, url, token_file)
     node.restart()
 
 
@@ -179,7 +183,7 @@ def test_staging_cluster_without_consent_and_then_with_another_token(site: Opera
     node.restart()
     manual_steps = {
         "add to its server.yaml": partial(allow_restore_tests, staging, theirs),
-        "restart its nodes": staging.restart,
+        "reload its nodes": staging.reload,
         "copy that file": partial(shutil.copy, theirs, ours),
     }
     with node.operate(manual_steps) as operator:
@@ -332,8 +336,10 @@ def test_wrong_restore_test_target(site: OperatedSite, refusal: str, phrase: str
     allow_restore_tests(staging, token)
     staging.restart()
     url = f"http://{staging.api_address}"
+    repair = write_target if "clusters" in refusal or "token_file" in refusal else define_target
+    manual_steps = {phrase: partial(repair, node, url, token), "reload the server": node.reload}
     with (
-        node.operate({phrase: partial(define_target, node, url, token)}) as operator,
+        node.operate(manual_steps) as operator,
         run_webhook_receiver() as other_service,
     ):
         if "token_file" in refusal:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -174,6 +175,17 @@ class SiteMachine:
         """Stop the server and start it again."""
         self.stop()
         self.start()
+
+    def reload(self) -> None:
+        """Make the running server read server.yaml again, and wait until it has."""
+
+        def count_reloads() -> int:
+            return self._log_file.read_text().count(" was reloaded: ")
+
+        assert self._process is not None
+        before = count_reloads()
+        self._process.send_signal(signal.SIGHUP)
+        wait(lambda: count_reloads() > before, every_s=_POLL_S)
 
     def join(self, member: SiteMachine) -> None:
         """Join the cluster of `member`, and wait until this node is a voter."""
