@@ -8,12 +8,13 @@ finishes it. A state therefore belongs to an earlier attempt only if server.yaml
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_core.base.files import AtomicFile, wrap_os_errors, write_atomic
+from heroctl_core.base.files import AtomicFile, wrap_os_errors
 from heroctl_core.config import model
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.peers import name_peers
@@ -25,6 +26,7 @@ from heroctl_core.node.restores.offline import DataDirStage, LocalSettings, clas
 from .keys import merge_kits, read_key_option
 
 KEY_FILE_NAME: Final = "backup.key"
+_CONFIG_MODE: Final = 0o644  # The file is written without a secret.
 _HEAD: Final = "# The configuration of this HeroCtl node. To list all keys: heroctl config show\n"
 
 
@@ -173,16 +175,29 @@ class NodeFiles:
         present = list_key_ids([load_key_file(self.key_file)]) if self.key_file.exists() else []
         if present != (key_ids := list_key_ids([key])):
             keeps_all = bool(present) and set(present).issubset(key_ids)
-            write_atomic(self.key_file, format_key_file(key), overwrite=keeps_all)
+            with AtomicFile(self.key_file, overwrite=keeps_all) as file:
+                file.write(format_key_file(key))
+                file.keep_owner()
         if self.edited_config is not None:
             return
         text = _format_config(config, [config.raft.advertised, *config.raft.peers.values()])
-        # The service's user must be able to read the file, which contains no secret.
-        with AtomicFile(self.config_file, mode=0o644) as file, wrap_os_errors(self.config_file):
+        with wrap_os_errors(self.config_file):
+            mode = self._choose_config_mode()
+        with AtomicFile(self.config_file, mode=mode) as file:
             file.write(text.encode())
-            if self.config_file.exists() and os.geteuid() == 0:
-                # The sample's group keeps the file readable once a secret requires `chmod o=`.
-                os.fchown(file.fd, -1, self.config_file.stat().st_gid)
+            file.keep_owner()
+
+    def _choose_config_mode(self) -> int:
+        """Return the existing mode of server.yaml, unless the node could not read it then."""
+        if not self.config_file.exists():
+            return _CONFIG_MODE
+        file = self.config_file.stat()
+        if self.data_dir.exists():
+            directory = self.data_dir.stat()  # It belongs to the node's user.
+            is_group_readable = file.st_gid == directory.st_gid and file.st_mode & stat.S_IRGRP
+            if directory.st_uid not in (0, file.st_uid) and not is_group_readable:
+                return _CONFIG_MODE
+        return stat.S_IMODE(file.st_mode)
 
 
 def check_writable(directory: Path, option: str) -> None:

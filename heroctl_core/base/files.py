@@ -13,7 +13,7 @@ import stat
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import TracebackType
@@ -138,6 +138,16 @@ class AtomicFile:
             if self._unsynced_bytes >= UNSYNCED_BYTES_MAX:
                 portable.sync_data(self.fd)
                 self._unsynced_bytes = 0
+
+    def keep_owner(self) -> None:
+        """Give the new file the user and group of the one that it replaces, as far as allowed."""
+        with wrap_os_errors(self.path):
+            if portable.IS_WINDOWS or not self.path.exists():
+                return
+            old = self.path.stat()
+            for owner in ((old.st_uid, -1), (-1, old.st_gid)):
+                with suppress(PermissionError):  # Only root may give a file away.
+                    os.fchown(self.fd, *owner)
 
     def sync(self) -> None:
         """Sync the data written so far and evict it from the page cache, so reads hit the disk."""

@@ -9,7 +9,6 @@ import stat
 import subprocess
 import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -65,10 +64,8 @@ class ConfigFile:
             with file:
                 if old and mode == old_mode:  # Only the owner may set an ACL, so this comes first.
                     portable.copy_acl(target, file.fd)
+                file.keep_owner()
                 if not portable.IS_WINDOWS:
-                    for kept in ((old_owner[0], -1), (-1, old_owner[1])):
-                        with suppress(PermissionError):  # Only root may give a file away.
-                            os.fchown(file.fd, *kept)
                     os.fchown(file.fd, *self.owner)
                 file.write(content)
                 if self.check:
