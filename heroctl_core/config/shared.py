@@ -134,6 +134,12 @@ def find_overriding_blocks(local: Config) -> list[str]:
     return [name for name in SHARED_BLOCKS if differs[name] or name in local.explicit_blocks]
 
 
+def list_used_blocks(shared: SharedConfig) -> list[str]:
+    """Return the names of the shared blocks that have any setting other than the defaults."""
+    is_used = {"backup": shared.backup != Backup(), "alerts": bool(shared.alerts)}
+    return [name for name in SHARED_BLOCKS if is_used[name]]
+
+
 def apply_shared_config(local: Config, shared: SharedConfig) -> Config:
     """Return `local` with the shared settings that it does not override.
 

@@ -26,6 +26,7 @@ from ..config.shared import (
     apply_shared_config,
     describe_overrides,
     find_overriding_blocks,
+    list_used_blocks,
     open_shared_config,
     parse_blocks,
     seal_shared_config,
@@ -213,10 +214,12 @@ class SharedConfigReplica:
             is_missing = self._has_caught_up and self._read_row() is None
             advice = "the cluster has no shared configuration yet: heroctl config share FILE"
             return [advice] if is_missing and "backup" not in overriding else []
+        used = list_used_blocks(self._shared or SharedConfig())
         return [
             f"the {block} block in server.yaml of {node} overrides the shared configuration; "
             "to use it on all nodes, move it to heroctl config share FILE"
             for block in overriding
+            if block in used
             if not (block == "backup" and local.cluster.recover)  # `recover` needs it in that file.
         ] + self._runner.list_warnings()
 

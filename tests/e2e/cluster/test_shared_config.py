@@ -150,6 +150,19 @@ def test_local_block_overrides_it_until_it_is_removed(tmp_path: Path) -> None:
         assert plane.config == plane.local_config
 
 
+def test_local_block_causes_no_warning_while_the_shared_one_is_empty(tmp_path: Path) -> None:
+    site = SharedConfigNode(tmp_path / "site")
+    backup = site.blocks["backup"] | site.back_up_to("near")["backup"]
+    with site.open() as plane:
+        plane.shared_config.share({})  # This is what `init` shares without --backup.
+        plane.reload(site.write(backup=backup, alerts=[]))
+        assert find_warnings(plane) == []
+        assert "does not inherit" in str(plane.shared_config.list_warnings())
+        plane.shared_config.share({"alerts": [HOOK]})
+        (warning,) = find_warnings(plane)
+        assert warning.startswith("the alerts block in server.yaml of n1 overrides")
+
+
 def test_partial_block_is_merged_on_reload_offline_and_at_startup(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
