@@ -302,11 +302,11 @@ class DataDirTarget:
         files.fsync_dir(target.parent)
         files.fsync_dir(self.spool)
 
-    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
+    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> int:
         """Make the new generation current. This always succeeds, as there are no writers."""
         self._data_dir.make_current(self._build_generation_header(plan))
         files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
-        return True
+        return plan.revision
 
     def get_replaced_state(self, before: TargetState) -> TargetState:
         """Return `before`, because nothing writes to a stopped node's directory."""

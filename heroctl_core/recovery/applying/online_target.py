@@ -196,10 +196,10 @@ class RunningClusterTarget:
     def publish(self, plan: RestorePlan) -> None:
         """Do nothing, because every node already has the staged rows."""
 
-    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
-        """Commit the entry that makes every node serve the restored state.
+    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> int | None:
+        """Commit the entry that makes every node serve the restored state. Return its revision.
 
-        With `over`, return False and change nothing if rows were written since that state.
+        With `over`, return None and change nothing if rows were written since that state.
         """
         head = plan.archive.header
         view = None if over is None else over.view
@@ -230,10 +230,10 @@ class RunningClusterTarget:
                 collect_user_data_fingerprints(self._reader.view("linearizable").tables),
             ):
                 raise
-            return False
+            return None
         if not is_upgraded:
             self._record_restore_separately(revision)
-        return True
+        return revision
 
     def _record_restore_separately(self, revision: int) -> None:
         """Store the revision of a restore whose commit could not, because of an older member."""

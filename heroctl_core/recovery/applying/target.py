@@ -87,10 +87,10 @@ class RestoreTarget(Protocol):
     def publish(self, plan: RestorePlan) -> None:
         """Move the staged generation into place with one rename, without activating it."""
 
-    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
-        """Activate the new generation in one atomic step, and return whether that was done.
+    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> int | None:
+        """Activate the new generation in one atomic step, and return its revision.
 
-        With `over`, return False and change nothing if rows were written since that state.
+        With `over`, return None and change nothing if rows were written since that state.
         """
 
     def get_replaced_state(self, before: TargetState) -> TargetState | None:

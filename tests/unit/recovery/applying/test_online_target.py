@@ -435,3 +435,13 @@ def test_staging_cluster_names_itself(tmp_path: Path) -> None:
         pytest.raises(FileFault, match=r"staging cluster stage .*drill\.token_file"),
     ):
         node.drill_host.admit("Bearer token")
+
+
+@pytest.mark.process
+def test_receipt_has_the_revision_of_the_commit(
+    plane: ControlPlane, archive: Path, actions_before_switch: Acts
+) -> None:
+    actions_before_switch.append(partial(plane.jobs.put, "last", {}))
+    report = plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
+    assert report.receipt["revision"] == plane.restored_revision()
+    assert report.to_json()["revision"] == report.receipt["revision"]
