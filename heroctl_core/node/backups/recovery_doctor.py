@@ -175,7 +175,7 @@ def _check_peers(config: Config, context: RecoveryContext) -> list[Finding]:
     if not context.members:
         return []
     survey = survey_replacements(config.cluster.name, context.members, config.raft.peers)
-    if (hold := find_missing_peer(survey)) is None:
+    if (hold := find_missing_peer(survey, silent_s=0.0)) is None:
         return []
     text = f"if only the members were replaced, the recovery would wait: {hold.reason}"
     return [Finding(Level.WARN, _SUBJECT, text, "start those nodes, or remove them from the peers")]

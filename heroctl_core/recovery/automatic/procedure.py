@@ -72,12 +72,15 @@ class RecoveryProcedure:
         self._is_copy = node.has_copy_marker()
         self._skipped: set[str] = set()
         self._refusal: RecoveryDecision | None = None  # The result of the last restore attempt.
+        self._joining_since_s = math.inf
         self._fetch_from_s = -math.inf
         self._fetch_delay_s = _FETCH_DELAY_S[0]
 
     def advance(self) -> RecoveryDecision:
         """Take the next step, and return JOIN, FOUND, WAIT or, after a restore, RESTORE."""
-        decision = rules.decide_recovery(RecoveryInputs(self._node.survey_peers()))
+        survey = self._node.survey_peers()
+        joining_s = max(0.0, self._clock.monotonic_s() - self._joining_since_s)
+        decision = rules.decide_recovery(RecoveryInputs(survey, joining_s=joining_s))
         if decision.action is RecoveryAction.READ:
             inputs = self._read_inputs()
             decision = rules.decide_recovery(inputs)
@@ -87,6 +90,9 @@ class RecoveryProcedure:
                 self._refusal = None
         if decision.action is RecoveryAction.JOIN:
             self._history = SignHistory()  # The sign is now written by this node's own cluster.
+            self._joining_since_s = min(self._joining_since_s, self._clock.monotonic_s())
+        else:
+            self._joining_since_s = math.inf
         if decision.action is not RecoveryAction.WAIT:
             self._is_copy = False
         try:

@@ -31,6 +31,10 @@ SILENCE_S: Final = 90.0
 _SIGN_AGE_MAX_MS: Final = 90_000
 # If the chosen node has not restored by then, the others read the backups to report the reason.
 _PEER_GRACE_S: Final = 15.0
+# Every recovery passes through these two waits, so their hints suggest a forced bootstrap only
+# after this long.
+_PEER_OVERDUE_S: Final = 300.0
+_FIRST_ELECTION_S: Final = 15.0
 _RESTORE_COMMAND: Final = "heroctl snapshot restore --latest --force-bootstrap"
 _RUN_ON_ONE_NODE: Final = "if the old machines are permanently gone, run on one node:"
 MANUAL_HINT: Final = f"{_RUN_ON_ONE_NODE} {_RESTORE_COMMAND}, then {CONFIRM_COMMAND}"
@@ -93,6 +97,7 @@ class RecoveryInputs:
         is_copy: Whether this node has ever seen it change.
         latest: The latest stored state, or None before FETCH.
         may_skip_silence: Whether every sign that this process has read was the same final one.
+        joining_s: For how long every decision has been JOIN.
     """
 
     survey: PeerSurvey
@@ -101,6 +106,7 @@ class RecoveryInputs:
     is_copy: bool = False
     latest: LatestState | None = None
     may_skip_silence: bool = False
+    joining_s: float = 0.0
 
     @property
     def final(self) -> FinalState | None:
@@ -119,7 +125,7 @@ def decide_recovery(inputs: RecoveryInputs) -> RecoveryDecision:
     """Return the next step of a node that has started without data."""
     survey = inputs.survey
     readings = inputs.readings
-    if hold := find_existing_cluster(survey):
+    if hold := find_existing_cluster(survey, inputs.joining_s):
         return RecoveryDecision(RecoveryAction.JOIN, hold)
     if readings is None:
         # A node that has lost only its own disk must rejoin without any destination.
@@ -140,10 +146,10 @@ def decide_recovery(inputs: RecoveryInputs) -> RecoveryDecision:
 
 def _decide_restore(inputs: RecoveryInputs, sign: SignOfLife) -> RecoveryDecision:
     survey = inputs.survey
-    hold = find_other_machines(sign, survey) or find_missing_peer(survey)
+    hold = find_other_machines(sign, survey) or find_missing_peer(survey, inputs.silent_s)
     if hold := hold or find_short_silence(inputs):
         return RecoveryDecision(RecoveryAction.WAIT, hold)
-    other_restorer = find_other_restorer(survey)
+    other_restorer = find_other_restorer(survey, inputs.silent_s)
     if inputs.latest is None:
         if other_restorer and inputs.silent_s < SILENCE_S + _PEER_GRACE_S:
             return RecoveryDecision(RecoveryAction.WAIT, other_restorer)
@@ -153,10 +159,13 @@ def _decide_restore(inputs: RecoveryInputs, sign: SignOfLife) -> RecoveryDecisio
     return RecoveryDecision(RecoveryAction.RESTORE, RESTORING)
 
 
-def find_existing_cluster(survey: PeerSurvey) -> Hold | None:
+def find_existing_cluster(survey: PeerSurvey, joining_s: float) -> Hold | None:
     """Return the hold of a node that belongs to a cluster, has met one, or was sent to one."""
     situation = survey.situation
-    if hosts := list_hosts_without_quorum(situation):
+    hosts = list_hosts_without_quorum(situation)
+    # A peer that has just restored the backups has not elected itself yet.
+    is_starting = joining_s < _FIRST_ELECTION_S and not any(host.confirmed for host in hosts)
+    if hosts and not is_starting:
         addresses = ", ".join(sorted({host.address for host in hosts}))
         return Hold(
             f"the cluster at {addresses} has no quorum, so it cannot add this node",
@@ -243,7 +252,7 @@ def find_other_machines(sign: SignOfLife, survey: PeerSurvey) -> Hold | None:
     )
 
 
-def find_missing_peer(survey: PeerSurvey) -> Hold | None:
+def find_missing_peer(survey: PeerSurvey, silent_s: float) -> Hold | None:
     """Hold until every peer is known to be empty, because one may have newer data."""
     empty = survey.list_hellos(Relation.BOTH_EMPTY)
     missing = [
@@ -252,10 +261,12 @@ def find_missing_peer(survey: PeerSurvey) -> Hold | None:
         if not any(hello.address == address or hello.name == name for hello in empty)
     ]
     if missing:
-        return Hold(
-            f"not all peers have started: {', '.join(missing)}",
-            f"start them, with the same key file as this node; or, {MANUAL_HINT}",
-        )
+        hint = "start them, with the same key file as this node"
+        if silent_s >= SILENCE_S:  # Nodes never start at exactly the same time.
+            hint += f"; or, {MANUAL_HINT}"
+        else:
+            hint += f"; if they cannot be started, the next step is shown within {SILENCE_S:g} s"
+        return Hold(f"not all peers have started: {', '.join(missing)}", hint)
     if departed := sorted(hello.name for hello in empty if hello.left):
         reason = (
             f"peer {departed[0]} has left its cluster for a restored one, which may still exist"
@@ -272,7 +283,7 @@ def find_short_silence(inputs: RecoveryInputs) -> Hold | None:
     return Hold(reason, "no action is needed")
 
 
-def find_other_restorer(survey: PeerSurvey) -> Hold | None:
+def find_other_restorer(survey: PeerSurvey, silent_s: float) -> Hold | None:
     """Hold if a peer is restoring, or is the holding node with the lowest member id."""
     own_id = survey.situation.local.member_id
     others = [
@@ -283,10 +294,10 @@ def find_other_restorer(survey: PeerSurvey) -> Hold | None:
     if not others:
         return None
     chosen = min(others, key=lambda hello: (not hello.suspended, hello.member_id))
-    return Hold(
-        f"peer {chosen.name} is the one that restores the backups",
-        f"if it does not, run heroctl status there; or, {MANUAL_HINT}",
-    )
+    hint = "if it does not, run heroctl status there"
+    if silent_s >= _PEER_OVERDUE_S:
+        hint += f"; or, {MANUAL_HINT}"
+    return Hold(f"peer {chosen.name} is the one that restores the backups", hint)
 
 
 def find_doubt_about_state(latest: LatestState, sign: SignOfLife) -> Hold | None:

@@ -14,6 +14,7 @@ Besides Raft's safety, the invariants are:
 from __future__ import annotations
 
 import itertools
+import math
 import random
 from dataclasses import dataclass, replace
 from functools import partial
@@ -97,7 +98,7 @@ class _RecoveringMember(Member):
 
     def describe_hold(self) -> str:
         situation = self.running.collect_rule_inputs(self.world.now_s)
-        hold = find_existing_cluster(PeerSurvey(situation, self.running.settings.peers))
+        hold = find_existing_cluster(PeerSurvey(situation, self.running.settings.peers), math.inf)
         return "" if hold is None else hold.reason
 
 

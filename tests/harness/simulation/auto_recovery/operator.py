@@ -74,6 +74,7 @@ class HintOperator:
             ("give it its own destination", is_copy, self._use_new_destination),
             ("use another destination", is_copy, self._use_new_destination),
             ("start them", not any(m.is_gone for m in deployment.machines), self._restart_all),
+            ("the next step is shown within 90 s", True, lambda: world.run_for(90.0)),
             ("start its other members", True, self._restore_quorum),
             ("newest key file", True, self._restart_all),
             (f"delete claims/{SIGN} at", True, lambda: self._delete_signs(hold.hint)),

@@ -86,6 +86,15 @@ def test_peer_that_is_being_restored_or_has_left_a_cluster_blocks_the_restore() 
     assert "has left its cluster" in find_wait(build_inputs(replace(peer, left=(("m", "r"),))))
 
 
+def test_manual_restore_is_suggested_only_when_a_peer_is_overdue() -> None:
+    inputs = build_inputs()
+    starting = replace(inputs, survey=replace(inputs.survey, peers={"b": "b:1", "c": "c:1"}))
+    restoring = build_inputs(replace(build_hello("b"), member_id="0"))
+    for waiting, due_s in ((starting, 90.0), (restoring, 300.0)):
+        assert "--force-bootstrap" not in find_wait(replace(waiting, silent_s=due_s - 1))
+        assert "--force-bootstrap" in find_wait(replace(waiting, silent_s=due_s))
+
+
 def test_peer_without_recover_is_never_the_one_that_restores() -> None:
     peer = replace(build_hello("b"), member_id="0", expect=2)
     assert decide_recovery(build_inputs(peer)).action is RecoveryAction.RESTORE
