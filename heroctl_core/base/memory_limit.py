@@ -1,6 +1,7 @@
 """Find out how much memory this process may use: the machine's, or less in a control group.
 
 A container's limit and a systemd unit's `MemoryMax` are both limits of a control group (cgroup).
+`MemoryHigh` counts too, because the kernel slows a process down severely above it.
 """
 
 from __future__ import annotations
@@ -123,8 +124,12 @@ def _read_v1_limits(directory: Path) -> list[int]:
 
 
 def _read_v2_limits(directory: Path) -> list[int]:
+    return _read_v2_file(directory, "memory.max") + _read_v2_file(directory, "memory.high")
+
+
+def _read_v2_file(directory: Path, name: str) -> list[int]:
     try:
-        text = (directory / "memory.max").read_bytes().strip()
+        text = (directory / name).read_bytes().strip()
     except FileNotFoundError:
         if directory.is_dir():  # The root has no such file, nor a group without the controller.
             return []

@@ -25,6 +25,12 @@ CASES = {
         {f"{UNIT}/memory.max": "max\n", "system.slice/memory.max": "700\n"},
         MemoryLimit(700, True),
     ),
+    "v2, throttled below the maximum": (
+        "0::/\n", V2, {"memory.max": "600\n", "memory.high": "400\n"}, MemoryLimit(400, True)
+    ),
+    "v2, not throttled": (
+        "0::/\n", V2, {"memory.max": "600\n", "memory.high": "max\n"}, MemoryLimit(600, True)
+    ),
     "container with its own namespace": (
         "0::/\n", V2, {"memory.max": "600\n"}, MemoryLimit(600, True)
     ),
