@@ -92,7 +92,9 @@ def shell_quote(word: str | os.PathLike[str]) -> str:
     if text.startswith("-") and isinstance(word, os.PathLike):
         text = f"./{text}"
     if text.isprintable():
-        return shlex.quote(text)
+        quoted = shlex.quote(text)
+        # In zsh, =NAME expands to the path of a program.
+        return f"'{quoted}'" if quoted.startswith("=") else quoted
     escaped = (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}" for byte in os.fsencode(text))
     return "$'" + "".join("\\" + c if c in "\\'" else c for c in escaped) + "'"
 

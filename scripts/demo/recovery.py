@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import HeroctlError
 from tests.harness.stress.write_record import PREFIX
 
@@ -120,7 +121,7 @@ class RecoveryDemo:
         """Kill every node and delete two of the three data directories."""
         print_heading("Scenario 1: every node crashes and two disks are lost")
         for node in self.cluster.nodes.values():
-            print_command(f"kill -KILL {get_pid(node)}  # {node.name}")
+            print_command(f"kill -KILL {get_pid(node)}")
         self.cluster.kill()
         lost = [self.cluster.nodes[name] for name in ("node-1", "node-2")]
         print_command(f"rm -rf {' '.join(shorten_path(node.data_dir) for node in lost)}")
@@ -154,8 +155,9 @@ class RecoveryDemo:
     def restore_with_disks_intact(self) -> None:
         """Stop all nodes, restore on one, start it, then start the others."""
         say("stop all nodes, restore on one, start it, then start the others:")
+        say("(with systemd, stop each node with systemctl stop heroctl-server)")
         for node in self.cluster.nodes.values():
-            print_command(f"kill {get_pid(node)}  # {node.name}: systemctl stop heroctl-server")
+            print_command(f"kill {get_pid(node)}")
         self.cluster.stop()
         with self.watch.time_step("ordinary restore: restore"):
             self.run_heroctl("snapshot", "restore", self.archive, *CONFIRMED)
@@ -238,9 +240,8 @@ class RecoveryDemo:
             config = node.read_config()
             config["backup"] |= backup
             node.write_config(config)
-            print_command(
-                f"kill -HUP {get_pid(node)}  # {node.name}: systemctl reload heroctl-server"
-            )
+            say(f"reload {node.name}, as systemctl reload heroctl-server does:")
+            print_command(f"kill -HUP {get_pid(node)}")
             if node.process is not None:
                 node.process.send_signal(signal.SIGHUP)
 
@@ -283,19 +284,20 @@ class RecoveryDemo:
     def wait_for_interrupt(self) -> None:
         """Print commands to try, and wait for Ctrl-C."""
         print_heading("The nodes are still running. Try these commands in another terminal:")
-        print_command(f"cd {Path.cwd()}")
-        print_command(
-            f"export PATH={HEROCTL.parent}:$PATH HEROCTL_CONFIG={shorten_path(self.config_file)}"
-        )
+        print_command(f"cd {shell_quote(Path.cwd())}")
+        config = shell_quote(shorten_path(self.config_file))
+        print_command(f"export PATH={shell_quote(HEROCTL.parent)}:$PATH HEROCTL_CONFIG={config}")
         print_command("heroctl status")
         print_command("heroctl job list")
-        print_command(f"heroctl job wait {service.JOB}  # until the scheduler has taken over")
+        print_command(f"heroctl job wait {service.JOB}")
         for machine, port in self.traffic.ports.items():
-            print_command(f"curl http://127.0.0.1:{port}  # the process id on {machine}")
+            say(f"ask the web service on {machine} for its process id:")
+            print_command(f"curl http://127.0.0.1:{port}")
         print_command("heroctl secret get shop-db-password")
-        print_command(f"heroctl snapshot inspect {shorten_path(self.archive)}")
+        print_command(f"heroctl snapshot inspect {shell_quote(shorten_path(self.archive))}")
         print_command("heroctl backup status")
-        print_command(f"kill -KILL {get_pid(self.cluster.nodes['node-2'])}  # writes still succeed")
+        say("kill one node, and see that writes still succeed:")
+        print_command(f"kill -KILL {get_pid(self.cluster.nodes['node-2'])}")
         try:
             say("Press Ctrl-C here to stop the nodes, the agents and the web service.")
             signal.pause()

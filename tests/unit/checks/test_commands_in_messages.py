@@ -21,6 +21,7 @@ from tests.harness.operators.printed_commands import (
     find_messages,
     find_usage_error,
 )
+from tests.harness.paths import ROOT
 
 PACKAGES = [Path(package.__path__[0]) for package in (heroctl_core, heroctl_cli)]
 
@@ -154,3 +155,20 @@ def test_quoted_path_round_trips_through_bash(name: str) -> None:
     done = subprocess.run(["bash", "-c", f"printf %s {word}"], capture_output=True, check=True)
     assert Path(done.stdout.decode(errors="surrogateescape")) == Path(name)
     assert word.isprintable()
+
+
+def test_leading_equals_sign_is_quoted_for_zsh() -> None:
+    assert shell_quote("=old.key") == "'=old.key'"
+    assert shell_quote("a=b") == "a=b"
+
+
+def test_demos_print_no_comment_after_a_command() -> None:
+    """An interactive zsh passes a comment to the command as arguments."""
+    calls = [
+        ast.unparse(node)
+        for path in (ROOT / "scripts/demo").glob("*.py")
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "print_command"
+    ]
+    assert calls
+    assert [call for call in calls if " # " in call] == []
