@@ -18,6 +18,7 @@ from heroctl_core.base import secret_files
 from heroctl_core.config.destinations import (
     format_destination,
     format_recover_command,
+    list_prefix_warnings,
     parse_destination,
 )
 from heroctl_core.config.model import Secret, Storage
@@ -134,6 +135,8 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
         proxy_url=options.proxy,
     )
     _validate_bucket(storage)
+    for warning in list_prefix_warnings([storage]):
+        output.warn(warning)
     if options.uses_role or (options.uses_environment and options.credentials_file is None):
         return storage
     file = options.credentials_file

@@ -6,11 +6,10 @@ import re
 from collections.abc import Callable
 from dataclasses import fields
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from ..base.json_text import HIDDEN
 from .model import AlertChannel, Storage
-from .s3_providers import resolve_endpoint
+from .s3_providers import ends_with_bucket, resolve_endpoint
 from .unset_variables import find_unset_variable_error
 
 _LOCAL_KEYS: Final = frozenset({"type", "name", "path", "offsite", "medium", "verify_every_days"})
@@ -39,7 +38,7 @@ def _check_storage_keys_consistent(storage: Storage) -> None:
         raise ValueError("kms_key_id needs server_side_encryption: aws:kms")
     # R2 displays the endpoint with the bucket appended. Objects would then be stored one level
     # deeper, where no listing finds them.
-    if urlsplit(storage.endpoint_url or "").path.rstrip("/").endswith(f"/{storage.bucket}"):
+    if ends_with_bucket(storage.endpoint_url, storage.bucket):
         raise ValueError(f"endpoint_url ends with the bucket name; remove /{storage.bucket}")
     resolve_endpoint(storage.provider, storage.endpoint_url, storage.region)
 

@@ -34,6 +34,8 @@ def parse_destination(text: str) -> Storage:
             f"{redact(text)!r} is not a backup destination",
             hint="use s3://BUCKET/PREFIX/ without credentials, or the path of a directory",
         )
+    if not prefix and bucket.endswith(("\n", "\r")):
+        raise UsageError(f"{text!r} ends with a line break", hint="remove the line break")
     try:
         check_bucket(bucket)
     except ValueError as error:
@@ -58,6 +60,19 @@ def refuse_url_as_path(storages: Iterable[Storage], key: str) -> None:
             f"{key}: s3:/ with one slash is a local path; allowed: s3://BUCKET/PREFIX/",
             hint="pass the URL as text, because Path() removes its second slash",
         )
+
+
+def list_prefix_warnings(storages: Iterable[Storage]) -> list[str]:
+    """Report each prefix with a line break, as a location that was read from a file often has.
+
+    It is neither refused nor removed, because a store that accepts it has the backups there.
+    """
+    return [
+        f"the backup location {format_destination(storage)!r} has a line break; remove it, and "
+        "move any backups that are stored there"
+        for storage in storages
+        if "\n" in storage.prefix or "\r" in storage.prefix
+    ]
 
 
 def format_destination(storage: Storage) -> str:

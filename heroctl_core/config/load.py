@@ -22,6 +22,7 @@ from ..base.secret_files import is_secret_file_exposed
 from ..base.text import check_name
 from ..errors import ConfigError
 from . import model
+from .destinations import list_prefix_warnings
 from .documents import read_documents, read_text_file
 from .flatten import flatten_config
 from .options import list_keys
@@ -451,6 +452,7 @@ def collect_config_warnings(config: model.Config, *, is_shared: bool = False) ->
         if value == model.Secret(HIDDEN)
     ]
     backup = config.backup
+    warnings += list_prefix_warnings(backup.storage)
     has_key = is_shared or backup.encryption_key_file or backup.encryption_recipients
     if backup.enabled and not has_key:
         warnings.append(

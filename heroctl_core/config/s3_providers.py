@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
 
 class S3Provider(NamedTuple):
@@ -47,6 +48,11 @@ def check_bucket(name: str) -> str:
         label = "a name with credentials" if "@" in name else repr(name)
         raise ValueError(f"{label} is not a bucket name; allowed: {rule}")
     return name
+
+
+def ends_with_bucket(endpoint_url: str | None, bucket: str | None) -> bool:
+    """Return whether the last part of an endpoint's path is the name of the bucket."""
+    return urlsplit(endpoint_url or "").path.rstrip("/").endswith(f"/{bucket}")
 
 
 def build_lifecycle_rule(prefix: str, days: int, sign_prefix: str | None = None) -> str:

@@ -241,7 +241,7 @@ def _build_backup(keys: tuple[Path, ...], destination: object) -> Backup:
             "mapping",
             hint='for several destinations, pass backup={"storage": [...]}',
         )
-    from ..config.destinations import parse_destination
+    from ..config.destinations import list_prefix_warnings, parse_destination
 
     try:
         if not (isinstance(destination, str) and "://" in destination):
@@ -250,6 +250,8 @@ def _build_backup(keys: tuple[Path, ...], destination: object) -> Backup:
     except UsageError as error:
         problem = error.message.removeprefix("backup ")
         raise BackupArgumentError(f"backup: {problem}", hint=error.hint) from None
+    for warning in list_prefix_warnings([storage]):
+        log.warning("%s", warning)
     return replace(block, enabled=True, storage=(storage,), continuous=Continuous())
 
 

@@ -121,11 +121,23 @@ def _serialize(config: Config, key: BackupKey) -> dict[str, str | None]:
         "peers": dict(config.raft.peers),
         "backup": _serialize_backup(config.backup),
         "recipients": list(config.backup.encryption_recipients),
-        "aws_region": os.environ.get("AWS_DEFAULT_REGION"),
+        "aws_region": _find_aws_region(config.backup),
         "aws_ca_file": os.environ.get("AWS_CA_BUNDLE"),
     }
     sealed = encrypt_with_key(pack(content), key, _LABEL, os.fsencode(key_file))
     return {"key_file": str(key_file), "sealed": sealed.hex()}
+
+
+def _find_aws_region(backup: Backup) -> str | None:
+    """Return the region that the S3 client takes from the service's environment."""
+    region = os.environ.get("AWS_DEFAULT_REGION")
+    has_bucket = any(storage.type == "s3" for storage in backup.storage)
+    if region or not (has_bucket and os.environ.get("AWS_REGION")):
+        return region
+    # This import loads boto3, which knows whether a profile takes precedence over AWS_REGION.
+    from ..backup.storage.s3_client import find_default_region
+
+    return find_default_region()
 
 
 def _serialize_backup(backup: Backup) -> object:

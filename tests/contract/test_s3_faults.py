@@ -504,3 +504,30 @@ def test_404_for_every_request_is_no_missing_object(proxy: S3Faults, storage: S3
     proxy.plan_fault("", Fault(status=404, body="404 page not found"), times=2)
     with pytest.raises(StorageUnavailable, match="404"):
         storage.head("a")
+
+
+@pytest.mark.parametrize("read", READS)
+def test_page_of_a_proxy_is_reported_without_a_python_error(
+    proxy: S3Faults, storage: S3Storage, read: str
+) -> None:
+    proxy.plan_fault("", Fault(status=200, body="<html><p>Please sign in</p></html>"), times=9999)
+    with pytest.raises(StorageUnavailable, match="invalid S3 response") as caught:
+        READS[read](storage)
+    assert "KeyError" not in str(caught.value)
+
+
+def test_bucket_in_the_endpoint_variable_is_named_only_if_listing_fails(
+    proxy: S3Faults, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = proxy.server.storage()
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"{config.endpoint_url}/{config.bucket}/")
+    storage = S3Storage(replace(config, endpoint_url=None, provider=None), FAST_RETRIES)
+    with pytest.raises(ObjectMissing, match="endpoint ends with the bucket name"):
+        list(storage.list())
+    with pytest.raises(StorageUnavailable) as caught:
+        storage.head("a")
+    assert f"remove /{config.bucket} from AWS_ENDPOINT_URL" in str(caught.value.hint)
+    # A gateway may really serve the store below a path of that name.
+    body = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>"
+    proxy.plan_fault("GET", Fault(status=200, body=body))
+    assert not list(storage.list())

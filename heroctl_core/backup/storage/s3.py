@@ -174,7 +174,8 @@ class S3Storage:
             self._client.call("list_objects_v2", Prefix=self._config.prefix, MaxKeys=1)
         except ObjectMissing as error:
             text = f"{self.name}: the server answers a listing of the bucket with 404"
-            raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error
+            hint = error.hint or "check endpoint_url and the proxy"
+            raise StorageUnavailable(text, hint=hint) from error
 
     def _fetch_denial_reason_with_get(self, key: Mapping[str, str]) -> StorageDenied | None:
         """Return the error for a GET of the object, if that is denied too.
@@ -321,7 +322,8 @@ class S3Storage:
             yield
         # Deeply nested XML causes the RecursionError.
         except (KeyError, ValueError, RecursionError) as error:
-            text = f"{self.name}: the server sent an invalid S3 response: {error!r:.200}"
+            problem = f"it has no {error}" if isinstance(error, KeyError) else repr(error)
+            text = f"{self.name}: the server sent an invalid S3 response: {problem:.200}"
             raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error
 
     def _build_object_key_parameters(self, name: str) -> dict[str, str]:

@@ -45,9 +45,9 @@ from ...base.clock import add_clock_hint, is_certificate_date_error
 from ...base.hidden_values import HiddenText
 from ...base.secret_files import read_secret
 from ...config.model import Storage
-from ...config.s3_providers import get_provider, resolve_endpoint
+from ...config.s3_providers import ends_with_bucket, get_provider, resolve_endpoint
 from ...config.unset_variables import advise_setting_variable, find_unset_variable_error
-from ...errors import FileFault, StorageDenied, StorageUnavailable
+from ...errors import FileFault, ObjectMissing, StorageDenied, StorageUnavailable
 from ...version import __version__
 from .base import PARALLEL_READS, ProgressCallback
 from .retry_delay import limit_retry_delay
@@ -280,7 +280,7 @@ class S3Client:
                 _mark_credential_failures(session.get_credentials())
             client = session.client(
                 "s3",
-                region_name=config.region or provider.region,
+                region_name=config.region or provider.region or _find_region(session),
                 endpoint_url=resolve_endpoint(config.provider, config.endpoint_url, config.region),
                 verify=None if config.ca_file is None else str(config.ca_file),
                 aws_access_key_id=key_id,
@@ -330,9 +330,12 @@ class S3Client:
         if isinstance(error, _CredentialFailure):
             return _classify_credential_exception(name, error.cause)
         if isinstance(error, boto.ClientError):
-            return classify_error_response(
-                name, url, operation, _parse_error_response(error.response)
-            )
+            response = _parse_error_response(error.response)
+            if self._is_bucket_addressed_twice(operation, response):
+                text = f"{name}: cannot list {url}: the endpoint ends with the bucket name"
+                hint = f"remove /{self._config.bucket} from AWS_ENDPOINT_URL or AWS_ENDPOINT_URL_S3"
+                return S3Failure(ObjectMissing(text, hint=hint))
+            return classify_error_response(name, url, operation, response)
         if isinstance(error, ResponseParserError):
             text = f"{name}: the server sent an invalid S3 response for {url}"
             hint = "check endpoint_url and the proxy"
@@ -361,6 +364,15 @@ class S3Client:
             return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
         hint = "check this destination's settings"
         return S3Failure(StorageDenied(f"{name}: {error}", hint=hint))
+
+    def _is_bucket_addressed_twice(self, operation: str, response: S3ErrorResponse) -> bool:
+        """Check whether the store took a listing for a request for the object BUCKET/BUCKET.
+
+        The endpoint alone does not show this, because a gateway's path may have the same name.
+        """
+        if operation != "list_objects_v2" or response.code != "NoSuchKey":
+            return False
+        return ends_with_bucket(self._get_client().meta.endpoint_url, self._config.bucket)
 
     def _describe_endpoint(self, error: Exception) -> str:
         """Return the scheme and host of the proxy or endpoint that failed, without credentials."""
@@ -406,6 +418,19 @@ def _create_session() -> Any:
     session = boto3.Session(botocore_session=core)
     core.register_component("data_loader", _MODEL_LOADER)
     return session
+
+
+def find_default_region() -> str | None:
+    """Return the region that the AWS variables and profile give to a destination without one."""
+    try:
+        return _find_region(_create_session())
+    except boto.BotoCoreError:  # The first request reports a broken profile.
+        return None
+
+
+def _find_region(session: Any) -> str | None:
+    """Return boto3's region, or else AWS_REGION, which other AWS tools read but boto3 does not."""
+    return session.region_name or os.environ.get("AWS_REGION") or None
 
 
 def _mark_credential_failures(credentials: Any) -> None:

@@ -167,3 +167,16 @@ def never_run(message: AlertMessage) -> Iterator[AlertMessage]:
 def test_failing_function_is_located_without_its_message(function: Callable[..., Any]) -> None:
     with pytest.raises(ChannelError, match=rf"raised \w+ at {re.escape(__file__)}, line \d+$"):
         FunctionChannel("notify", function).send(MESSAGE)
+
+
+@pytest.mark.parametrize("backup", ["s3://bucket/p\n", {"storage": "s3://bucket/p\n"}])
+def test_line_break_in_a_prefix_is_reported_and_kept(
+    backup: object, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert parse(backup).storage[0].prefix == "p\n/"
+    assert caplog.text.count("has a line break") == 1
+
+
+def test_line_break_after_a_bucket_is_named() -> None:
+    with pytest.raises(ConfigError, match="ends with a line break"):
+        parse("s3://bucket\n")

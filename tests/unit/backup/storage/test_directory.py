@@ -105,3 +105,13 @@ def test_broken_link_does_not_hide_the_objects(tmp_path: Path, target: str) -> N
     storage.put_bytes("c", b"last")
     (tmp_path / "b").symlink_to(target)
     assert [each.name for each in storage.list()] == ["a", "c"]
+
+
+@pytest.mark.parametrize(("name", "cause"), [("s3://b/p", "one slash"), ("far\n", "line break")])
+def test_mistake_in_a_missing_path_is_named(tmp_path: Path, name: str, cause: str) -> None:
+    storage = DirectoryStorage("far", tmp_path / name)
+    with pytest.raises(StorageUnavailable, match=cause) as caught:
+        list(storage.list())
+    assert "create the directory" not in str(caught.value.hint)
+    (tmp_path / name).mkdir(parents=True)
+    assert not list(storage.list())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tracemalloc
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -43,3 +44,32 @@ def test_client_is_shared_until_its_settings_change(
     assert second is not first
     monkeypatch.setenv("AWS_PROFILE", "other")
     assert S3Storage(config)._client is not second
+
+
+@pytest.mark.parametrize(
+    ("settings", "variables", "expected"),
+    [
+        ({}, {}, "eu-west-1"),
+        ({}, {"AWS_REGION": ""}, "us-east-1"),
+        ({}, {"AWS_DEFAULT_REGION": "eu-west-2"}, "eu-west-2"),
+        ({}, {"AWS_PROFILE": "paris"}, "eu-west-3"),
+        ({"region": "us-east-2"}, {}, "us-east-2"),
+        ({"endpoint_url": "https://store.test"}, {}, "us-east-1"),
+    ],
+)
+def test_aws_region_is_the_last_source_of_the_region(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    settings: dict[str, Any],
+    variables: dict[str, str],
+    expected: str,
+) -> None:
+    (tmp_path / "config").write_text("[profile paris]\nregion = eu-west-3\n")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.delenv("AWS_DEFAULT_REGION", raising=False)
+    monkeypatch.delenv("AWS_PROFILE", raising=False)
+    for name, value in ({"AWS_REGION": "eu-west-1"} | variables).items():
+        monkeypatch.setenv(name, value)
+    config = Storage("s3", "far", "backups", access_key_id="id", secret_access_key=Secret("secret"))
+    client = S3Client(replace(config, **settings), S3RetryPolicy())
+    assert client.call_with_retries("none", {}, lambda boto: boto.meta.region_name) == expected

@@ -8,9 +8,10 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
+import click
 import pytest
 
-from heroctl_cli.setup.destination import list_clusters
+from heroctl_cli.setup.destination import BucketOptions, build_destination, list_clusters
 from heroctl_core.backup.storage import factory, watchdog
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.config.destinations import parse_destination
@@ -34,3 +35,9 @@ def test_silent_directory_is_given_up(tmp_path: Path, monkeypatch: pytest.Monkey
             list_clusters(storage)
     finally:
         released.set()
+
+
+def test_line_break_in_a_url_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    with click.Context(click.Command("init")):
+        build_destination("s3://bucket/p/\n", BucketOptions(uses_role=True))
+    assert "has a line break" in capsys.readouterr().err

@@ -62,8 +62,9 @@ def test_proxy_with_a_password_is_refused() -> None:
 
 
 @pytest.mark.process
+@pytest.mark.parametrize("region_variable", ["AWS_DEFAULT_REGION", "AWS_REGION"])
 def test_embedded_cluster_is_recovered_without_the_variables_of_its_program(
-    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, region_variable: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("HEROCTL_CONFIG", raising=False)
@@ -73,12 +74,13 @@ def test_embedded_cluster_is_recovered_without_the_variables_of_its_program(
     with s3_server(tmp_path) as server:
         for name, value in server.build_environment().items():
             monkeypatch.setenv(name, value)
-        monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-west-3")
+        monkeypatch.delenv("AWS_DEFAULT_REGION", raising=False)
+        monkeypatch.setenv(region_variable, "eu-west-3")
         with ControlPlane.open(data_dir="lost", key_file="key", backup="s3://backups/p/") as node:
             node.settings.put("orders", 7)
             wait(lambda: any(each.copies["s3-1"].opened_ms for each in node.backups.archives()))
             wait(lambda: not node.continuous_backup.flush().behind)
-        for name in ("AWS_ENDPOINT_URL_S3", "AWS_CA_BUNDLE", "AWS_DEFAULT_REGION"):
+        for name in ("AWS_ENDPOINT_URL_S3", "AWS_CA_BUNDLE", region_variable):
             monkeypatch.delenv(name)
         assert cli("key", "kit", "KIT").code == 0
         arguments = find_arguments(Path("KIT").read_text())
