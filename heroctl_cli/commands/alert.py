@@ -48,10 +48,12 @@ def _list_alerts(addr: str | None) -> None:
 def print_alerts(alerts: list[ActiveAlertJson]) -> None:
     """Print each alert on several lines, because a table would truncate its text."""
     for alert in alerts:
-        output.print_line(f"{alert['severity']}: {alert['text']} ({alert['name']})")
-        output.print_line(f"  what to do: {alert['action']}")
+        output.print_prose(f"{alert['severity']}: {alert['text']} ({alert['name']})")
+        output.print_prose(f"  what to do: {alert['action']}")
         if acknowledgment := alert.get("acknowledged"):
-            output.print_line(f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}")
+            output.print_prose(
+                f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}"
+            )
 
 
 @click.command(

@@ -24,6 +24,7 @@ from heroctl_core.errors import HeroctlError, UsageError
 from . import streams
 from .status_line import STATUS_LINE
 from .tables import NO_VALUE, TableLayout
+from .wrapping import wrap_message, wrap_question
 
 OUTPUT_FORMATS: Final = ("table", "json", "yaml")
 _CONTROL_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
@@ -197,6 +198,33 @@ def print_line(text: str = "", *, err: bool = False, nl: bool = True) -> None:
     click.echo(escape_control_characters(text), err=err, nl=nl)
 
 
+def print_prose(text: str, *, err: bool = False, label: str = "") -> None:
+    """Print a message after `label`, wrapped on a terminal, and as one line anywhere else."""
+    width = _get_wrapping_width(err=err)
+    print_line(wrap_message(escape_control_characters(text), width, label), err=err)
+
+
+def format_question(question: str) -> str:
+    """Return a prompt's text, wrapped for the terminal."""
+    return wrap_question(question, _get_wrapping_width(err=True))
+
+
+def _get_wrapping_width(*, err: bool) -> int | None:
+    """Return the width of a stream's terminal, or None if it has none or the width is unknown."""
+    stream = sys.stderr if err else sys.stdout
+    if stream is None or not stream.isatty():
+        return None
+    try:
+        return os.get_terminal_size(stream.fileno()).columns or None
+    except OSError:
+        return None
+
+
+def is_all_on_screen() -> bool:
+    """Check whether the reader of the result also sees stderr, so that nothing needs repeating."""
+    return sys.stdout.isatty() and sys.stderr.isatty()
+
+
 def print_exact_text(text: str) -> None:
     """Print text for a file or a program unchanged, as UTF-8. A terminal gets it escaped."""
     if sys.stdout.isatty():
@@ -240,7 +268,7 @@ def warn(message: str) -> None:
     if get_settings().output_format == "json":
         print_line(json.dumps({"type": "warning", "message": message}), err=True)
     else:
-        print_line(f"warning: {message}", err=True)
+        print_prose(f"warning: {message}", err=True)
 
 
 def confirm(question: str, *, yes: bool) -> None:
@@ -285,9 +313,9 @@ def print_error(error: HeroctlError, settings: CliSettings) -> int:
         }
         print_line(json.dumps(problem, ensure_ascii=False), err=True)
     else:
-        print_line(f"error: {error.message}", err=True)
+        print_prose(f"error: {error.message}", err=True)
         if error.hint:
-            print_line(f"hint: {error.hint}", err=True)
+            print_prose(f"hint: {error.hint}", err=True)
     return error.exit_code
 
 
