@@ -318,7 +318,8 @@ def find_blocked_retention(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations where retention cannot delete old snapshots."""
     retention_warnings = facts.backups.retention_warnings if facts.backups else {}
     problems = {}
-    for name, cause in retention_warnings.items():
+    for name, warning in retention_warnings.items():
+        cause = warning.removeprefix("nothing is deleted: ")  # The alert already says that.
         problems[name] = AlertProblem(f"old snapshots at {name} are not being deleted", cause)
         if name.startswith(LOCAL_PREFIX):  # No other node can reach this directory.
             advice = (

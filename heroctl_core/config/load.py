@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 from ..base.addresses import is_loopback
 from ..base.clock import DAY_MS
 from ..base.files import advise_access, has_systemd_unit
-from ..base.formatting import shell_quote
+from ..base.formatting import format_count, shell_quote
 from ..base.group_access import reset_data_directory_modes
 from ..base.hidden_values import HiddenDict, HiddenText
 from ..base.json_text import HIDDEN
@@ -473,8 +473,8 @@ def collect_config_warnings(config: model.Config, *, is_shared: bool = False) ->
     if backup.retention_days < 2 * gap_days:
         warnings.append(
             f"backup.retention_days is {backup.retention_days}, but snapshots are up to "
-            f"{gap_days:.0f} days apart: only backup.keep_at_least ({backup.keep_at_least}) keeps "
-            "them"
+            f"{format_count(round(gap_days), 'day')} apart: only backup.keep_at_least "
+            f"({backup.keep_at_least}) keeps them"
         )
     target = backup.test_restore.target
     if backup.test_restore.enabled and target and target not in config.clusters and not is_shared:

@@ -212,6 +212,12 @@ def test_blocked_retention_is_a_separate_warning() -> None:
     assert (alert.name, alert.severity) == ("retention_blocked", Severity.WARNING)
 
 
+def test_blocked_retention_says_once_that_nothing_is_deleted() -> None:
+    backups = BackupFacts(max_age_ms=NOW_MS, retention_warnings={"far": "nothing is deleted: 403"})
+    (alert,) = evaluate_rules(replace(CALM, backups=backups))
+    assert alert.text == "old snapshots at far are not being deleted: 403"
+
+
 def test_blocked_retention_in_a_backup_directory_names_its_node() -> None:
     backups = BackupFacts(max_age_ms=NOW_MS, retention_warnings={"local@n2": "too many"})
     (alert,) = evaluate_rules(replace(CALM, backups=backups))

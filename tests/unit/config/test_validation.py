@@ -132,6 +132,11 @@ def test_retention_shorter_than_two_intervals_warns(
     assert any("only backup.keep_at_least (3) keeps them" in line for line in warnings) is expected
 
 
+def test_interval_of_one_day_is_singular(tmp_path: Path) -> None:
+    path = write_config(tmp_path, "backup: {enabled: true, retention_days: 1}")
+    assert "up to 1 day apart" in str(load.load_with_origins(path).warnings)
+
+
 @pytest.mark.parametrize("milliseconds", [99, 60_001])
 def test_model_rejects_election_timeout_out_of_range(
     milliseconds: int,
