@@ -18,26 +18,20 @@ from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreac
 from ..cluster import connection, local
 from ..cluster.long_requests import wait_for_node
 from ..terminal import output
-from . import stored_names, url_source
-from .redundancy import describe_3_2_1_gap
+from . import status_report, stored_names, url_source
+from .status_report import NO_BACKUPS
 
 if TYPE_CHECKING:
     from heroctl_core.config.model import Config
     from heroctl_core.responses.backups import (
         ArchiveListJson,
-        BackupStatusJson,
         DeletionJson,
-        LagJson,
-        RedundancyJson,
         RetentionPlanJson,
         SegmentPlanJson,
     )
 
 # The node recomputes the whole plan for each request, and an interrupt does not stop a batch.
 _DELETE_BATCH_SIZE: Final = 200
-_LOCAL_PREFIX: Final = "local@"
-_NO_RECORDS: Final = "no backups are recorded yet; to see the stored ones: heroctl backup timeline"
-_NO_BACKUPS: Final = "no backups yet; to create one, set backup.enabled and run: heroctl backup run"
 _ENDS_HOLD_WARNING: Final = (
     "--yes ends the hold on backups from before the restore; after that, "
     "only the current retention policy applies"
@@ -77,7 +71,7 @@ def list_backups(
     ]
     columns = ["NAME", "CREATED", "SIZE", "COPIES"]
     is_complete = not listing["warnings"]
-    empty_message = _NO_BACKUPS if is_complete else "no backups at the destinations that responded"
+    empty_message = NO_BACKUPS if is_complete else "no backups at the destinations that responded"
     output.print_result(
         listing["items"],
         text=lambda: output.print_table(columns, rows, empty_message=empty_message),
@@ -144,7 +138,7 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
                 output.warn(f"{destination}: {_ENDS_HOLD_WARNING}")
         code = 0 if plans == all_plans else StorageError.exit_code
         if not yes:
-            empty_message = "no old object versions were found" if versions else _NO_BACKUPS
+            empty_message = "no old object versions were found" if versions else NO_BACKUPS
             output.print_result(
                 all_plans, text=lambda: _print_retention_plans(plans, empty_message)
             )
@@ -323,105 +317,12 @@ def show_backup_status(addr: str | None) -> int:
     """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
         report = TypedApi(client).get_backup_status()
+        if output.get_settings().output_format == "table":
+            status_report.print_summary(report, TypedApi(client).get_status())
     for warning in iter_status_warnings(report):
         output.warn(warning)
-    output.print_result(report, text=lambda: _print_backup_status(report))
+    output.print_result(report, text=lambda: status_report.print_details(report))
     return 0 if report["holds"] else PartialCopy.exit_code
-
-
-def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
-    """Check whether the 3-2-1 rule is not met although nothing has failed."""
-    if report["holds"] or not report["snapshots"]:
-        return False
-    copies = report["snapshots"][0]["copies"]
-    run = report["last_run"]
-    has_local_copy = any(name.startswith(_LOCAL_PREFIX) for name in copies)
-    has_failed = any(report.get("damage", {}).values()) or bool(run and run["error"])
-    return has_local_copy and set(copies.values()) == {"ok"} and not has_failed
-
-
-def _print_backup_status(report: BackupStatusJson) -> None:
-    snapshots = report["snapshots"]
-    if _needs_only_more_destinations(report):
-        output.print_line("every configured copy of the newest snapshot is good")
-        output.print_line(f"the exit code is 10 only because {describe_3_2_1_gap(report['lacks'])}")
-        output.print_line()
-    destinations = dict.fromkeys(
-        name
-        for snapshot in snapshots
-        for name in snapshot["copies"]
-        if not name.startswith(_LOCAL_PREFIX)
-    )
-    output.print_table(
-        [
-            "SNAPSHOT",
-            "REVISION",
-            "SIZE",
-            "NODE'S DISK",
-            *(name.upper() for name in destinations),
-            "3-2-1",
-        ],
-        [
-            [
-                snapshot["created_at"],
-                snapshot["revision"],
-                format_size(snapshot["size_bytes"]),
-                _format_local_copies(snapshot["copies"]),
-                *(_format_copy_state(snapshot, name) for name in destinations),
-                "; ".join(snapshot["lacks"]) or "ok",
-            ]
-            for snapshot in snapshots
-        ],
-        empty_message=_NO_BACKUPS if report.get("recovery_point") else _NO_RECORDS,
-    )
-    if snapshots:
-        output.print_line()
-    if backup_lag := report.get("exposure"):
-        _print_backup_lag(backup_lag)
-    elif recovery_point := report.get("recovery_point"):
-        output.print_line(recovery_point["text"])
-    else:
-        output.print_line("recovery point: unknown")
-    for destination, findings in report.get("damage", {}).items():
-        for finding in findings:
-            output.print_line(f"DAMAGE at {destination}: {finding['text']}")
-    run = report["last_run"]
-    if run is not None:
-        detail = f": {run['error']}" if run["error"] else ""
-        output.print_line(f"last run: {run['started_at']} on {run['node']}, {run['state']}{detail}")
-    if report["next_run"] is not None:
-        output.print_line(f"next run: {report['next_run']}")
-    test = report["last_test"]
-    if test is not None:
-        detail = f": {test['error']}" if test["error"] else ""
-        output.print_line(f"last restore test: {test['started_at']}, {test['verdict']}{detail}")
-    if snapshots or report.get("recovery_point"):
-        output.print_line(f"3-2-1: {'; '.join(report['lacks']) or 'ok'}")
-    else:
-        output.print_line("3-2-1: unknown")
-
-
-def _print_backup_lag(backup_lag: LagJson) -> None:
-    """Print how far continuous backup is behind at each destination."""
-    rows = [
-        [name, lag["stored_until"], lag["revision"], f"{lag['lacks_s']:g} s", lag["offsite"]]
-        for name, lag in backup_lag["destinations"].items()
-    ]
-    output.print_table(["DESTINATION", "STORED UNTIL", "REVISION", "LAG", "OFFSITE"], rows)
-    output.print_line(f"\n{backup_lag['text']}")
-
-
-def _format_copy_state(snapshot: RedundancyJson, destination: str) -> str | None:
-    state = snapshot["copies"].get(destination)
-    return f"{state}, not read back" if destination in snapshot.get("unread", ()) else state
-
-
-def _format_local_copies(copies: Mapping[str, str]) -> list[str]:
-    return [
-        f"{state} on {name.removeprefix(_LOCAL_PREFIX)}"
-        for name, state in copies.items()
-        if name.startswith(_LOCAL_PREFIX)
-    ]
 
 
 def _select_destination(dest: str) -> str | None:

@@ -11,7 +11,7 @@ from heroctl_core.base.formatting import format_count, format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
 
-from ..cluster import connection
+from ..cluster import connection, quorum
 from ..cluster.joining import JOIN_ALERT, describe_recent_joins, is_waiting_to_join
 from ..cluster.lock_pause import describe_lock_pause
 from ..cluster.sizes import describe_needed_memory, describe_state_size
@@ -37,18 +37,9 @@ _LABEL_WIDTH: Final = len("recovery point")
 def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     with connection.connect(addr) as client:
         status = TypedApi(client).get_status()
-    # Print these first, because they may explain a missing quorum, as a full disk does.
-    for warning in status["warnings"]:
-        output.warn(warning)
-    if is_waiting_to_join(status):
-        output.warn("this node is not a member yet, so it knows nothing about the cluster's health")
-    elif not status["has_quorum"]:
-        age = "" if status["age_s"] is None else f", {status['age_s']:.1f} s old"
-        reason = "this node is still starting" if status["mode"] == "STARTING" else "no quorum"
-        output.warn(
-            f"{reason}: mode is {status['mode']} since {status['mode_since']};"
-            f" showing the local state of {status['node']}{age}"
-        )
+    if output.get_settings().output_format != "table":
+        for warning in filter(None, [*status["warnings"], quorum.describe_missing_quorum(status)]):
+            output.warn(warning)
     output.print_result(status, text=lambda: _print_status(status, verbose=verbose))
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
@@ -60,7 +51,8 @@ def _list_problem_alerts(status: StatusJson) -> list[ActiveAlertJson]:
 
 def _describe_cluster_health(status: StatusJson) -> str:
     """Summarize whether the node accepts writes, and count its alerts and warnings."""
-    counts = {"alert": len(_list_problem_alerts(status)), "warning": len(status["warnings"])}
+    warnings = quorum.merge_unreachable_warnings(status)
+    counts = {"alert": len(_list_problem_alerts(status)), "warning": len(warnings)}
     problems = " and ".join(format_count(count, noun) for noun, count in counts.items() if count)
     if is_waiting_to_join(status):
         health = "not a member yet"
@@ -86,7 +78,7 @@ def _describe_member_connectivity(members: list[MemberJson]) -> str:
 
 def _print_aligned_fields(fields: dict[str, Any]) -> None:
     for label, value in fields.items():
-        output.print_line(f"{label:<{_LABEL_WIDTH}}  {output.format_cell(value)}")
+        output.print_prose(output.format_cell(value), label=f"{label:<{_LABEL_WIDTH}}  ")
     output.print_line()
 
 
@@ -101,6 +93,7 @@ def _print_status(status: StatusJson, *, verbose: bool) -> None:
     if joins := describe_recent_joins(status.get("alerts", ()), time.time()):
         summary["new members"] = joins
     _print_aligned_fields(summary)
+    _print_problems(status)
     details: dict[str, Any] = {name: status[name] for name in _VERBOSE_FIELDS} if verbose else {}
     details["state size"] = describe_state_size(status)
     details["memory needed"] = describe_needed_memory(status)
@@ -108,9 +101,24 @@ def _print_status(status: StatusJson, *, verbose: bool) -> None:
         details["locks"] = lock_pause
     _print_aligned_fields({**{name: status[name] for name in _FIELDS}, **details})
     _print_members(status)
-    if alerts := _list_problem_alerts(status):
+
+
+def _print_problems(status: StatusJson) -> None:
+    """Print the causes, then their effects, then what to do. Only alerts go to stdout."""
+    warnings = quorum.merge_unreachable_warnings(status)
+    alerts = _list_problem_alerts(status)
+    advice = []
+    if quorum.is_majority_missing(status):
+        advice = quorum.advise_on_missing_majority(status)
+    elif effect := quorum.describe_missing_quorum(status):
+        warnings.append(effect)
+    for warning in warnings:
+        output.warn(warning)
+    alert.print_alerts(alerts)
+    for line in advice:
+        output.print_prose(line, err=True)
+    if alerts or ((warnings or advice) and output.is_all_on_screen()):
         output.print_line()
-        alert.print_alerts(alerts)
 
 
 def _print_members(status: StatusJson) -> None:

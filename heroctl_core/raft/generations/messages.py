@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ...base.formatting import shell_quote
+from ...base.formatting import format_count, shell_quote
 from ...state.envelope import decode
 from ..datadir.header import Header
 from ..log.entries import REGULAR, Entry, decode_commands, get_kind
@@ -92,17 +92,10 @@ def describe_unconfirmed_generation(
         return f"UNCONFIRMED: backups are on hold. {note}"
     if not header.parent_voters:
         return f"UNCONFIRMED: backups are on hold. If the old machines are {_DESTROYED}"
-    before = header.lineage[:-1]
-    # A restore over an unconfirmed generation must still fence that generation's parent.
-    if len(before) == 1:
-        generation = f"generation {before[0].number}"
-    else:
-        generation = f"the last confirmed generation before {header.generation}"
     missing = sorted(s.name for m, s in header.parent.members.items() if m not in departed_voters)
     return (
-        f"UNCONFIRMED: backups are on hold. Waiting for {len(missing)} of "
-        f"{len(header.parent_voters)} voters of {generation} to rejoin: {', '.join(missing)}. "
-        f"Start them with their original disks. If those are {_DESTROYED}"
+        f"UNCONFIRMED: backups wait for {format_count(len(missing), 'former member')}: "
+        f"{', '.join(missing)}. Start them with their original disks. If those are {_DESTROYED}"
     )
 
 

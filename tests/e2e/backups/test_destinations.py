@@ -79,7 +79,7 @@ def test_write_only_credentials_are_sufficient(site: TwoDestinationSite) -> None
         return status.stdout if status.returncode == 0 and status.stderr == "" else None
 
     output = site.cluster.wait(read_healthy_status, holds)
-    assert "ok, not read back" in output.splitlines()[1]
+    assert "ok, not read back" in output.partition("\nSNAPSHOT")[2].splitlines()[1]
     doctor = site.heroctl("backup", "doctor").stdout.splitlines()
     output = [line for line in doctor if " far " in line]
     assert len(output) == 1 and output[0].startswith("ok ") and "write-only" in output[0], output

@@ -47,6 +47,7 @@ from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest
+from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.in_memory.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -280,7 +281,8 @@ def test_status_exits_10_when_3_2_1_does_not_hold(
 ) -> None:
     done = cli("backup", "status")
     assert done.code == 10
-    assert done.out.splitlines()[0].split() == [
+    assert done.out.startswith("the newest snapshot has too few good copies")
+    assert done.out.splitlines()[3].split() == [
         *("SNAPSHOT", "REVISION", "SIZE", "NODE'S", "DISK", "NEAR", "FAR", "3-2-1")
     ]
     assert done.out.splitlines()[-1] == "3-2-1: 2 of 3 copies"
@@ -324,6 +326,32 @@ def test_copy_on_a_removed_node_does_not_count(
     done = cli("backup", "status")
     assert done.code == 10
     assert "gone" not in done.out
+
+
+@pytest.mark.parametrize(
+    ("near", "verdict"), [(CopyState.MISSING, "not verified yet"), (CopyState.FAILED, "0 of 3")]
+)
+def test_unverified_snapshot_is_not_shown_as_lost(
+    cli: Cli, served: ServedNode, names: list[str], near: CopyState, verdict: str
+) -> None:
+    archive = served.node.backups.archives()[0]
+    copies = {"near": Copy(near, 0), "far": Copy(CopyState.UNVERIFIED, 0)}
+    served.node.backups.change_archive(archive.name, lambda _: replace(archive, copies=copies))
+    done = cli("backup", "status")
+    assert done.code == 10 and f"\n3-2-1: {verdict}" in done.out
+    assert re.search(f"unverified +{verdict}", done.out)
+
+
+def test_status_promises_nothing_during_a_timeline_conflict(
+    cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "you would lose" in cli("backup", "status").out
+    conflict = Alert("timeline_conflict", "", Severity.CRITICAL, "far has a rival", "stop it")
+    status = replace(served.node.status(), alerts=(conflict,))
+    monkeypatch.setattr(served.node, "status", lambda: status)
+    text = cli("backup", "status").out
+    assert text.startswith("critical: far has a rival (timeline_conflict)\n  what to do: stop it")
+    assert "you would lose" not in text
 
 
 def add_copy(served: ServedNode, place: str) -> None:

@@ -65,7 +65,7 @@ def test_status_shows_active_alerts_with_next_steps(
     assert "what to do" not in cli("status").out
     use_channels(served, tmp_path).evaluate()
     shown = cli("status").out
-    assert shown.splitlines()[-2:] == [
+    assert shown.split("\n\n")[1].splitlines() == [
         "critical: n2 had another state (state_differs)",
         (
             "  what to do: save a snapshot of each node first, then restart the nodes one at a "

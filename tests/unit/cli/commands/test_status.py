@@ -76,7 +76,7 @@ def test_recovery_point_appears_in_status_api_and_metrics(cli: Cli, served: Serv
     done = cli("backup", "status")
     assert "warning: continuous backup to near: the disk is full\n" in done.err
     overview = done.out
-    assert f"\n{lost}\n" in overview
+    assert lost in overview.splitlines()
     assert re.search(r"^far +\S+Z +40 +7\.2 s +yes$", overview, re.MULTILINE)
     assert served.client().get("/v1/status").body["exposure"]["text"] == lost
     assert (
@@ -199,3 +199,70 @@ def test_times_are_shown_or_called_unknown(
     monkeypatch.setattr(served.node.replicator, "status", lambda: replace(status, members=members))
     rows = [line.split()[-3:] for line in cli("status").out.splitlines()[-2:]]
     assert rows == [["0.4", "ms", "-"], ["unknown", "120", "ms"]]
+
+
+def lose_majority(served: ServedNode, *, connected: bool = False, **changes: Any) -> None:
+    """Make the node a read-only voter of three, whose peers refuse connections."""
+    status = served.node.replicator.status()
+    [own] = status.members
+    names = ("n2", "n3")
+    peers = [replace(own, name=n, member_id=n, address=n, connected=connected) for n in names]
+    warnings = tuple(f"{name} is unreachable at {name}: refused" for name in names)
+    status = replace(status, mode=Mode.READ_ONLY, members=(own, *peers), warnings=warnings)
+    served.node.replicator.status = lambda: replace(status, **changes)
+
+
+def test_lost_majority_has_one_cause_and_the_safe_step_first(cli: Cli, served: ServedNode) -> None:
+    lose_majority(served)
+    done = cli("status")
+    assert re.findall("warning: (.*)", done.err) == ["n2, n3 are unreachable: refused"]
+    assert re.search(
+        r"(?s)next: start .*\nlast resort, only if .* save .*--force-bootstrap", done.err
+    )
+    assert "next:" not in done.out
+    warnings = cli("status", "-o", "json").err.splitlines()
+    assert [json.loads(line)["type"] for line in warnings] == ["warning"] * 3
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"fencing": "contested"},
+        {"fencing": "suspended"},
+        {"mode": Mode.STARTING},
+        {"role": "stopped"},
+        {"connected": True},
+    ],
+)
+def test_forced_bootstrap_is_not_suggested_for_another_cause(
+    cli: Cli, served: ServedNode, changes: dict[str, Any]
+) -> None:
+    lose_majority(served, **changes)
+    text = cli("status").err
+    assert "showing the local state" in text and "--force-bootstrap" not in text
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "is_apart"),
+    [
+        ("0.5.0", "0.9.0", True),
+        ("0.8.0", "0.10.0", True),
+        ("0.9.0", "0.10.0", False),
+        ("0.9.0+checkout", "0.10.1.dev7+g1a2b3c4", False),
+        ("0.12.0", "1.0.0", False),
+        ("0.12.0", "1.1.0", True),
+        ("", "0.9.0", False),
+    ],
+)
+def test_members_more_than_one_release_apart_cause_a_warning(
+    cli: Cli, served: ServedNode, older: str, newer: str, is_apart: bool
+) -> None:
+    status = served.node.replicator.status()
+    [own] = status.members
+    gone = replace(own, name="gone", member_id="c", version="0.1.0", connected=False)
+    old = replace(own, name="old", member_id="b", version=older)
+    members = replace(own, name="new", version=newer), old, gone
+    served.node.replicator.status = lambda: replace(status, members=members)
+    done = cli("status")
+    assert (f"upgrade old ({older}) to the release of new ({newer})" in done.err) == is_apart
+    assert (parse_fields(done.out)["health"] != "healthy") == is_apart

@@ -58,21 +58,19 @@ def test_majority_of_previous_voters_confirms_the_generation(make: Make) -> None
     folder = make(HEADER)
     assert not markers.is_confirmed(folder)
     warning = describe_unconfirmed_generation(HEADER, folder.get_departed_parent_voters())
-    assert warning.startswith(
-        "UNCONFIRMED: backups are on hold. Waiting for 2 of 3 voters of generation 1 "
-    )
-    assert "to rejoin: node-b, node-c. Start them" in warning
+    assert warning.startswith("UNCONFIRMED: backups wait for 2 former members: ")
+    assert "members: node-b, node-c. Start them" in warning
     folder.record_departures(((B, "another"),))
     assert not markers.is_confirmed(folder)
     folder.record_departures(((B, "second"),))
     assert markers.is_confirmed(folder)
 
 
-def test_second_restore_names_the_last_confirmed_generation() -> None:
+def test_second_restore_names_the_members_of_the_last_confirmed_generation() -> None:
     """Its voters predate the first restore, and nodes with their names may now have other disks."""
     header = replace(HEADER, lineage=(*HEADER.lineage, Generation(3, "third")))
     warning = describe_unconfirmed_generation(header, frozenset({ME}))
-    assert "the last confirmed generation before 3 to rejoin: node-b" in warning
+    assert "backups wait for 2 former members: node-b" in warning
     assert "with their original disks" in warning and "--others-destroyed" in warning
 
 

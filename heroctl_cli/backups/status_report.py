@@ -1,0 +1,174 @@
+"""Print whether the backups are good, and where their copies are."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from heroctl_core.base.formatting import format_size
+
+from ..commands.alert import print_alerts
+from ..terminal import output
+from .redundancy import describe_3_2_1_gap
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.backups import BackupStatusJson, LagJson, RedundancyJson
+    from heroctl_core.responses.cluster import StatusJson
+
+NO_BACKUPS: Final = "no backups yet; to create one, set backup.enabled and run: heroctl backup run"
+_LOCAL_PREFIX: Final = "local@"
+_NO_RECORDS: Final = "no backups are recorded yet; to see the stored ones: heroctl backup timeline"
+_NOT_VERIFIED: Final = "not verified yet"
+# The records show none of these causes, so they are taken from the node's status.
+_HOLD_WARNINGS: Final = ("UNCONFIRMED: ", "PAUSED since the restore: backups", "REHEARSAL: ")
+_CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
+
+
+def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
+    """Check whether the 3-2-1 rule is not met although nothing has failed."""
+    if report["holds"] or not report["snapshots"]:
+        return False
+    copies = report["snapshots"][0]["copies"]
+    run = report["last_run"]
+    has_local_copy = any(name.startswith(_LOCAL_PREFIX) for name in copies)
+    has_failed = any(report.get("damage", {}).values()) or bool(run and run["error"])
+    return has_local_copy and set(copies.values()) == {"ok"} and not has_failed
+
+
+def print_summary(report: BackupStatusJson, status: StatusJson) -> None:
+    """Print what stops the backups, what is damaged, the verdict and the recovery point."""
+    conflicts = [each for each in status.get("alerts", ()) if each["name"] in _CONFLICT_ALERTS]
+    print_alerts(conflicts)
+    for obstacle in _list_obstacles(status):
+        output.print_prose(obstacle)
+    for destination, findings in report.get("damage", {}).items():
+        for finding in findings:
+            output.print_prose(f"DAMAGE at {destination}: {finding['text']}")
+    if report["snapshots"]:
+        for line in _describe_newest_snapshot(report):
+            output.print_prose(line)
+    else:
+        output.print_prose(NO_BACKUPS if report.get("recovery_point") else _NO_RECORDS, err=True)
+    if conflicts:
+        output.print_prose("recovery point: unknown until the alert above is resolved")
+    else:
+        output.print_prose(_describe_recovery_point(report))
+
+
+def _list_obstacles(status: StatusJson) -> list[str]:
+    if not status["has_quorum"]:
+        return ["this node has no quorum, so backups may have stopped; see: heroctl status"]
+    return [warning for warning in status["warnings"] if warning.startswith(_HOLD_WARNINGS)]
+
+
+def _describe_newest_snapshot(report: BackupStatusJson) -> list[str]:
+    if report["holds"]:
+        return ["the newest snapshot meets the 3-2-1 rule"]
+    if _needs_only_more_destinations(report):
+        return [
+            "every configured copy of the newest snapshot is good",
+            f"the exit code is 10 only because {describe_3_2_1_gap()}",
+        ]
+    newest = report["snapshots"][0]
+    if _is_unverified(newest):
+        return [f"the newest snapshot is {_NOT_VERIFIED}; for a verified one: heroctl backup run"]
+    if "pending" in newest["copies"].values() and not newest["errors"]:
+        return ["the newest snapshot has not been uploaded to every destination yet"]
+    return ["the newest snapshot has too few good copies; to find out why: heroctl backup doctor"]
+
+
+def _describe_recovery_point(report: BackupStatusJson) -> str:
+    point = report.get("exposure") or report.get("recovery_point")
+    text = point["text"] if point else "unknown"
+    return f"recovery point: {text}" if text.startswith(("unknown", "none")) else text
+
+
+def _is_unverified(snapshot: RedundancyJson) -> bool:
+    """Check whether a snapshot is stored, but no copy has been found good or bad yet."""
+    return set(snapshot["copies"].values()) - {"missing"} == {"unverified"}
+
+
+def _describe_redundancy(snapshot: RedundancyJson) -> str:
+    return _NOT_VERIFIED if _is_unverified(snapshot) else "; ".join(snapshot["lacks"]) or "ok"
+
+
+def _print_snapshots(snapshots: list[RedundancyJson]) -> None:
+    destinations = dict.fromkeys(
+        name
+        for snapshot in snapshots
+        for name in snapshot["copies"]
+        if not name.startswith(_LOCAL_PREFIX)
+    )
+    output.print_table(
+        [
+            "SNAPSHOT",
+            "REVISION",
+            "SIZE",
+            "NODE'S DISK",
+            *(name.upper() for name in destinations),
+            "3-2-1",
+        ],
+        [
+            [
+                snapshot["created_at"],
+                snapshot["revision"],
+                format_size(snapshot["size_bytes"]),
+                _format_local_copies(snapshot["copies"]),
+                *(_format_copy_state(snapshot, name) for name in destinations),
+                _describe_redundancy(snapshot),
+            ]
+            for snapshot in snapshots
+        ],
+    )
+
+
+def print_details(report: BackupStatusJson) -> None:
+    """Print each snapshot's copies, each destination's lag, and the latest runs."""
+    snapshots = report["snapshots"]
+    output.print_line()
+    if snapshots:
+        _print_snapshots(snapshots)
+        output.print_line()
+    if backup_lag := report.get("exposure"):
+        _print_backup_lag(backup_lag)
+        output.print_line()
+    run = report["last_run"]
+    if run is not None:
+        detail = f": {run['error']}" if run["error"] else ""
+        output.print_prose(
+            f"last run: {run['started_at']} on {run['node']}, {run['state']}{detail}"
+        )
+    if report["next_run"] is not None:
+        output.print_line(f"next run: {report['next_run']}")
+    test = report["last_test"]
+    if test is not None:
+        detail = f": {test['error']}" if test["error"] else ""
+        output.print_prose(f"last restore test: {test['started_at']}, {test['verdict']}{detail}")
+    if snapshots:
+        output.print_line(f"3-2-1: {_describe_redundancy(snapshots[0])}")
+    elif report.get("recovery_point"):
+        output.print_line(f"3-2-1: {'; '.join(report['lacks'])}")
+    else:
+        output.print_line("3-2-1: unknown")
+
+
+def _print_backup_lag(backup_lag: LagJson) -> None:
+    """Print how far continuous backup is behind at each destination."""
+    rows = [
+        [name, lag["stored_until"], lag["revision"], f"{lag['lacks_s']:g} s", lag["offsite"]]
+        for name, lag in backup_lag["destinations"].items()
+    ]
+    output.print_table(["DESTINATION", "STORED UNTIL", "REVISION", "LAG", "OFFSITE"], rows)
+
+
+def _format_copy_state(snapshot: RedundancyJson, destination: str) -> str | None:
+    state = snapshot["copies"].get(destination)
+    return f"{state}, not read back" if destination in snapshot.get("unread", ()) else state
+
+
+def _format_local_copies(copies: Mapping[str, str]) -> list[str]:
+    return [
+        f"{state} on {name.removeprefix(_LOCAL_PREFIX)}"
+        for name, state in copies.items()
+        if name.startswith(_LOCAL_PREFIX)
+    ]
