@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ..terminal import output
+from . import restores
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.planning.plan import RestorePlan
@@ -20,19 +21,33 @@ others_destroyed_option = click.option(
 )
 
 
-def ask_if_destroyed(plan: RestorePlan) -> RestorePlan:
-    """Ask at a terminal before an empty directory is filled; return the plan with the answer."""
-    from heroctl_core.recovery.planning.plan import declare_others_destroyed  # This import is slow.
+def review_offline_plan(
+    plan: RestorePlan, *, dry_run: bool, yes: bool, was_asked: bool = False
+) -> RestorePlan:
+    """Check and confirm a plan, and return it with the operator's answer about the old machines.
 
-    is_open = plan.present.is_empty and not (plan.options.others_destroyed or plan.is_rehearsal)
-    return declare_others_destroyed(plan) if is_open and are_destroyed(plan.cluster_name) else plan
+    That question is asked before an empty directory is filled, unless it `was_asked` already. The
+    cluster's name always comes last, because typing it starts the restore.
+    """
+    from heroctl_core.recovery.planning.plan import declare_others_destroyed  # This import is slow.
+    from heroctl_core.recovery.planning.plan_json import serialize_plan
+
+    document = serialize_plan(plan)
+    restores.check_restore_plan(document, dry_run=dry_run)
+    if dry_run:
+        return plan
+    is_settled = was_asked or plan.options.others_destroyed or plan.is_rehearsal
+    if plan.present.is_empty and not is_settled and are_destroyed(plan.cluster_name):
+        plan = declare_others_destroyed(plan)
+    restores.confirm_restore(document, yes=yes, confirm_cluster=plan.options.confirm_cluster)
+    return plan
 
 
 def are_destroyed(cluster: str, consequence: str = "Backups resume only then") -> bool:
     """Ask whether the old machines of `cluster` are gone. Without a terminal, they are not."""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
-    question = (
+    question = output.format_question(
         f"are all old machines of cluster {cluster} destroyed or permanently shut down? "
         f"{consequence}"
     )

@@ -26,7 +26,7 @@ def report(text: str, *, is_stored_end: bool = False) -> None:
     if output.get_settings().output_format == "json":
         output.print_line(json.dumps({"type": "possible_loss", "message": text}), err=True)
     else:
-        output.print_line(f"{_LABEL}: {text}", err=True)
+        output.print_prose(f"{_LABEL}: {text}", err=True)
 
 
 def list_reported() -> tuple[str, ...]:
@@ -37,13 +37,14 @@ def list_reported() -> tuple[str, ...]:
 def print_result(
     value: Mapping[str, Any] | list[dict[str, Any]], *, text: Callable[[], None]
 ) -> None:
-    """Print a command's result, beginning with the possible losses that were reported."""
+    """Print a command's result, beginning with the possible losses unless they are on screen."""
     losses: dict[str, bool] = click.get_current_context().meta.get(_REPORTED, {})
 
     def print_text() -> None:
         for loss, is_stored_end in losses.items():
-            if not is_stored_end:  # All backups were read, so the result is as usual.
-                output.print_line(f"{_LABEL}: {loss}")
+            # At the stored end, all backups were read, so the result is as usual.
+            if not (is_stored_end or output.is_all_on_screen()):
+                output.print_prose(f"{_LABEL}: {loss}")
         text()
 
     first = {"possible_loss": [*losses]} if losses else {}

@@ -23,7 +23,7 @@ class TerminalReporter(Reporter):
         possible_loss.report(text, is_stored_end=is_stored_end)
 
     def note(self, text: str) -> None:
-        output.print_notice(text)
+        output.print_prose(text, err=True)
 
     def track(
         self, label: str, total_bytes: int | None = None

@@ -22,7 +22,7 @@ from heroctl_core.kinds import EXTRA_SECTIONS
 
 from ..terminal import output, progress
 from . import possible_loss
-from .revived_tokens import describe_revived_tokens
+from .revived_tokens import describe_revived_tokens, list_revocation_steps, summarize_revived_tokens
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
@@ -150,12 +150,17 @@ def review_restore_plan(
 
     Raise an error if the restore is refused or is not confirmed.
     """
+    check_restore_plan(plan, dry_run=dry_run)
+    if not dry_run:
+        confirm_restore(plan, yes=yes, confirm_cluster=options.confirm_cluster)
+
+
+def check_restore_plan(plan: PlanJson, *, dry_run: bool) -> None:
+    """Print the plan's warnings, and raise RecoveryError if the restore is refused."""
     print_plan_warnings(plan)
     if plan["refusals"] and dry_run:
         print_plan(plan, err=True)
     raise_if_restore_refused(plan)
-    if not dry_run:
-        confirm_restore(plan, yes=yes, confirm_cluster=options.confirm_cluster)
 
 
 def print_plan_warnings(plan: PlanJson) -> None:
@@ -190,7 +195,7 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
     def show_restore_plan() -> None:
         # If there is no prompt, the report follows immediately and has the same information.
         if is_verbose() or not yes or confirm_cluster is None:
-            print_plan(plan, err=True, brief=not is_verbose())
+            print_plan(plan, err=True, brief=not is_verbose(), with_commands=False)
 
     entered = read_confirmation(
         f"this {effect}: type {description} to restore",
@@ -224,7 +229,8 @@ def read_confirmation(
     show_details()
     if yes and confirm_cluster is not None:
         return confirm_cluster
-    return output.run_prompt(lambda: str(click.prompt(question, err=True))).strip()
+    prompt = output.format_question(question)
+    return output.run_prompt(lambda: str(click.prompt(prompt, err=True))).strip()
 
 
 def raise_if_restore_refused(plan: PlanJson) -> None:
@@ -233,7 +239,7 @@ def raise_if_restore_refused(plan: PlanJson) -> None:
     The error carries the first reason. Any further reasons are printed to stderr.
     """
     for refusal in plan["refusals"][1:]:
-        output.print_notice(f"also refused: {refusal['message']}")
+        output.print_prose(f"also refused: {refusal['message']}", err=True)
     for refusal in plan["refusals"][:1]:
         raise RecoveryError(refusal["message"], hint=refusal["hint"])
 
@@ -254,7 +260,7 @@ def print_restore_result(
         evidence = restore_report["evidence"]
         evidence["facts"] = describe_possible_loss(losses) | evidence["facts"]
     # Without --yes, the operator has confirmed exactly these losses on the same screen.
-    is_on_screen = not yes and sys.stdout.isatty()
+    is_on_screen = not yes and output.is_all_on_screen()
     possible_loss.print_result(
         restore_report, text=lambda: print_report(restore_report, with_losses=not is_on_screen)
     )
@@ -268,8 +274,13 @@ def print_restore_result(
     write_report(report, restore_report["evidence"])
 
 
-def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None:
-    """Print what the restore would do; if `brief`, only what is needed to confirm it."""
+def print_plan(
+    plan: PlanJson, *, err: bool = False, brief: bool = False, with_commands: bool = True
+) -> None:
+    """Print what the restore would do; if `brief`, only what is needed to confirm it.
+
+    Without `with_commands`, the commands that revoke tokens are left to the report.
+    """
     from heroctl_core.recovery.planning.plan_json import format_archive_origin
 
     saved = {"saved": f"{plan['archive_created_at']} on {plan['archive_node']}"}
@@ -297,14 +308,15 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
     else:
         rows = [*facts.items(), *plan["nodes"].items()]
     for name, value in rows:
-        output.print_line(f"{name:<12} {value}", err=err)
+        output.print_prose(str(value), label=f"{name:<12} ", err=err)
     if plan.get("rehearsal"):  # An older node does not send this key.
-        output.print_line(_REHEARSAL, err=err)
-    tokens = describe_revived_tokens(plan, brief=not is_verbose())
+        output.print_prose(_REHEARSAL, err=err)
+    describe = describe_revived_tokens if with_commands else summarize_revived_tokens
+    tokens = describe(plan, brief=not is_verbose())
     for line in (*_describe_restore_effects(plan, brief=brief), *tokens):
-        output.print_line(line, err=err)
+        output.print_prose(line, err=err)
     if plan.get("revived"):
-        output.print_line("to restore no token at all, add --revoke-tokens", err=err)
+        output.print_prose("to restore no token at all, add --revoke-tokens", err=err)
 
 
 def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
@@ -312,22 +324,24 @@ def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None
     verb = "undone" if report["undo"] else "restored"
     outcome = f"already {verb} at {report['restored_at']}" if report["finished"] else verb
     generation = f", generation {report['generation']}" if is_verbose() else ""
-    output.print_line(f"{outcome}: cluster {report['cluster']}{generation}")
-    output.print_line(f"included: {format_resource_counts(report['counts'])}")
+    output.print_prose(f"{outcome}: cluster {report['cluster']}{generation}")
+    output.print_prose(f"included: {format_resource_counts(report['counts'])}")
     if with_losses:
         if report.get("rehearsal"):
-            output.print_line(_REHEARSAL)
-        output.print_line(_describe_age(report))
+            output.print_prose(_REHEARSAL)
+        output.print_prose(_describe_age(report))
         for line in _describe_restore_effects(report, brief=not is_verbose()):
-            output.print_line(line)
-    for line in describe_revived_tokens(report, brief=not is_verbose()):
-        output.print_line(line)
+            output.print_prose(line)
+        for line in describe_revived_tokens(report, brief=not is_verbose()):
+            output.print_prose(line)
     _print_pre_restore_backup_location(report)
     hidden = () if is_verbose() else report.get("optional_steps", ())
     steps = [step for step in report["next_steps"] if step not in hidden]
-    output.print_line("next:")
+    if not with_losses:
+        steps += list_revocation_steps(report)
+    output.print_prose("next:")
     for step in _merge_identical_next_steps(steps):
-        output.print_line(f"  {step}")
+        output.print_prose(f"  {step}")
 
 
 def _describe_age(report: RestoreReportJson) -> str:
@@ -345,15 +359,15 @@ def _print_pre_restore_backup_location(report: RestoreReportJson) -> None:
     copy = report["safety_copy"]
     omission_reason = report["no_safety_copy"]
     if copy:
-        output.print_line(f"safety copy of the previous state: {copy}")
+        output.print_prose(f"safety copy of the previous state: {copy}")
     if copy and is_verbose():
         command = f"heroctl snapshot restore-object {shell_quote(copy)} job/NAME"
-        output.print_line(
+        output.print_prose(
             f"to restore one object from it, run on {report['evidence']['where']}: {command}"
         )
     if omission_reason and (omission_reason != WAS_EMPTY or is_verbose()):
         label = "not in the safety copy" if copy else "no safety copy of the previous state"
-        output.print_line(f"{label}: {omission_reason}")
+        output.print_prose(f"{label}: {omission_reason}")
 
 
 def _merge_identical_next_steps(steps: Sequence[str]) -> list[str]:

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from heroctl_core.responses.restores import PlanJson, RevivedTokenJson
 
 _REVOKE_ALL: Final = "--revoke-tokens revokes all restored tokens"
+_REVOKE_ONE: Final = "heroctl acl token put NAME --replace"
 _NAMES_SHOWN: Final = 3
 _REASONS: Final = {
     "deleted": "deleted",
@@ -26,8 +27,7 @@ def describe_revived_tokens(plan: PlanJson, *, brief: bool = False) -> list[str]
     """
     if "revived" not in plan:  # An older node only counts the deleted tokens.
         return _describe_unnamed_tokens(plan)
-    revoked = [token for token in plan["revived"] if token["reason"] in _REASONS]
-    unknown = [token for token in plan["revived"] if token["reason"] not in _REASONS]
+    revoked, unknown = _split_tokens(plan)
     lines = []
     if revoked:
         count = format_count(len(revoked), "revoked token")
@@ -39,20 +39,63 @@ def describe_revived_tokens(plan: PlanJson, *, brief: bool = False) -> list[str]
     return lines
 
 
+def summarize_revived_tokens(plan: PlanJson, *, brief: bool) -> list[str]:
+    """Return the lines that name the revived tokens before a confirmation, without commands."""
+    if "revived" not in plan:
+        return _describe_unnamed_tokens(plan)
+    revoked, unknown = _split_tokens(plan)
+    lines = []
+    if revoked:
+        count = format_count(len(revoked), "revoked token")
+        names = ", ".join(f"{token['name']} ({_REASONS[token['reason']]})" for token in revoked)
+        lines.append(f"the restore reactivates {count}: {names}")
+    if unknown:
+        lines.append(f"{_describe_validity(unknown)}: {_format_names(unknown, brief=brief)}")
+    return lines
+
+
+def list_revocation_steps(plan: PlanJson) -> list[str]:
+    """Return the next steps for the tokens that `summarize_revived_tokens` has named."""
+    revoked, unknown = _split_tokens(plan)
+    steps = [f"revoke token {token['name']} again: {token['command']}" for token in revoked]
+    if unknown:
+        command = unknown[0]["command"] if len(unknown) == 1 else _REVOKE_ONE
+        steps.append(f"to revoke a restored token: {command}")
+    return steps
+
+
+def _split_tokens(plan: PlanJson) -> tuple[list[RevivedTokenJson], list[RevivedTokenJson]]:
+    """Return the revived tokens that are known to have been revoked, and the others."""
+    tokens = plan.get("revived", [])
+    revoked = [token for token in tokens if token["reason"] in _REASONS]
+    unknown = [token for token in tokens if token["reason"] not in _REASONS]
+    return revoked, unknown
+
+
+def _describe_validity(tokens: Sequence[RevivedTokenJson]) -> str:
+    count = format_count(len(tokens), "token")
+    return f"{count} from the snapshot will be valid, even if revoked after the backup"
+
+
+def _format_names(tokens: Sequence[RevivedTokenJson], *, brief: bool) -> str:
+    shown = tokens[:_NAMES_SHOWN] if brief else tokens
+    names = ", ".join(token["name"] for token in shown)
+    if len(tokens) > len(shown):
+        names += f" and {len(tokens) - len(shown)} more (--verbose lists all)"
+    return names
+
+
 def _describe_possibly_revoked_tokens(
     tokens: Sequence[RevivedTokenJson], *, brief: bool
 ) -> list[str]:
-    count = format_count(len(tokens), "token")
-    summary = f"{count} from the snapshot will be valid, even if revoked after the backup"
+    summary = _describe_validity(tokens)
     if not brief:
         commands = [f"  {token['name']}: {token['command']}" for token in tokens]
         return [f"{summary}, which is unknown; to revoke one:", *commands]
-    names = ", ".join(token["name"] for token in tokens[:_NAMES_SHOWN])
+    names = _format_names(tokens, brief=True)
     if len(tokens) == 1:
         return [f"{summary}: {names}; to revoke it: {tokens[0]['command']}"]
-    if len(tokens) > _NAMES_SHOWN:
-        names += f" and {len(tokens) - _NAMES_SHOWN} more (--verbose lists all)"
-    return [f"{summary}: {names}; to revoke one: heroctl acl token put NAME --replace"]
+    return [f"{summary}: {names}; to revoke one: {_REVOKE_ONE}"]
 
 
 def _describe_unnamed_tokens(plan: PlanJson) -> list[str]:

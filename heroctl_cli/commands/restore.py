@@ -286,12 +286,12 @@ def _restore_offline(
             probe=machine.build_peer_probe(stopped),
             thorough=dry_run,
         ) as opened:
-            plan = serialize_plan(opened.plan)
-            restores.review_restore_plan(plan, options, dry_run=dry_run, yes=yes)
+            plan = old_machines.review_offline_plan(
+                opened.plan, dry_run=dry_run, yes=yes, was_asked=was_asked
+            )
             if dry_run:
-                return plan
-            answered = opened.plan if was_asked else old_machines.ask_if_destroyed(opened.plan)
-            return replace(opened, plan=answered).execute(restores.report_stage).to_json()
+                return serialize_plan(plan)
+            return replace(opened, plan=plan).execute(restores.report_stage).to_json()
     except Busy as error:
         hint = f"stop it first: {_get_stop_instruction(options)}; "
         if options.force_bootstrap and options.in_service:

@@ -94,9 +94,7 @@ class EmbeddedFiles:
             thorough=dry_run,
             newest=newest,
         ) as opened:
-            plan = serialize_plan(opened.plan)
-            restores.review_restore_plan(plan, options, dry_run=dry_run, yes=yes)
+            plan = old_machines.review_offline_plan(opened.plan, dry_run=dry_run, yes=yes)
             if dry_run:
-                return plan
-            answered = old_machines.ask_if_destroyed(opened.plan)
-            return replace(opened, plan=answered).execute(restores.report_stage).to_json()
+                return serialize_plan(plan)
+            return replace(opened, plan=plan).execute(restores.report_stage).to_json()

@@ -191,10 +191,9 @@ def set_up_and_restore(
             warnings=_list_warnings(setup, opened.plan),
             next_steps=_list_next_steps(setup, opened.plan),
         )
-        restores.review_restore_plan(serialize_plan(plan), options, dry_run=dry_run, yes=yes)
+        plan = old_machines.review_offline_plan(plan, dry_run=dry_run, yes=yes)
         if dry_run:
             return serialize_plan(plan)
-        plan = old_machines.ask_if_destroyed(plan)
         plan = replace(plan, next_steps=_list_next_steps(setup, plan))
         files.write(key, config)
         report = replace(opened, plan=plan).execute(restores.report_stage)

@@ -494,7 +494,7 @@ def _adapt_plan_to_online_restore(plan: RestorePlan) -> RestorePlan:
     options = plan.options
     tokens = "no token is valid" if options.revoke_tokens else "only the restored tokens are valid"
     outcome = "switches to the restored state and keeps running"
-    steps = [f"{tokens}; to list tokens without one, run on a node: heroctl acl token list"]
+    steps = [f"{tokens}; to list tokens, run on a node: heroctl acl token list"]
     if options.paused and not plan.is_rehearsal:
         steps.append("after checking the restored state: heroctl cluster resume")
     return replace(
@@ -573,8 +573,8 @@ def _describe_restore_effect_per_node(
 
 
 OTHERS_DESTROYED_STEP: Final = (
-    "if most of the other disks are lost: heroctl cluster resume --others-destroyed "
-    "(backups wait until then)"
+    "if most of the other disks are lost, backups wait for: "
+    "heroctl cluster resume --others-destroyed"
 )
 # The `env` file of `heroctl dev` sets HEROCTL_ADDR, but this command needs the Unix socket.
 _DEV_RESUME: Final = "env -u HEROCTL_ADDR heroctl cluster resume"
@@ -602,7 +602,7 @@ def _build_next_steps(
     steps = [] if target_facts.runs else [f"on {node}, first: {own_start}"]
     # A node without an address elects itself immediately and may have no socket.
     if not target_facts.is_alone:
-        steps.append(f"on {node}: heroctl status # wait for a leader")
+        steps.append(f"on {node}, wait for a leader: heroctl status")
     others = _list_other_nodes(target_facts, origin.members)
     joining = {peer.name for peer in running if not (origin.changes_cluster and peer.cluster_id)}
     steps += [f"on {name}, {prefix}{start}" for name in others if name not in joining]

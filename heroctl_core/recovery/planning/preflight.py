@@ -14,7 +14,7 @@ from .copies import derive_copy_id, is_copy
 # These are keyed by RestoreOptions.has_unit.
 START_INSTRUCTIONS: Final = {
     True: "sudo systemctl start heroctl-server",
-    False: "heroctl server # with that node's --config",
+    False: "heroctl server --config FILE",
 }
 STOP_INSTRUCTIONS: Final = {
     True: "sudo systemctl stop heroctl-server",

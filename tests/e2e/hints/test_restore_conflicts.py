@@ -22,7 +22,7 @@ pytestmark = pytest.mark.long
 
 RESTORE = ("snapshot", "restore")
 PROMPT = "heroctl_cli.backups.restores.read_confirmation"
-REVIEW = "heroctl_cli.backups.restores.review_restore_plan"
+REVIEW = "heroctl_cli.backups.restores.confirm_restore"
 
 
 @pytest.fixture

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import pty
+import re
 import subprocess
 import sys
+import termios
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -57,6 +59,24 @@ def answer_on_terminal(command: list[str], answers: dict[str, str]) -> str:
                 os.write(leader, f"{answers.pop(prompt)}\n".encode())
     assert (process.returncode, answers) == (0, {}), screen
     return screen
+
+
+def read_screen(*words: object, columns: int, cluster: str, **more: str) -> str:
+    """Run a command on a terminal of that width, agree to everything, and return what remains."""
+    leader, follower = pty.openpty()
+    termios.tcsetwinsize(follower, (50, columns))
+    streams: dict[str, Any] = {"stdin": follower, "stdout": follower, "stderr": follower}
+    command = [sys.executable, "-m", "heroctl_cli", *map(str, words)]
+    screen = ""
+    with subprocess.Popen(command, env=make_environment(TERM="xterm", **more), **streams):
+        os.close(follower)
+        for part in read_terminal(leader):
+            screen += part
+            for prompt, answer in {"[y/N]: ": "y", "to restore: ": cluster}.items():
+                if screen.endswith(prompt):
+                    os.write(leader, f"{answer}\n".encode())
+    # The line that shows progress is erased before anything else is printed.
+    return re.sub(r".*\r|\x1b\[\d*K", "", screen.replace("\r\n", "\n"))
 
 
 def read_terminal(leader: int) -> Iterator[str]:

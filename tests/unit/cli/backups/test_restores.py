@@ -73,7 +73,7 @@ def verbose() -> Iterator[None]:
 
 
 def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixture[str]) -> None:
-    steps = ["on n1, first: start", "on n1: heroctl status # wait for a leader"]
+    steps = ["on n1, first: start", "on n1, wait for a leader: heroctl status"]
     steps += [*(f"on n{number}, then: start" for number in range(2, 6)), "if they are lost: resume"]
     report = {
         **PLAN,

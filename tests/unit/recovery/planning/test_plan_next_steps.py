@@ -30,7 +30,7 @@ from tests.harness.backups.restore_plans import (
 def test_next_steps_name_every_node_in_order() -> None:
     assert plan().next_steps == (
         "on node-1, first: sudo systemctl start heroctl-server",
-        "on node-1: heroctl status # wait for a leader",
+        "on node-1, wait for a leader: heroctl status",
         "on node-2, then: sudo systemctl start heroctl-server",
         "on node-3, then: sudo systemctl start heroctl-server",
         OTHERS_DESTROYED_STEP,
@@ -46,7 +46,7 @@ def test_steps_avoid_systemctl_without_a_unit() -> None:
 def test_only_the_restored_node_is_started_with_the_known_configuration_file() -> None:
     steps = plan(options=RestoreOptions(has_unit=False, _config_file="/srv/n 1.yaml")).next_steps
     assert steps[0] == "on node-1, first: heroctl server --config '/srv/n 1.yaml'"
-    assert steps[2] == "on node-2, then: heroctl server # with that node's --config"
+    assert steps[2] == "on node-2, then: heroctl server --config FILE"
 
 
 def test_stopped_development_cluster_is_started_with_one_command() -> None:
@@ -66,7 +66,7 @@ def test_embedded_node_is_started_by_its_service() -> None:
     )
     restore_plan = plan(replace(ARCHIVE, counts={"ext-flags": 3}), peers=(UP,))
     assert restore_plan.next_steps[0] == "on node-1, first: start the service that embeds the node"
-    assert restore_plan.next_steps[1] == "on node-1: heroctl status # wait for a leader"
+    assert restore_plan.next_steps[1] == "on node-1, wait for a leader: heroctl status"
     assert "stop them first: stop the service that embeds the node" in get_refusal(restore_plan)
 
 
@@ -119,7 +119,7 @@ def test_plan_describes_what_happens_to_each_node() -> None:
 
 def test_running_node_has_no_start_step() -> None:
     assert plan(present=replace(PRESENT, runs=True)).next_steps == (
-        "on node-1: heroctl status # wait for a leader",
+        "on node-1, wait for a leader: heroctl status",
         "on node-2, then: sudo systemctl start heroctl-server",
         "on node-3, then: sudo systemctl start heroctl-server",
         OTHERS_DESTROYED_STEP,
