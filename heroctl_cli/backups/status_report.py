@@ -20,7 +20,13 @@ _LOCAL_PREFIX: Final = "local@"
 _NO_RECORDS: Final = "no backups are recorded yet; to see the stored ones: heroctl backup timeline"
 _NOT_VERIFIED: Final = "not verified yet"
 # The records show none of these causes, so they are taken from the node's status.
-_HOLD_WARNINGS: Final = ("UNCONFIRMED: ", "PAUSED since the restore: backups", "REHEARSAL: ")
+_OBSTACLES: Final = (
+    "UNCONFIRMED: ",
+    "PAUSED since the restore: backups",
+    "REHEARSAL: ",
+    "and the leader's applies",
+    "hidden: needs read permission on operator",
+)
 _CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
 
 
@@ -58,7 +64,7 @@ def print_summary(report: BackupStatusJson, status: StatusJson) -> None:
 def _list_obstacles(status: StatusJson) -> list[str]:
     if not status["has_quorum"]:
         return ["this node has no quorum, so backups may have stopped; see: heroctl status"]
-    return [warning for warning in status["warnings"] if warning.startswith(_HOLD_WARNINGS)]
+    return [text for text in status["warnings"] if any(part in text for part in _OBSTACLES)]
 
 
 def _describe_newest_snapshot(report: BackupStatusJson) -> list[str]:

@@ -16,8 +16,9 @@ _START_STEPS: Final = {  # These are keyed by whether the node has a systemd uni
 _LAST_RESORT: Final = (
     "last resort, only if the missing nodes are permanently lost and no other node has a quorum:",
     "  run these on the node with the highest revision; writes that it does not have are lost",
-    "  heroctl snapshot save emergency.tar.gz",
-    "  heroctl snapshot restore emergency.tar.gz --force-bootstrap",
+    # If the file remains from an earlier outage, the save fails, and it must not be restored.
+    "  {sudo}heroctl snapshot save emergency.tar.gz &&",
+    "  {sudo}heroctl snapshot restore emergency.tar.gz --force-bootstrap",
 )
 
 
@@ -64,10 +65,12 @@ def describe_missing_quorum(status: StatusJson) -> str | None:
 def advise_on_missing_majority(status: StatusJson) -> list[str]:
     """Return the lines with the state's age and the next steps, except what an alert says."""
     state = _describe_local_state(status)
+    has_unit = status.get("has_unit", True)
+    last_resort = [line.format(sudo="sudo " if has_unit else "") for line in _LAST_RESORT]
     if any(alert["name"] == "read_only" for alert in status.get("alerts", ())):
-        return [state, *_LAST_RESORT]
-    start = _START_STEPS[status.get("has_unit", True)]
-    return [f"no writes since {status['mode_since']}; {state}", f"next: {start}", *_LAST_RESORT]
+        return [state, *last_resort]
+    start = _START_STEPS[has_unit]
+    return [f"no writes since {status['mode_since']}; {state}", f"next: {start}", *last_resort]
 
 
 def _describe_local_state(status: StatusJson) -> str:

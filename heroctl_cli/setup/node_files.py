@@ -197,7 +197,7 @@ class NodeFiles:
             is_group_readable = file.st_gid == directory.st_gid and file.st_mode & stat.S_IRGRP
             if directory.st_uid not in (0, file.st_uid) and not is_group_readable:
                 return _CONFIG_MODE
-        return stat.S_IMODE(file.st_mode)
+        return stat.S_IMODE(file.st_mode) & ~stat.S_IWOTH
 
 
 def check_writable(directory: Path, option: str) -> None:

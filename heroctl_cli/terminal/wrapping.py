@@ -7,7 +7,7 @@ from typing import Final
 
 _PROGRAMS: Final = (
     "heroctl|sudo|systemctl|journalctl|env|export|unset|chmod|chown|mkdir|mv|rm|cp|openssl|pip|"
-    "docker|podman|kubectl|aws|ulimit|loginctl|sysctl|nginx|cd"
+    "docker|podman|kubectl|aws|ulimit|loginctl|sysctl|nginx|cd|timedatectl|ss"
 )
 # An apostrophe within a word, as in "the node's key", does not start a quotation.
 _WORD: Final = r"""(?:(?<!\w)(?:'[^']*'|"[^"]*")+|[^ ])+"""
@@ -30,7 +30,7 @@ def wrap_message(text: str, width: int | None, label: str = "") -> str:
     margin = len(text) - len(text.lstrip(" "))
     indent = " " * (len(label) or margin + _HANGING_INDENT)
     lines = [label]
-    for number, (space, part) in enumerate(re.findall(_UNBREAKABLE, text)):
+    for number, (space, part) in enumerate(re.findall(_UNBREAKABLE, text.rstrip(" "))):
         if number and len(lines[-1] + space + part) > width:
             lines.append(indent + part)
         else:

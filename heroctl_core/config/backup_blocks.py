@@ -53,7 +53,8 @@ class Storage:
     )
     region: str | None = option(
         None,
-        "The region of the S3 bucket.",
+        "The region of the S3 bucket. Unless the provider implies one, it defaults to "
+        "`AWS_DEFAULT_REGION`, the AWS profile's region or `AWS_REGION`, in that order.",
         example="us-east-2",
         pattern=("^[A-Za-z0-9-]{1,63}$", "letters, digits and '-', as in us-east-2"),
     )

@@ -107,7 +107,7 @@ def test_lost_quorum(
     assert screen.index("\nnext: start") < screen.index("\nlast resort")
     assert show(node, "backup", "status").startswith("this node has no quorum")
     monkeypatch.chdir(node.site.directory)
-    save, force = re.findall(r"^ +heroctl snapshot \w+ (.*)", screen, re.MULTILINE)
+    [(save, force)] = re.findall(r"snapshot save (.*) &&\n +heroctl snapshot restore (.*)", screen)
     node.must("snapshot", "save", save)
     restore(node, *force.split())
     check_waits_for_former_members(node)

@@ -44,6 +44,12 @@ def test_configuration_keeps_its_mode(files: NodeFiles, mode: int) -> None:
     assert read_access(files.config_file)[0] == mode
 
 
+def test_configuration_does_not_stay_writable_for_everyone(files: NodeFiles) -> None:
+    files.config_file.chmod(0o666)
+    write(files)
+    assert read_access(files.config_file)[0] == 0o664
+
+
 @needs_root
 @pytest.mark.parametrize(
     ("owner", "before", "after"),
