@@ -2,7 +2,7 @@
 
 The journal shares its event objects with the watch history. It also holds changes that only a
 backup needs: the keyring and re-encrypted secrets. Only the thread that applies commands may use
-it.
+it, except for `has_change_after`.
 """
 
 from __future__ import annotations
@@ -102,6 +102,10 @@ class Journal:
         """Return the time of the first change after `revision`, or None if there is none."""
         first = self._find_first_event_index_after(revision)
         return self._times[first] if first < len(self._times) else None
+
+    def has_change_after(self, revision: int) -> bool:
+        """Return whether a change follows `revision`. Any thread may call this."""
+        return any(event[0] > revision for event in self._events[-1:])
 
     def rules_out_change(self, revision: int, time_ms: int) -> bool:
         """Return whether the journal covers `revision`, and has no change of it at `time_ms`."""

@@ -515,6 +515,17 @@ class SegmentWriter:
         )
         self._lag_inputs = inputs
 
+    def get_current_lags(self) -> tuple[DestinationLag, ...]:
+        """Return `lags`, counting the writes since they were computed. This never blocks."""
+        journal = self._replicator.machine.journal
+        lags = []
+        for lag in self.lags:
+            since_ms = lag.waiting_since_ms
+            if since_ms is None and journal and journal.has_change_after(lag.sent_revision):
+                since_ms = self._replicator.time_ms() - 1  # It is rounded up to one second.
+            lags.append(replace(lag, waiting_since_ms=since_ms))
+        return tuple(lags)
+
     def _get_upload_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's progress: live on the leader, and as recorded elsewhere."""
         if self._leadership is None:

@@ -58,8 +58,8 @@ class ContinuousBackupService:
 
     @property
     def lags(self) -> tuple[DestinationLag, ...]:
-        """The backup lag of each destination, at most a second old."""
-        return self._writer.lags
+        """The backup lag of each destination, to within a second."""
+        return self._writer.get_current_lags()
 
     @property
     def has_failed_local_write(self) -> bool:
