@@ -198,7 +198,8 @@ class ReadOnly(NotApplied):
     reason = "read_only"
     default_hint = (
         "bring the missing nodes back; only if they are permanently lost and no other node has a "
-        "quorum, run: heroctl snapshot restore FILE --force-bootstrap"
+        "quorum, run: heroctl snapshot save FILE, then "
+        "heroctl snapshot restore FILE --force-bootstrap"
     )
 
 

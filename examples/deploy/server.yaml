@@ -147,7 +147,8 @@ backup:
 #    name: near
 ##     The name of the bucket. Required for s3.
 #    bucket: heroctl-backups
-##     The region of the S3 bucket.
+##     The region of the S3 bucket. Unless the provider implies one, it defaults to
+##     AWS_DEFAULT_REGION, the AWS profile's region or AWS_REGION, in that order.
 #    region: us-east-2
 ##     The prefix of every object key in the bucket.
 #    prefix: cluster-prod/

@@ -45,8 +45,19 @@ def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
 
 
 def _list_problem_alerts(status: StatusJson) -> list[ActiveAlertJson]:
-    """Return the alerts other than joins, which the operator has almost always caused."""
-    return [each for each in status.get("alerts", ()) if each["name"] != JOIN_ALERT]
+    return [each for each in status.get("alerts", ()) if _is_worth_showing(each, status)]
+
+
+def _is_worth_showing(active: ActiveAlertJson, status: StatusJson) -> bool:
+    """Check whether an alert adds to the status, which is some seconds newer than the alerts."""
+    if active["name"] == "read_only":
+        return not status["is_ready"]
+    if active["name"] == "backup_blocked":
+        return status["fencing"] != "serving"
+    if active["name"] == "member_missing":
+        is_member = any(member["name"] == active["subject"] for member in status["members"])
+        return is_member and not quorum.is_majority_missing(status)
+    return active["name"] != JOIN_ALERT  # The operator has almost always caused a join.
 
 
 def _describe_cluster_health(status: StatusJson) -> str:
@@ -58,6 +69,8 @@ def _describe_cluster_health(status: StatusJson) -> str:
         health = "not a member yet"
     elif status["mode"] == "STARTING":
         health = "starting"
+    elif status["fencing"] == "contested":
+        health = "read-only (split-brain conflict)"
     elif not status["has_quorum"]:
         health = "read-only (no quorum)"
     elif not status["is_ready"]:
@@ -114,7 +127,10 @@ def _print_problems(status: StatusJson) -> None:
         warnings.append(effect)
     for warning in warnings:
         output.warn(warning)
-    alert.print_alerts(alerts)
+    has_hold_advice = any(warning.startswith("UNCONFIRMED: ") for warning in warnings)
+    for active in alerts:
+        is_advised = has_hold_advice and active["name"] == "backup_blocked"
+        alert.print_alerts([active], with_actions=not is_advised)
     for line in advice:
         output.print_prose(line, err=True)
     if alerts or ((warnings or advice) and output.is_all_on_screen()):

@@ -265,6 +265,11 @@ def hide_personal_aws_settings() -> Iterator[None]:
     os.environ.update(dict.fromkeys(_AWS_FILE_VARIABLES, os.devnull))
     try:
         yield
+    except StorageError as error:
+        if "AWS_ENDPOINT_URL" in original:
+            note = "this command uses --endpoint, and ignores AWS_ENDPOINT_URL"
+            error.hint = f"{note}; {error.hint}" if error.hint else note
+        raise
     finally:
         for name in _AWS_FILE_VARIABLES:
             del os.environ[name]

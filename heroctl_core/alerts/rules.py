@@ -134,6 +134,7 @@ RULES: Final = (
         backups.check_backup_blocked,
         "start the other nodes; if most of their disks are lost, confirm the generation yourself",
         (_START_WITH_SYSTEMD, "heroctl cluster resume --others-destroyed"),
+        is_choice=True,
     ),
     AlertRule(
         "recovery_blocked",

@@ -50,12 +50,12 @@ def describe_conflict(header: Header, name: str, rival: Hello, *, is_from_argume
     yield_to_rival = format_yield_commands(rival_restore_id)
     own_lineage = tuple((g.number, g.restore_id) for g in header.lineage)
     if extends_lineage(own_lineage, rival.lineage):
-        take_over = f"run heroctl cluster resume (on node {name}), then start them again"
+        take_over = f"run on {name}: heroctl cluster resume, then start them again"
         if not header.parent_voters:  # They do not probe a new machine, and would serve again.
             rejoin = describe_rejoining(is_from_arguments=is_from_arguments)
             take_over = (
-                "move their data directories away, run heroctl cluster resume --others-destroyed "
-                f"(on node {name}), then on each of them: {rejoin}"
+                f"move their data directories away, run on {name}: "
+                f"heroctl cluster resume --others-destroyed, then on each of them: {rejoin}"
             )
         return (
             f"node {rival.name} still serves the generation from before the restore, with a "

@@ -219,11 +219,14 @@ def iter_duplicate_name_warnings(
             continue
         old_name = members[predecessor_id].name
         predecessor = "the member with that name" if old_name == name else f"member {old_name}"
-        yield (
+        warning = (
             f"a new node named {name} will replace {predecessor} once the member has "
-            f"been silent for {node.timing.missing_s:g} s, but only if the cluster has a quorum; "
-            f"to replace it now, run on a voter: heroctl cluster remove {shell_quote(old_name)}"
+            f"been silent for {node.timing.missing_s:g} s, but only if the cluster has a quorum"
         )
+        if node.leader_id is not None:
+            remove = f"heroctl cluster remove {shell_quote(old_name)}"
+            warning += f"; to replace it now, run on a voter: {remove}"
+        yield warning
     for member_id, remote in sorted(peers.items()):
         other = node.member_id if remote.name == own_name else by_name.get(remote.name, member_id)
         if other in members and members[other].address == remote.address:

@@ -114,6 +114,22 @@ def test_lost_quorum(
     assert node.list_writes() >= node.site.writes
 
 
+@pytest.mark.long
+def test_empty_replacements_get_no_advice_that_needs_a_quorum(
+    node: SiteMachine, peers: list[SiteMachine]
+) -> None:
+    for machine in peers:
+        machine.discard_data()
+    for machine in peers:
+        machine.start()
+    wait(lambda: node.get("/v1/status")["mode"] == "READ_ONLY")
+    wait(lambda: "will replace" in node.run("status").stderr)
+    assert "cluster remove" not in show(node, "status")
+    assert "snapshot save FILE, then" in node.run("setting", "put", "name", "1").stderr
+    wait(lambda: "(read_only)" in node.run("status").stdout)
+    assert "cannot elect" not in peers[0].run("status").stderr
+
+
 @pytest.mark.parametrize("is_new_machine", [False, True])
 def test_lost_storage(node: SiteMachine, archive: Path, is_new_machine: bool) -> None:
     node.discard_data()

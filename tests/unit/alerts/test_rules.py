@@ -23,7 +23,7 @@ from heroctl_core.catalogue.records.backup_records import (
 from heroctl_core.catalogue.records.collisions import Collision
 from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.limits import BACKUP_RECORDS
-from heroctl_core.values.alerts import Severity
+from heroctl_core.values.alerts import AlertProblem, Severity
 from tests.harness.paths import ROOT
 from tests.harness.samples.alert_facts import CALM, NOW_MS, list_problems
 
@@ -329,6 +329,13 @@ def test_missing_member_says_how_many_more_may_fail(
     facts = replace(CALM, voter_count=voter_count, silent={"n2": 300.0, **other_silent})
     (alert,) = evaluate_rules(facts)
     assert alert.text == f"n2 has not responded for 5 minutes: {tolerance}"
+    assert ("cluster remove" in alert.action) == ("quorum" not in tolerance)
+
+
+def test_pasted_advice_does_not_declare_the_other_disks_destroyed() -> None:
+    [rule] = [rule for rule in RULES if rule.name == "backup_blocked"]
+    alert = rule.build_alert("", AlertProblem("unconfirmed"), has_unit=True)
+    assert "; or: heroctl cluster resume" in alert.action
 
 
 def test_command_avoids_systemctl_without_a_unit() -> None:

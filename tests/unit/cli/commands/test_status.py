@@ -14,10 +14,12 @@ import pytest
 
 from heroctl_cli.cluster.sizes import describe_needed_memory, describe_state_size
 from heroctl_core import ControlPlane
+from heroctl_core.alerts.rules import RULES
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.raft.interface import Mode
 from heroctl_core.server.metrics import render_exposition
+from heroctl_core.values.alerts import AlertProblem
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
 from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
@@ -120,6 +122,7 @@ def test_json_output_is_the_api_response(
     [
         ({"mode": Mode.STARTING}, "starting"),
         ({"mode": Mode.READ_ONLY}, "read-only (no quorum)"),
+        ({"mode": Mode.READ_ONLY, "fencing": "contested"}, "read-only (split-brain conflict)"),
         ({"leader_id": None}, "not accepting writes"),
         ({"mode": Mode.DEGRADED}, "degraded (a voter is missing)"),
         ({"warnings": ("the disk is slow",)}, "accepting writes, with 1 warning"),
@@ -266,3 +269,40 @@ def test_members_more_than_one_release_apart_cause_a_warning(
     done = cli("status")
     assert (f"upgrade old ({older}) to the release of new ({newer})" in done.err) == is_apart
     assert (parse_fields(done.out)["health"] != "healthy") == is_apart
+
+
+@pytest.fixture
+def outage_alerts(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    names = ("read_only", "member_missing", "backup_blocked")
+    rules = [rule for rule in RULES if rule.name in names]
+    alerts = tuple(rule.build_alert("n2", AlertProblem("text"), has_unit=True) for rule in rules)
+    monkeypatch.setattr(type(served.node.alerts), "current", alerts)
+
+
+@pytest.mark.usefixtures("outage_alerts")
+def test_alerts_of_an_outage_that_has_just_ended_are_omitted(cli: Cli) -> None:
+    assert parse_fields(cli("status").out)["health"] == "healthy"
+    assert len(json.loads(cli("status", "-o", "json").out)["alerts"]) == 3
+
+
+@pytest.mark.usefixtures("outage_alerts")
+def test_long_outage_gives_its_advice_once(cli: Cli, served: ServedNode) -> None:
+    lose_majority(served)
+    text = cli("status").out
+    assert text.count("what to do") == text.count("(read_only)") == 1
+
+
+@pytest.mark.usefixtures("outage_alerts")
+def test_long_hold_gives_its_advice_once(cli: Cli, served: ServedNode) -> None:
+    warnings = ("UNCONFIRMED: run heroctl cluster resume",)
+    lose_majority(served, mode=Mode.DEGRADED, fencing="unconfirmed", warnings=warnings)
+    done = cli("status")
+    assert "(backup_blocked)" in done.out and "(member_missing)" in done.out
+    assert (done.out + done.err).count("cluster resume") == 1
+
+
+def test_backup_status_names_a_differing_backup_block(cli: Cli, served: ServedNode) -> None:
+    warning = "the backup block differs, and the leader's applies"
+    status = replace(served.node.replicator.status(), warnings=(warning,))
+    served.node.replicator.status = lambda: status
+    assert cli("backup", "status").out.startswith(warning)

@@ -11,7 +11,12 @@ from types import SimpleNamespace
 import click
 import pytest
 
-from heroctl_cli.setup.destination import BucketOptions, build_destination, list_clusters
+from heroctl_cli.setup.destination import (
+    BucketOptions,
+    build_destination,
+    hide_personal_aws_settings,
+    list_clusters,
+)
 from heroctl_core.backup.storage import factory, watchdog
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.config.destinations import parse_destination
@@ -41,3 +46,10 @@ def test_line_break_in_a_url_is_reported(capsys: pytest.CaptureFixture[str]) -> 
     with click.Context(click.Command("init")):
         build_destination("s3://bucket/p/\n", BucketOptions(uses_role=True))
     assert "has a line break" in capsys.readouterr().err
+
+
+def test_storage_error_says_that_the_endpoint_variable_is_ignored(monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    with pytest.raises(StorageUnavailable) as caught, hide_personal_aws_settings():
+        raise StorageUnavailable("no response", hint="check the network")
+    assert caught.value.hint.endswith("ignores AWS_ENDPOINT_URL; check the network")
