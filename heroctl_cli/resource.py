@@ -101,9 +101,16 @@ def build_resource_group(
 def build_standard_group(kind: str) -> click.Group:
     """Build the command group of a kind that has no module of its own."""
     declared = KINDS[kind]
-    return build_resource_group(
-        kind, declared.command_help, {f.upper(): f for f in declared.fields}
-    )
+    columns: Columns = {field.upper(): field for field in declared.fields}
+    if kind == "setting":
+        columns = {"VALUE": _get_setting_cell}
+    return build_resource_group(kind, declared.command_help, columns)
+
+
+def _get_setting_cell(setting: Mapping[str, object]) -> object:
+    """Spell a boolean as `put` reads it. The usual "no" would be stored as text, which is true."""
+    value = setting.get("value")
+    return str(value).lower() if isinstance(value, bool) else value
 
 
 def _build_list_command(kind: str, columns: Columns, live_columns: LiveColumns) -> click.Command:

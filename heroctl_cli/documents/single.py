@@ -29,7 +29,11 @@ from .examples import CommandWithExample
 from .reading import ResourceDocument
 
 _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9][0-9.eE+-]*")
-_JSON_LITERALS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
+_JSON_LITERALS: Final = {
+    **dict.fromkeys(("true", "yes", "on"), "true"),
+    **dict.fromkeys(("false", "no", "off"), "false"),
+    **dict.fromkeys(("null", "none"), "null"),
+}
 _MAX_QUOTED_LENGTH: Final = 200
 _JSON_WRAPPING: Final = re.compile(
     r"(?:[\s\ufeff]|(?:#|//|---|```)[^\n]*\n|/\*(?s:.*?)\*/|['`](?=[\[{]))*"
