@@ -24,7 +24,7 @@ _OBSTACLES: Final = (
     "UNCONFIRMED: ",
     "PAUSED since the restore: backups",
     "REHEARSAL: ",
-    "and the leader's applies",
+    ", and the leader's appl",  # The backup settings differ between the nodes.
     "hidden: needs read permission on operator",
 )
 _CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")

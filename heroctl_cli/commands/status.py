@@ -89,6 +89,13 @@ def _describe_member_connectivity(members: list[MemberJson]) -> str:
     return f"{summary} (missing: {', '.join(missing)})" if missing else summary
 
 
+def _describe_recovery_point(status: StatusJson) -> str:
+    if any(active["name"] == "timeline_conflict" for active in status.get("alerts", ())):
+        return "unknown until the alert timeline_conflict is resolved"
+    point = status.get("exposure") or status.get("recovery_point")
+    return point["text"] if point else "unknown"
+
+
 def _print_aligned_fields(fields: dict[str, Any]) -> None:
     for label, value in fields.items():
         output.print_prose(output.format_cell(value), label=f"{label:<{_LABEL_WIDTH}}  ")
@@ -96,12 +103,11 @@ def _print_aligned_fields(fields: dict[str, Any]) -> None:
 
 
 def _print_status(status: StatusJson, *, verbose: bool) -> None:
-    recovery_point = status.get("exposure") or status.get("recovery_point")
     members = status["members"]
     summary = {
         "health": _describe_cluster_health(status),
         "members": _describe_member_connectivity(members) if members else None,
-        "recovery point": recovery_point["text"] if recovery_point else "unknown",
+        "recovery point": _describe_recovery_point(status),
     }
     if joins := describe_recent_joins(status.get("alerts", ()), time.time()):
         summary["new members"] = joins

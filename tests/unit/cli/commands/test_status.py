@@ -306,3 +306,10 @@ def test_backup_status_names_a_differing_backup_block(cli: Cli, served: ServedNo
     status = replace(served.node.replicator.status(), warnings=(warning,))
     served.node.replicator.status = lambda: status
     assert cli("backup", "status").out.startswith(warning)
+
+
+def test_timeline_conflict_has_no_recovery_point(cli, served, monkeypatch):
+    [rule] = [rule for rule in RULES if rule.name == "timeline_conflict"]
+    alert = rule.build_alert("", AlertProblem("text"), has_unit=True)
+    monkeypatch.setattr(type(served.node.alerts), "current", (alert,))
+    assert parse_fields(cli("status").out)["recovery point"].startswith("unknown until")
