@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from ...base.clock import is_valid_duration_s
 from ...base.files import wrap_os_errors
 from ...base.forks import detect_fork
+from ...base.formatting import shell_quote
 from ...base.group_access import RUN_DIRECTORY, reset_data_directory_modes
 from ...base.hidden_values import hide_settings
 from ...base.portable import require_posix
@@ -402,3 +403,9 @@ def _wait_for_quorum(
         except (NotApplied, NodeFault, Unreachable):
             check_node()
             time.sleep(_POLL_S)
+    if wait_s:  # The node logs the cause, but not to this program's log.
+        log.warning(
+            "the node is not ready after %g s; to see why: heroctl status --addr %s",
+            wait_s,
+            shell_quote(client.address),
+        )

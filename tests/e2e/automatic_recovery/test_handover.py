@@ -126,6 +126,22 @@ def test_connect_returns_only_with_a_sign_and_a_snapshot(site, request):
         assert list_names(client) == {"first"}
 
 
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_cache_of_a_worker_waits_for_the_recovery(site, request, caplog):
+    """docs/how-to/hosts.md relies on this, because a long `wait_s` delays starts in an outage."""
+    run_release(site, "first")
+    site.open("first").close()  # After a restart on the same disk, no final sign is stored.
+    arguments = {"key_file": site.key, "backup": site.bucket, "recover": True}
+    request.addfinalizer(lambda: stop_node(site.directory / "new"))
+    with connect(data_dir=site.directory / "new", wait_s=1, **arguments) as client:
+        assert f"heroctl status --addr {client.address}" in caplog.text
+        settings = client.within(300).settings.follow()
+        assert settings.get("first")
+        wait(lambda: client.settings.put("later", True))
+        wait(lambda: settings.get_value("later", False))
+
+
 def test_open_warns_and_returns_if_the_sign_cannot_be_stored(site, refused, caplog):
     refused.add(".alive")
     node = site.open("node", wait_s=0)
