@@ -114,7 +114,7 @@ def test_python_constant_is_stored_as_text_with_a_warning(served: ServedNode, cl
     assert served.node.settings.get("a").value == "False"
 
 
-def test_flag_and_the_text_no_can_be_told_apart(cli: Any) -> None:
+def test_flag_and_the_text_no_can_be_told_apart(served: ServedNode, cli: Any) -> None:
     assert cli("setting", "put", "a", "false").err == ""
     assert "no is stored as text; in JSON it is false" in cli("setting", "put", "b", "no").err
     rows = cli("setting", "list").out.splitlines()[1:]
