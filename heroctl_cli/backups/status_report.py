@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
 
-from ..commands.alert import print_alerts
+from ..commands.alert import CONFLICT_ALERTS, print_alerts
 from ..terminal import output
 from .redundancy import describe_3_2_1_gap
 
@@ -27,7 +27,6 @@ _OBSTACLES: Final = (
     ", and the leader's appl",  # The backup settings differ between the nodes.
     "hidden: needs read permission on operator",
 )
-_CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
 
 
 def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
@@ -43,7 +42,7 @@ def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
 
 def print_summary(report: BackupStatusJson, status: StatusJson) -> None:
     """Print what stops the backups, what is damaged, the verdict and the recovery point."""
-    conflicts = [each for each in status.get("alerts", ()) if each["name"] in _CONFLICT_ALERTS]
+    conflicts = [each for each in status.get("alerts", ()) if each["name"] in CONFLICT_ALERTS]
     print_alerts(conflicts)
     for obstacle in _list_obstacles(status):
         output.print_prose(obstacle)

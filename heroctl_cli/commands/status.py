@@ -55,8 +55,8 @@ def _is_worth_showing(active: ActiveAlertJson, status: StatusJson) -> bool:
     if active["name"] == "backup_blocked":
         return status["fencing"] != "serving"
     if active["name"] == "member_missing":
-        is_member = any(member["name"] == active["subject"] for member in status["members"])
-        return is_member and not quorum.is_majority_missing(status)
+        missing = [member["name"] for member in status["members"] if not member["is_connected"]]
+        return active["subject"] in missing and not quorum.is_majority_missing(status)
     return active["name"] != JOIN_ALERT  # The operator has almost always caused a join.
 
 
@@ -90,8 +90,9 @@ def _describe_member_connectivity(members: list[MemberJson]) -> str:
 
 
 def _describe_recovery_point(status: StatusJson) -> str:
-    if any(active["name"] == "timeline_conflict" for active in status.get("alerts", ())):
-        return "unknown until the alert timeline_conflict is resolved"
+    for active in status.get("alerts", ()):
+        if active["name"] in alert.CONFLICT_ALERTS:
+            return f"unknown until the alert {active['name']} is resolved"
     point = status.get("exposure") or status.get("recovery_point")
     return point["text"] if point else "unknown"
 

@@ -522,7 +522,7 @@ class SegmentWriter:
         for lag in self.lags:
             since_ms = lag.waiting_since_ms
             if since_ms is None and journal and journal.has_change_after(lag.sent_revision):
-                since_ms = self._replicator.time_ms() - 1  # It is rounded up to one second.
+                since_ms = self._replicator.time_ms() - 100  # The smallest lag that is reported.
             lags.append(replace(lag, waiting_since_ms=since_ms))
         return tuple(lags)
 

@@ -280,7 +280,8 @@ def outage_alerts(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("outage_alerts")
-def test_alerts_of_an_outage_that_has_just_ended_are_omitted(cli: Cli) -> None:
+def test_alerts_of_an_outage_that_has_just_ended_are_omitted(cli: Cli, served: ServedNode) -> None:
+    lose_majority(served, connected=True, mode=Mode.NORMAL, warnings=())
     assert parse_fields(cli("status").out)["health"] == "healthy"
     assert len(json.loads(cli("status", "-o", "json").out)["alerts"]) == 3
 
@@ -308,8 +309,9 @@ def test_backup_status_names_a_differing_backup_block(cli: Cli, served: ServedNo
     assert cli("backup", "status").out.startswith(warning)
 
 
-def test_timeline_conflict_has_no_recovery_point(cli, served, monkeypatch):
-    [rule] = [rule for rule in RULES if rule.name == "timeline_conflict"]
+@pytest.mark.parametrize("name", ["timeline_conflict", "changes_wrong"])
+def test_conflict_has_no_recovery_point(cli, served, monkeypatch, name):
+    [rule] = [rule for rule in RULES if rule.name == name]
     alert = rule.build_alert("", AlertProblem("text"), has_unit=True)
     monkeypatch.setattr(type(served.node.alerts), "current", (alert,))
     assert parse_fields(cli("status").out)["recovery point"].startswith("unknown until")
