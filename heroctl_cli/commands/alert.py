@@ -48,12 +48,11 @@ def _list_alerts(addr: str | None) -> None:
         output.print_notice("this node reports no active alerts")
 
 
-def print_alerts(alerts: list[ActiveAlertJson], *, with_actions: bool = True) -> None:
+def print_alerts(alerts: list[ActiveAlertJson]) -> None:
     """Print each alert on several lines, because a table would truncate its text."""
     for alert in alerts:
         output.print_prose(f"{alert['severity']}: {alert['text']} ({alert['name']})")
-        if with_actions:
-            output.print_prose(f"  what to do: {alert['action']}")
+        output.print_prose(f"  what to do: {alert['action']}")
         if acknowledgment := alert.get("acknowledged"):
             output.print_prose(
                 f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}"

@@ -44,8 +44,16 @@ def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
-def _list_problem_alerts(status: StatusJson) -> list[ActiveAlertJson]:
-    return [each for each in status.get("alerts", ()) if _is_worth_showing(each, status)]
+def _list_problems(status: StatusJson) -> tuple[list[str], list[ActiveAlertJson]]:
+    """Return the warnings and the alerts to print, with each problem only once."""
+    warnings = quorum.merge_unreachable_warnings(status)
+    alerts = [each.copy() for each in status.get("alerts", ()) if _is_worth_showing(each, status)]
+    hold = next((text for text in warnings if text.startswith("UNCONFIRMED: ")), None)
+    for active in alerts:
+        if hold and active["name"] == "backup_blocked":  # The warning has more specific advice.
+            active["action"] = hold
+            warnings.remove(hold)
+    return warnings, alerts
 
 
 def _is_worth_showing(active: ActiveAlertJson, status: StatusJson) -> bool:
@@ -62,8 +70,8 @@ def _is_worth_showing(active: ActiveAlertJson, status: StatusJson) -> bool:
 
 def _describe_cluster_health(status: StatusJson) -> str:
     """Summarize whether the node accepts writes, and count its alerts and warnings."""
-    warnings = quorum.merge_unreachable_warnings(status)
-    counts = {"alert": len(_list_problem_alerts(status)), "warning": len(warnings)}
+    warnings, alerts = _list_problems(status)
+    counts = {"alert": len(alerts), "warning": len(warnings)}
     problems = " and ".join(format_count(count, noun) for noun, count in counts.items() if count)
     if is_waiting_to_join(status):
         health = "not a member yet"
@@ -125,8 +133,7 @@ def _print_status(status: StatusJson, *, verbose: bool) -> None:
 
 def _print_problems(status: StatusJson) -> None:
     """Print the causes, then their effects, then what to do. Only alerts go to stdout."""
-    warnings = quorum.merge_unreachable_warnings(status)
-    alerts = _list_problem_alerts(status)
+    warnings, alerts = _list_problems(status)
     advice = []
     if quorum.is_majority_missing(status):
         advice = quorum.advise_on_missing_majority(status)
@@ -134,10 +141,7 @@ def _print_problems(status: StatusJson) -> None:
         warnings.append(effect)
     for warning in warnings:
         output.warn(warning)
-    has_hold_advice = any(warning.startswith("UNCONFIRMED: ") for warning in warnings)
-    for active in alerts:
-        is_advised = has_hold_advice and active["name"] == "backup_blocked"
-        alert.print_alerts([active], with_actions=not is_advised)
+    alert.print_alerts(alerts)
     for line in advice:
         output.print_prose(line, err=True)
     if alerts or ((warnings or advice) and output.is_all_on_screen()):
