@@ -119,7 +119,7 @@ def test_waiting_for_former_voters(site: OperatedSite, node: SiteMachine, new: S
     node.must("snapshot", "restore", "saved.tar.gz", *YES)
     node.start()
     with node.operate({"Start them": lambda: (new.start(), third.start())}) as operator:
-        operator.resolve_warning("Waiting for 2 of 3 voters")
+        operator.resolve_warning("backups wait for 2 former members")
 
 
 @pytest.fixture

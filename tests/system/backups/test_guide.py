@@ -156,8 +156,7 @@ def _check_automatic_backup(site: GuideSite) -> None:
     before = {node: node.locate(CONFIG).read_text() for node in site.nodes}
     for node in site.nodes:
         add_settings(node, site.automatic_backup)
-        refusal = node.run("heroctl config check").stderr  # The file now contains a secret.
-        site.type(node, refusal.rpartition(", or ")[2])
+        node.must("heroctl config check")  # The file has kept its mode, so it may hold a secret.
     assert "backup.continuous" in site.type(first, "heroctl config check")
     site.run_on_all(RELOAD)
     for node in site.nodes:

@@ -161,7 +161,9 @@ def check_point_in_time(
     site: UpgradeSite, name: str, moment_s: float, acknowledged: Sequence[Acknowledgment]
 ) -> None:
     """Require that a restore to `moment_s` gives the history up to then, without a gap."""
-    keys = restore(site, name, "--at", datetime.fromtimestamp(moment_s, UTC).isoformat())
+    # A time without a fraction would include the whole second.
+    moment = datetime.fromtimestamp(moment_s, UTC).isoformat(timespec="microseconds")
+    keys = restore(site, name, "--at", moment)
     kept = [each for each in acknowledged if each.key in keys]
     undone = [each for each in acknowledged if each.key not in keys]
     assert max(each.revision for each in kept) < min(each.revision for each in undone)
