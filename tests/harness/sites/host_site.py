@@ -213,7 +213,7 @@ class Host:
 
     def check_workers(self, count: int) -> set[int]:
         """Check that each worker is notified, reads its own secret and holds the lock alone."""
-        workers = self.collect("level", "0", count)
+        workers = self.collect("level", "30", count)  # Without the setting, it is WARNING.
         self.client.settings.put("log-level", "DEBUG")
         assert self.collect("level", "10", count, may_lag=True) == workers
         assert self.collect("work", "True", count) == workers
