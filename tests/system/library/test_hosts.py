@@ -51,9 +51,9 @@ def test_task_follows_the_code_that_djangos_reloader_loads(tmp_path: Path) -> No
     host.edit("wsgi.py", "start_tasks()", "")
     host.append("project.py", "import service\nservice.start_tasks()\n")  # The parent runs it too.
     with host.run(COMMANDS["django"]):
-        assert host.wait_for_runs() == host.collect("level", "0", 1)
+        assert host.wait_for_runs() == host.collect("level", "30", 1)
         host.edit("service.py", "writes the invoices", "writes the reminders")
-        assert host.wait_for_runs("reminders") == host.collect("level", "0", 1)
+        assert host.wait_for_runs("reminders") == host.collect("level", "30", 1)
 
 
 def test_django_task_closes_its_database_connection(tmp_path: Path) -> None:

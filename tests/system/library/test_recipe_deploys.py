@@ -86,7 +86,7 @@ def deploy_server(command: str, directory: Path, workers: int = 4) -> tuple[Task
     data_dir = directory / "state"
     with host.run(command) as process:
         # Some servers lose a signal that reaches a worker while it starts.
-        host.collect("level", "0", workers)
+        host.collect("level", "30", workers)
         start_run(host.client, host.read_output)
         stop_main_process(process)
         for pid in (-process.pid, *find_node_processes(data_dir)):
