@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
 
 from heroctl_core.base.clock import SystemClock
+from heroctl_core.base.local_ports import find_free_ports
 from tests.harness import default_tier
 from tests.harness.default_ports import claim_default_ports, forbid_default_ports
 from tests.harness.default_schedules import wait_out_default_schedules
@@ -59,6 +60,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure() -> None:
     claim_default_ports()
+    # A range that is first reserved inside another network namespace is hidden from other workers.
+    find_free_ports(1)
     if settings().derandomize:
         # Hypothesis also draws constants from all imported modules, so the examples of a fixed seed
         # would depend on which tests ran before.
