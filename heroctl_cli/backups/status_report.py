@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
+from heroctl_core.values.alerts import CONFLICT_ALERTS
 
-from ..commands.alert import CONFLICT_ALERTS, print_alerts
+from ..commands.alert import print_alerts
 from ..terminal import output
 from .redundancy import describe_3_2_1_gap
 

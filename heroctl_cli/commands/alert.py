@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,9 +14,6 @@ from ..terminal import output
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import ActiveAlertJson
-
-# During these alerts, a restore might not return what this cluster has uploaded.
-CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
 
 
 @click.command("test", help="Send a test message to each of a node's alert channels.")

@@ -10,6 +10,7 @@ import click
 from heroctl_core.base.formatting import format_count, format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
+from heroctl_core.values.alerts import CONFLICT_ALERTS
 
 from ..cluster import connection, quorum
 from ..cluster.joining import JOIN_ALERT, describe_recent_joins, is_waiting_to_join
@@ -99,7 +100,7 @@ def _describe_member_connectivity(members: list[MemberJson]) -> str:
 
 def _describe_recovery_point(status: StatusJson) -> str:
     for active in status.get("alerts", ()):
-        if active["name"] in alert.CONFLICT_ALERTS:
+        if active["name"] in CONFLICT_ALERTS:
             return f"unknown until the alert {active['name']} is resolved"
     point = status.get("exposure") or status.get("recovery_point")
     return point["text"] if point else "unknown"

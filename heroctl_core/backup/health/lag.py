@@ -86,7 +86,7 @@ class LagSummary:
         leads: Whether this node is the leader. On other nodes, the lag is an upper bound.
         has_leader: Whether the cluster has a leader. Without one, nothing is uploaded.
         conditions: The result of `find_restore_conditions`.
-        is_known: Whether this node knows what the destinations hold.
+        is_known: Whether this node knows what a restore would return.
     """
 
     exposures: tuple[DestinationLag, ...]

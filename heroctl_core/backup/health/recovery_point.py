@@ -20,7 +20,7 @@ from .restore_test_history import is_write_only
 if TYPE_CHECKING:
     from ...responses.backups import RecoveryPointJson
 
-UNKNOWN_TEXT: Final = "unknown: this node has no record yet of what the destinations hold"
+UNKNOWN_TEXT: Final = "unknown: this node cannot tell yet what a restore would return"
 _EXACT_SECONDS_BELOW: Final = 120
 # These name no destination, because callers without permission to list destinations see them.
 _DIRECTORY: Final = "the backup directory survives the nodes"

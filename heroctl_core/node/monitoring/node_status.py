@@ -22,6 +22,7 @@ from ...kinds import EXTRA_SECTIONS
 from ...server.status import Status
 from ...state.rows import KINDS, LOCKS
 from ...state.sizing import estimate_needed_bytes
+from ...values.alerts import CONFLICT_ALERTS
 from ..keys.loading import get_tls_status
 
 if TYPE_CHECKING:
@@ -50,6 +51,11 @@ def gather_status(
     tables[LOCKS] = LOCKS
     tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
     lag = node.backups.lag_summary
+    recovery_point = node.backups.recovery_point
+    active_alerts = alerts.current
+    if any(alert.name in CONFLICT_ALERTS for alert in active_alerts):
+        lag = lag and replace(lag, is_known=False)
+        recovery_point = None
     raft = node.runtime.status()
     if readiness_obstacle and not raft._write_obstacle:
         raft = replace(raft, _write_obstacle=readiness_obstacle)
@@ -91,11 +97,11 @@ def gather_status(
         backup_seconds=node.backups.phase_durations_s,
         destinations=tuple(storage.name for storage in config.backup.storage),
         outlook=lag,
-        recovery_point=node.backups.recovery_point,
+        recovery_point=recovery_point,
         tested_ms=node.backups.tested_ms,
         has_unit=runs_in_systemd_unit(),
         _is_config_shared=config.cluster.shared,
-        alerts=alerts.current,
+        alerts=active_alerts,
         channels=alerts.deliveries,
         dropped_log_lines=count_dropped_lines(),
         process_warnings=(

@@ -22,6 +22,7 @@ from heroctl_core.catalogue.records.backup_records import to_json
 from heroctl_core.catalogue.records.backup_store import change_damage, list_damage
 from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.errors import CommandRejected, Denied, StorageDenied
+from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process
@@ -317,6 +318,18 @@ def test_latest_at_one_destination_warns_if_another_has_more(
     monkeypatch.setenv("HEROCTL_CONFIG", str(tmp_path / "new.yaml"))
     command = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", new)
     assert "far has a newer state" in cli(*command, "--dest", "old").err
+
+
+def test_no_report_has_a_recovery_point_during_a_conflict(cli, by_token, monkeypatch):
+    plane = by_token.plane
+    plane.continuous_backup.flush()
+    assert "you would lose" in cli("backup", "status", "-o", "json").out
+    assert "\nheroctl_recovery_point_seconds" in plane.metrics_text()
+    conflict = Alert("timeline_conflict", "", Severity.CRITICAL, "far has a rival", "stop it")
+    monkeypatch.setattr(type(plane.alerts), "current", (conflict,))
+    assert "you would lose" not in cli("backup", "status", "-o", "json").out
+    assert "\nheroctl_recovery_point_seconds" not in plane.metrics_text()
+    assert plane.backups.status().recovery_point == "unknown"
 
 
 def test_recovery_request_makes_the_leader_check_its_timeline(production, monkeypatch):
