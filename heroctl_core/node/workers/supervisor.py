@@ -12,6 +12,7 @@ import os
 import subprocess
 import threading
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -36,6 +37,13 @@ def _choose_working_directory(request: NodeRequest) -> str | None:
         if str(Path.cwd()) == request.working_directory:
             return None
     return request.working_directory
+
+
+def _is_installed(request: NodeRequest) -> bool:
+    try:
+        return Path(request.python).exists()
+    except PermissionError:  # The environment belongs to another user.
+        return True
 
 
 class NodeSupervisor:
@@ -102,10 +110,31 @@ class NodeSupervisor:
         while not closed.wait(pause_s) and closed is self._closed:
             try:
                 self._restart_if_gone()
+                self._replace_deleted_release()
                 pause_s = _CHECK_INTERVAL_S
             except (OSError, HeroctlError) as error:
                 log.error("cannot restart the node in %s: %s", self._directory.path.parent, error)  # noqa: TRY400
                 pause_s = RETRY_DELAY_S
+
+    def _replace_deleted_release(self) -> None:
+        """Request this process's release if a failed deployment has deleted that of the node.
+
+        Such a node can neither import boto3 nor start a restore test. It must not exit by itself,
+        because no worker could restart it while their common environment is being rebuilt.
+        """
+        request = self._directory.read_request()
+        if request is None or _is_installed(request) or not _is_installed(self._caller.request):
+            return
+        with self._directory.lock_callers() as callers:
+            is_in_use = any(caller.request.python == request.python for caller in callers)
+            if not is_in_use and self._directory.read_request() == request:
+                log.warning("replacing the node, because %s was deleted", request.python)
+                self._request_own_release(callers)
+
+    def _request_own_release(self, callers: Iterable[Caller]) -> NodeRequest:
+        request = complete_request(self._caller, list(map(drop_deleted_extensions, callers)))
+        self._directory.write_request(request)
+        return request
 
     def _restart_if_gone(self) -> None:
         if self._directory.has_node():
@@ -127,6 +156,5 @@ class NodeSupervisor:
             except NodeFault as error:  # The newest caller's release may have been uninstalled.
                 log.warning("%s; starting this process's release instead", error)
         with self._directory.lock_callers() as callers:
-            request = complete_request(self._caller, list(map(drop_deleted_extensions, callers)))
-            self._directory.write_request(request)
+            request = self._request_own_release(callers)
         self.launch(request)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import venv
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +16,7 @@ import pytest
 
 from heroctl_core import ControlPlane, connect
 from heroctl_core.base.local_ports import find_free_ports
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.worker_nodes import find_node_processes, list_started_nodes, stop_node
 
@@ -117,6 +120,21 @@ def test_changed_variable_replaces_only_an_unused_node(
         monkeypatch.delenv(name)
     connect(config, bootstrap=True).close()
     assert len(list_started_nodes(state)) == 2
+
+
+def test_node_of_a_deleted_release_is_replaced(state: Path) -> None:
+    release = Path("failed-release").absolute()
+    venv.create(release, symlinks=True)
+    shutil.copytree(ROOT / "heroctl_core", release / "heroctl_core")
+    migration = f"import heroctl_core; heroctl_core.connect(data_dir={str(state)!r})"
+    with connect(data_dir=state) as worker:
+        worker.settings.put("a", 1)
+        subprocess.run([release / "bin/python", "-c", migration], cwd=release, check=True)
+        assert len(list_started_nodes(state)) == 2
+        shutil.rmtree(release)
+        [pid] = wait(lambda: list_started_nodes(state)[2:])
+        assert Path(f"/proc/{pid}/cmdline").read_text().startswith(sys.executable)
+        assert worker.settings.get("a").value == 1
 
 
 def test_node_inherits_no_blocked_or_ignored_signals(state: Path) -> None:
