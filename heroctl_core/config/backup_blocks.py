@@ -124,7 +124,8 @@ class Storage:
     )
     timeout_s: int = option(
         120,
-        "The time in seconds without any data transferred after which an S3 request fails.",
+        "The time in seconds without any data transferred after which an S3 request fails. "
+        "With `cluster.recover`, uploads repeat a silent request once after 5 seconds.",
         bounds=(1, 3_600),
     )
     connections: int | None = option(

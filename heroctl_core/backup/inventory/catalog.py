@@ -47,6 +47,8 @@ from ..naming.timelines import Timeline, TimelinePoint, group_timelines
 from ..storage.base import PARALLEL_READS, BackupStorage
 from ..storage.factory import open_claim_storage, open_segment_storage, open_storage
 from ..storage.parallel import call_in_parallel, list_in_parallel
+from ..storage.s3 import DEFAULT_RETRY_POLICY
+from ..storage.s3_errors import S3RetryPolicy
 from ..storage.sources import local_backup_destination
 from ..storage.watchdog import Watchdog
 from ..storage.write_only import WriteOnlyCheck
@@ -91,14 +93,14 @@ class Location:
         return replace(self, snapshots=snapshots, segments=segments, claims=claims)
 
 
-def open_location(storage: Storage) -> Location:
+def open_location(storage: Storage, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY) -> Location:
     """Return the location of a configured destination. No request is sent yet."""
-    storages = open_storage(storage), open_segment_storage(storage)
+    storages = open_storage(storage, retry_policy), open_segment_storage(storage, retry_policy)
     return Location(
         *storages,
         storage.timeout_s,
         is_directory=storage.type == "local",
-        claims=open_claim_storage(storage),
+        claims=open_claim_storage(storage, retry_policy),
     )
 
 

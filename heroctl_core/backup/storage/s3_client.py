@@ -67,6 +67,8 @@ from .s3_errors import (
 from .watchdog import report_activity
 
 CONNECT_S: Final = 10
+_EARLY_RETRY_S: Final = 5.0  # A closing node still has time for the second attempt.
+_SLOW_OPERATIONS: Final = ("upload_part", "complete_multipart_upload")
 _CREDENTIAL_RELOAD_S: Final = 60
 _AWS_FILES: Final = ("~/.aws/credentials", "~/.aws/config")
 _REDIRECT_STATUSES: Final = (301, 302, 307)
@@ -180,6 +182,11 @@ class S3Client:
         self._keys: tuple[str | None, str | None] = (None, None)
         provider = get_provider(config.provider, config.endpoint_url)
         self.connections = config.connections or provider.connections
+        # The timeout belongs to a boto3 client, so a shorter one needs a second client.
+        self._first_attempts: S3Client | None = None
+        if retry_policy.retries_early and config.timeout_s > _EARLY_RETRY_S:
+            policy = S3RetryPolicy(_EARLY_RETRY_S, retry_policy.waits_s, retries_unreachable=False)
+            self._first_attempts = S3Client(config, policy)
 
     def call(self, operation: str, **parameters: object) -> dict[str, Any]:
         """Call a boto3 operation with retries and return its response. Raises StorageError."""
@@ -206,6 +213,12 @@ class S3Client:
 
         `operation` and `target`, which may hold a Key and a VersionId, are used to classify errors.
         """
+        if self._first_attempts is not None and operation not in _SLOW_OPERATIONS:
+            try:
+                return self._first_attempts.call_with_retries(operation, target, request)
+            except StorageUnavailable as error:
+                if not isinstance(error.__cause__, _UNREACHABLE):
+                    raise
         key = str(target.get("Key", ""))
         operation += "_version" if "VersionId" in target else ""
         waits = list(self._retry_policy.waits_s)

@@ -40,11 +40,14 @@ class S3RetryPolicy:
             no limit while bytes flow.
         waits_s: The delay before each retry.
         retries_unreachable: Whether to retry if the server cannot be reached or stays silent.
+        retries_early: Whether to repeat a request once after a few seconds of silence, instead of
+            waiting for the whole idle timeout. A slow server then receives it twice.
     """
 
     idle_timeout_s: float | None = None
     waits_s: tuple[float, ...] = (1.0, 2.0, 4.0, 8.0)
     retries_unreachable: bool = True
+    retries_early: bool = False
 
 
 class RetryAction(Enum):

@@ -35,6 +35,7 @@ from ...backup.runs.upload import SnapshotUploader
 from ...backup.shared_directory import publish_visibility
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.factory import open_segment_storage, open_storage
+from ...backup.storage.s3_errors import S3RetryPolicy
 from ...backup.storage.watchdog import Watchdog
 from ...base.clock import Clock, rfc3339
 from ...base.files import wrap_os_errors
@@ -79,8 +80,8 @@ def open_scheduler(
     with wrap_os_errors(data_dir.backups):
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
     local = open_local_storage(config, data_dir)
-    destinations = {entry.name: open_location(entry) for entry in config.backup.storage}
-    locations = [*destinations.values()]
+    locations = _open_upload_locations(config)
+    destinations = {location.name: location for location in locations}
     storages = [local, *(location.snapshots for location in locations)]
     surveyor = open_timeline_surveyor(config, replicator, storages, keys)
     monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=config.node.name)
@@ -241,6 +242,12 @@ class _SchedulerBuilder:
         return name in list_moved_destinations(self.backups, self.config.backup.storage)
 
 
+def _open_upload_locations(config: Config) -> list[Location]:
+    # With `recover`, a deploy may discard the disk while the uploads wait behind a lost request.
+    retry_policy = S3RetryPolicy(retries_early=config.cluster.recover)
+    return [open_location(entry, retry_policy) for entry in config.backup.storage]
+
+
 def _guard_directory(location: Location) -> Location:
     """Make requests to a hanging mount time out, as those to a bucket already do."""
     if not location.is_directory:
@@ -264,7 +271,7 @@ def open_continuous_backup_service(
     settings = config.backup.continuous
     assert settings is not None
     spool = Spool(data_dir.backups / _UNSENT_DIR)
-    locations = [open_location(entry) for entry in config.backup.storage]
+    locations = _open_upload_locations(config)
     collisions = CollisionCheck(
         replicator, backups, locations, config.cluster.name, keys.backup, clock, check_not_replaced
     )
