@@ -173,7 +173,8 @@ backup:
 #    provider: aws
 ##     The URL of the proxy for S3 requests. Default: the environment variable HTTPS_PROXY.
 #    proxy_url: http://proxy.example.org:3128
-##     The time in seconds without any data transferred after which an S3 request fails.
+##     The time in seconds without any data transferred after which an S3 request fails. With
+##     cluster.recover, uploads repeat a silent request once after 5 seconds.
 #    timeout_s: 120
 ##     The number of parts of one S3 upload that are sent concurrently. Default: 4, or 2 for r2.
 #    connections: 4

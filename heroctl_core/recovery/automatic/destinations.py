@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from ...backup.inventory.catalog import Location
+from ...backup.inventory.catalog import Location, list_former_snapshots
 from ...backup.naming.names import parse_archive_name
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.parallel import call_in_parallel
@@ -64,6 +64,9 @@ def _read_what_is_allowed(
     except PermissionMissing as error:
         denial = error
     reading = DestinationReading(location.name, has_snapshot, sealed, error=denial)
+    if not has_snapshot and denial is None:
+        former = list_former_snapshots([location.snapshots], lambda name: name.cluster == cluster)
+        reading = replace(reading, has_only_deleted_snapshots=bool(former))
     if sealed is None:
         return reading
     try:

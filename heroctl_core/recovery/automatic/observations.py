@@ -26,6 +26,7 @@ class DestinationReading:
         sign: Their content, unless `sign_error` says why they cannot be decrypted.
         sign_error: That reason.
         error: Why the reading is incomplete.
+        has_only_deleted_snapshots: Whether the snapshots are left only as former versions.
     """
 
     name: str
@@ -34,6 +35,7 @@ class DestinationReading:
     sign: SignOfLife | None = None
     sign_error: HeroctlError | None = None
     error: HeroctlError | None = None
+    has_only_deleted_snapshots: bool = False
 
     @property
     def is_write_only(self) -> bool:

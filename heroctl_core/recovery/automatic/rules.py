@@ -134,7 +134,7 @@ def decide_recovery(inputs: RecoveryInputs) -> RecoveryDecision:
         if is_contacting and situation.since_queried_s < PEERS_WAIT_S:
             return CONTACTING_PEERS
         return RecoveryDecision(RecoveryAction.READ)
-    if hold := find_unreadable_destination(readings):
+    if hold := find_unreadable_destination(readings) or find_deleted_backups(readings):
         return RecoveryDecision(RecoveryAction.WAIT, hold)
     if all(reading.is_empty for reading in readings):
         return RecoveryDecision(RecoveryAction.FOUND)
@@ -199,6 +199,18 @@ def find_unreadable_destination(readings: Sequence[DestinationReading]) -> Hold 
     if any(reading.has_snapshot and reading.error is None for reading in readings):
         hint += f"; or, {MANUAL_HINT}"
     return Hold(reason, hint)
+
+
+def find_deleted_backups(readings: Sequence[DestinationReading]) -> Hold | None:
+    """Hold if only deleted snapshots are left, because the deletion may have been a mistake."""
+    places = ", ".join(each.name for each in readings if each.has_only_deleted_snapshots)
+    if not places or any(reading.has_snapshot for reading in readings):
+        return None
+    return Hold(
+        f"the snapshots at {places} were deleted, but the bucket keeps their former versions",
+        "if the old machines are permanently gone, stop one node and run there: heroctl recover "
+        "URL --key-file KEY --data-dir DATA_DIR; for a new, empty cluster, use another destination",
+    )
 
 
 def find_running_original(inputs: RecoveryInputs) -> Hold | None:
