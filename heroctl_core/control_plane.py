@@ -318,7 +318,8 @@ class ControlPlane(NodeCoordination):
             self._build_recovery_services(clock)
 
     def _build_recovery_services(self, clock: Clock) -> None:
-        from .node.restores.handover import Handover  # These imports load the storage code.
+        # These imports load the storage code.
+        from .node.restores.handover import Handover, is_recovery_pending
         from .node.restores.sign_writer import SignWriter
         from .node.restores.signing_member import SigningMember
 
@@ -326,7 +327,7 @@ class ControlPlane(NodeCoordination):
         self._sign_writer = SignWriter(member, lambda: self.config, clock)
         self._node_backups.check_not_replaced = self._sign_writer.check_not_replaced
         self._handover = Handover(self._runtime, member, self._sign_writer, self._node_backups)
-        if self._runtime.generations.may_need_recovery:
+        if is_recovery_pending(self._runtime):
             from .node.restores.automatic_recovery import AutomaticRecovery
 
             self._recovery = AutomaticRecovery(

@@ -38,6 +38,7 @@ from ...recovery.automatic.rules import (
 from ...recovery.facts import FinalState, RestoreOptions
 from ...recovery.source.repository import RecoveredState
 from .engine_calls import call_on_engine
+from .handover import has_unconfirmed_recovery
 
 if TYPE_CHECKING:
     from ...raft.datadir.directory import DataDirectory
@@ -75,7 +76,8 @@ class AutomaticRecovery:
         self._clock = clock
         self._locations: list[Location] = []
         self._decision = CONTACTING_PEERS
-        self._has_held = False  # The node has waited for more than the first response of its peers.
+        # The node has waited for more than the first response of its peers.
+        self._has_held = has_unconfirmed_recovery(runtime)
         self._closing = threading.Event()
         self._thread = create_library_thread(self._run, name="heroctl-recover")
 
@@ -254,9 +256,12 @@ class AutomaticRecovery:
                 _final=final,
                 _copied_key_ids=() if final is None else final.copied_key_ids,
             )
+            ends = state.stored_ends.ends if state.stored_ends else ()
             # The node gets its cluster in this block, which must not cancel the last steps.
             with cancellation_scope(lambda: None):
-                report = self._lifecycle._restore_empty_node(state.path, options, approve_plan)
+                report = self._lifecycle._restore_empty_node(
+                    state.path, options, approve_plan, ends
+                )
         level = logging.WARNING if final is None else logging.INFO
         log.log(level, "%s", describe_recovery(state, report.plan))
 

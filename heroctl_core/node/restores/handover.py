@@ -33,6 +33,19 @@ _CLOSE_TIMEOUT_S: Final = 2.0
 log: Final = logging.getLogger("heroctl.backup")
 
 
+def has_unconfirmed_recovery(runtime: Runtime) -> bool:
+    """Check whether the node last stopped between an automatic restore and its confirmation.
+
+    Call this before the engine starts.
+    """
+    return not runtime.generations.confirmed and read_last_loss(runtime.machine) is not None
+
+
+def is_recovery_pending(runtime: Runtime) -> bool:
+    """Check whether the node may have to start or finish a recovery, before the engine starts."""
+    return runtime.generations.may_need_recovery or has_unconfirmed_recovery(runtime)
+
+
 class Handover:
     """The steps that `cluster.recover` adds to opening and closing a node."""
 
@@ -45,7 +58,7 @@ class Handover:
         self._signs = signs
         self._backups = backups
         self._has_started_empty = runtime.generations.directory.header is None
-        self._is_ready = not runtime.generations.may_need_recovery
+        self._is_ready = not is_recovery_pending(runtime)
         self._last_sign: SignOfLife | None = None
         self._closing = threading.Event()
         self._thread = create_library_thread(self._run, name="heroctl-handover")

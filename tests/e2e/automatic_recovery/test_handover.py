@@ -17,11 +17,18 @@ from heroctl_core import Client, connect
 from heroctl_core.backup.conflicts import missed_writes
 from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import HeroctlError, NotApplied, StorageUnavailable
-from heroctl_core.node.restores import confirmation, sign_destination, sign_writer
+from heroctl_core.node.restores import (
+    automatic_recovery,
+    confirmation,
+    sign_destination,
+    sign_writer,
+)
 from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
 from heroctl_core.recovery.automatic import rules
+from heroctl_core.recovery.source import stored_ends
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.recovering_site import SIGN, open_site, wait_for_warning
 from tests.harness.worker_nodes import stop_node
@@ -187,6 +194,50 @@ def test_recovery_that_cannot_confirm_does_not_become_ready(site, refused):
     wait_for_warning(node, "Not confirmed")
     node._handover.wait_until_recoverable(time.monotonic())
     assert not node.status().is_ready
+
+
+def test_restart_of_an_unconfirmed_recovery_waits_for_the_confirmation(
+    site, refused, monkeypatch, caplog
+):
+    """Its writes would not be backed up, and its successor would report that none is lost."""
+    monkeypatch.setattr(automatic_recovery, "_CONFIRMATION_GRACE_S", 0.0)
+    monkeypatch.setattr(confirmation, "_RETRY_S", (0.1, 0.1))
+    run_release(site, "first")
+    refused.add(".claim")
+    for _ in range(2):
+        with site.open("second", wait_s=0) as node:
+            wait_for_warning(node, "Not confirmed")
+            assert not node.status().is_ready
+    opening = DaemonThreadPool(1, "open").submit(site.open, "second", wait_s=DEADLINE_S)
+    wait(lambda: "is waiting for the confirmation" in caplog.text or opening.done())
+    assert not opening.done()
+    refused.clear()
+    assert opening.result(DEADLINE_S).status().raft.fencing == "serving"
+    assert list(site.bucket.glob("*g2*.tar.gz"))
+
+
+def test_failed_listing_during_the_restore_does_not_make_the_predecessor_a_rival(site, monkeypatch):
+    run_release(site, "first")
+    run_release(site, "second")
+    find_stored_ends = stored_ends.find_stored_ends
+    list_objects = DirectoryStorage.list
+
+    def list_unless_segments(storage, *arguments):
+        listed = list(list_objects(storage, *arguments))
+        if any(each.name.endswith(".piece") for each in listed):
+            raise StorageUnavailable(f"{storage.name}: no response")
+        return iter(listed)
+
+    def find_ends_without_segments(*arguments):
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryStorage, "list", list_unless_segments)
+            return find_stored_ends(*arguments)
+
+    monkeypatch.setattr(stored_ends, "find_stored_ends", find_ends_without_segments)
+    node = site.open("third", wait_s=0)
+    wait(lambda: node.status().is_ready or "recovered twice" in str(node.status().warnings))
+    assert node.status().raft.fencing == "serving"
+    assert list_names(node) == {"first", "second"}
 
 
 def test_only_a_process_that_started_empty_stores_a_final_sign(site):

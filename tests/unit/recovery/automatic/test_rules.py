@@ -100,6 +100,13 @@ def test_peer_without_recover_is_never_the_one_that_restores() -> None:
     assert decide_recovery(build_inputs(peer)).action is RecoveryAction.RESTORE
 
 
+def test_deleted_snapshots_hold_only_without_a_current_one() -> None:
+    emptied = DestinationReading("far", has_only_deleted_snapshots=True)
+    assert "at far were deleted" in find_wait(replace(build_inputs(), readings=[emptied]))
+    inputs = replace(build_inputs(), readings=[emptied, SIGNED])
+    assert decide_recovery(inputs).action is RecoveryAction.RESTORE
+
+
 def test_only_a_write_only_destination_is_skipped() -> None:
     inputs = replace(build_inputs(), readings=[WRITE_ONLY, SIGNED])
     assert decide_recovery(inputs).action is RecoveryAction.RESTORE
