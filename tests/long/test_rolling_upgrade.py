@@ -1,17 +1,18 @@
-"""Clusters of the latest release are upgraded under load, turn `recover` on, and lose all disks.
+"""Clusters of the latest release are upgraded under load, and recover after losing all disks.
 
 The steps are those of docs/how-to/upgrading.md, with real processes, MinIO and default timers.
-A client of the old release writes throughout, and never repeats a write that failed.
+A client of the old release writes and follows a cache throughout, and repeats no failed write.
 
-No write may fail, no job may restart, and every flushed write must be restored. The builds are pure
-Python, and run without systemd or containers.
+No write may fail, no job may restart, no task run may be repeated, no empty copy may take over, and
+every flushed write must be restored. The builds are pure Python, and run without systemd or
+containers.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,8 @@ pytestmark = pytest.mark.timeout(1800)
 
 SILENCE_S = 90
 LOCK_PAUSE_S = 120
+COPY_WAIT_S = SILENCE_S + 30
+COPY_WARNING = "another cluster was running with this destination"
 
 
 @pytest.fixture(scope="module")
@@ -95,10 +98,74 @@ def test_embedded_members_with_an_extension(tmp_path: Path, old: Path, s3: S3Ser
             turn_recover_on(site, writer)
             recover_from_total_loss(site, writer)
         check_old_client_writes(site, PUT, CALL, STAMPED)
+        assert site.list_task_runs()
         check_logs(site)
 
 
-# -- The steps of both tests
+def test_members_with_recover_are_not_replaced_by_copies(
+    tmp_path: Path, old: Path, s3: S3Server
+) -> None:
+    with EmbeddedSite(tmp_path, old, s3) as site:
+        create_cluster_with_recover(site)
+        with closing(OldClient(site, "client", PUT)) as writer:
+
+            def restart_and_lead(name: str, release: Path) -> None:
+                site.restart(name, release)
+                wait(lambda: site.client.members.transfer_leader(name), every_s=POLL_S)
+                writer.wait_for_writes()
+                wait_for_task_run(site)
+                assert "NORMAL" in site.run(name, "status")
+
+            site.run("a", "snapshot", "save", "before-upgrade.tar.gz")
+            restart_and_lead("a", NEW)
+            restart_and_lead("b", NEW)
+            check_copies_wait(site)
+            restart_and_lead("a", old)
+            check_copies_wait(site)
+            restart_and_lead("c", NEW)
+            restart_and_lead("a", NEW)
+            check_copies_wait(site)
+            writer.stop()
+        acknowledged = writer.read_acknowledged()
+        assert read_setting_keys(site.client, acknowledged) == set(acknowledged)
+        wait_for_task_run(site)
+        site.run("a", "backup", "flush")
+        site.kill()
+        check_logs(site)
+
+        # Such copies do recover once the cluster is gone, each from the other release's backups.
+        for release in (old, NEW):
+            with site.run_empty_copy(release) as copy:
+                wait_for_recovery(copy)
+                assert read_setting_keys(copy.client, acknowledged) == set(acknowledged)
+                wait(lambda: not copy.client.continuous_backup.flush().behind, every_s=1)
+
+
+def test_single_node_changes_release_on_empty_disks(
+    tmp_path: Path, old: Path, s3: S3Server
+) -> None:
+    acknowledged: dict[str, int] = {}
+    with EmbeddedSite(tmp_path, old, s3, is_standalone=True) as site:
+        create_cluster_with_recover(site)
+        wait_for_task_run(site)
+        for number, release in enumerate((NEW, old, NEW)):
+            with closing(OldClient(site, f"client-{number}", PUT)) as writer:
+                writer.wait_for_writes()
+                writer.stop()
+            acknowledged |= writer.read_acknowledged()
+            assert site.stop() == {"a": 0}
+            site.destroy("a")
+            site.nodes["a"].env |= select_release(release)
+            site.start()
+            wait_for_recovery(site)
+            assert (site.status("a")["version"] == __version__) is (release == NEW)
+            assert read_setting_keys(site.client, acknowledged) == set(acknowledged)
+            check_copies_wait(site)
+            wait_for_task_run(site)
+        check_logs(site)
+
+
+# -- Shared steps
 
 
 def upgrade_members(
@@ -142,6 +209,10 @@ def turn_recover_on(site: RollingSite, writer: OldClient) -> None:
         site.turn_recover_on(name)
         site.restart(name, NEW)
         writer.wait_for_writes()
+    wait_for_sign_of_life(site)
+
+
+def wait_for_sign_of_life(site: RollingSite) -> None:
     claims = site.s3.directory / site.s3.bucket / "prod" / "claims"
     wait(lambda: list(claims.glob("*.alive")), every_s=POLL_S)
 
@@ -161,8 +232,7 @@ def recover_from_total_loss(site: RollingSite, writer: OldClient) -> None:
         site.destroy(name)
     started_s = time.monotonic()
     site.start()
-    wait(lambda: site.status("a")["is_ready"], SILENCE_S + DEADLINE_S, every_s=1)
-    site.wait_for_all_voters()
+    wait_for_recovery(site)
     site.client.settings.put("recovered", True)
     elapsed_s = time.monotonic() - started_s
 
@@ -174,6 +244,11 @@ def recover_from_total_loss(site: RollingSite, writer: OldClient) -> None:
         f"{len(acknowledged)} writes, {len(flushed)} before the last flush, "
         f"{len(restored)} restored after {elapsed_s:.0f} s"
     )
+
+
+def wait_for_recovery(site: RollingSite) -> None:
+    wait(lambda: site.status("a")["is_ready"], SILENCE_S + DEADLINE_S, every_s=1)
+    site.wait_for_all_voters()
 
 
 def read_keys(site: RollingSite, acknowledged: dict[str, int]) -> set[str]:
@@ -219,7 +294,50 @@ def check_old_client_writes(site: RollingSite, *writers: str) -> None:
 
 def check_logs(site: RollingSite) -> None:
     for machine in site.machines:
-        assert "Traceback" not in machine.log_file.read_text()
+        if machine.log_file.exists():  # The spare machine may never have started.
+            assert "Traceback" not in machine.log_file.read_text()
+
+
+# -- Copies and tasks
+
+
+def create_cluster_with_recover(site: EmbeddedSite) -> None:
+    for name in site.nodes:
+        site.turn_recover_on(name)
+    site.create_cluster()
+    site.run("a", "key", "confirm", site.key_file)
+    wait(lambda: not site.client.continuous_backup.flush().behind, every_s=1)
+    wait_for_sign_of_life(site)
+
+
+def check_copies_wait(site: EmbeddedSite) -> None:
+    """Require that empty copies of both releases stay empty for longer than a recovery takes.
+
+    Each call starts new ones, because a copy that has seen the sign of life change waits for good.
+    """
+    with ExitStack() as stack:
+        copies = []
+        for release in (site.old, NEW):
+            copies.append(stack.enter_context(site.run_empty_copy(release, is_standalone=True)))
+            if len(site.nodes) > 1:
+                copies.append(stack.enter_context(site.run_empty_copy(release)))
+        end_s = time.monotonic() + COPY_WAIT_S
+
+        def have_stayed_empty() -> bool:
+            for copy in copies:
+                assert not any(copy.status(name)["cluster_id"] for name in copy.nodes)
+            return time.monotonic() >= end_s
+
+        wait(have_stayed_empty, COPY_WAIT_S + DEADLINE_S, every_s=5)
+        for copy in copies:
+            assert all(COPY_WARNING in node.log_file.read_text() for node in copy.nodes.values())
+            assert not copy.list_task_runs()
+            check_logs(copy)
+
+
+def wait_for_task_run(site: EmbeddedSite) -> None:
+    count = len(site.list_task_runs())
+    wait(lambda: len(site.list_task_runs()) > count, LOCK_PAUSE_S + DEADLINE_S, POLL_S)
 
 
 # -- Jobs

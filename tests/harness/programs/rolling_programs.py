@@ -1,6 +1,6 @@
 """An embedded member and a client, which run unchanged on the latest release and on this one.
 
-Run one as `python -m tests.harness.programs.rolling_programs member OPTIONS_JSON` or
+Run one as `python -m tests.harness.programs.rolling_programs member RUNS OPTIONS_JSON` or
 `... client RECORDS WRITER...`. Each exits with 0 at SIGTERM, and with 1 at its first error.
 """
 
@@ -11,9 +11,10 @@ import logging
 import signal
 import sys
 from contextlib import nullcontext
+from datetime import timedelta
 from typing import Any, Final
 
-from heroctl_core import Client, ControlPlane, __version__
+from heroctl_core import ActiveRun, Client, ControlPlane, __version__
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.programs.upgrade_programs import LEDGER, STAMPED, Book, write_until_signal
 
@@ -23,16 +24,23 @@ PUT_UNDER_LOCK: Final = "write/holder"
 CALL: Final = "call/client"
 
 
-def run_member(options_json: str) -> None:
-    """Embed a member that has the extension, with these arguments of `open`."""
+def run_member(runs: str, options_json: str) -> None:
+    """Embed a member with these arguments of `open`, the extension, and a task that logs runs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    with ControlPlane.open(**json.loads(options_json), extensions=[LEDGER]):
+    with ControlPlane.open(**json.loads(options_json), extensions=[LEDGER]) as cp:
+
+        @cp.task("record", every=timedelta(seconds=2))
+        def record(run: ActiveRun) -> None:
+            with open(runs, "a") as file:
+                file.write(f"{run.due.isoformat()}\n")
+            run.lock.lost.wait(1)  # About half of all restarts then meet a run in progress.
+
         # signal.pause() would miss a signal that another thread takes.
         wait(lambda: False, timeout_s=3600, every_s=0.5)
 
 
 def run_client(records: str, *names: str) -> None:
-    """Run the named writers without a retry loop, and record each acknowledged write."""
+    """Run the named writers without a retry loop, record each write, and check a cache of them."""
 
     def put(key: str) -> Any:
         return cp.settings.put(key, key, expect=0)  # A second application would be a conflict.
@@ -49,9 +57,13 @@ def run_client(records: str, *names: str) -> None:
     with (
         Client().within(DEADLINE_S) as cp,
         cp.lock("holder", ttl_s=60, strict=True) if needs_lock else nullcontext() as lock,
+        cp.settings.follow("write/") as cache,
     ):
         cp.settings.put("client-version", __version__)
         write_until_signal(records, {name: writers[name] for name in names})
+        settings = {row.name: row for row in cp.settings.list("write/")}
+        cache.wait(max(row.revision for row in settings.values()), DEADLINE_S)
+        assert dict(cache) == settings
 
 
 if __name__ == "__main__":

@@ -5,14 +5,21 @@ from __future__ import annotations
 import select
 import socket
 import threading
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 
 class TcpProxy:
     """Forwards the connections to `port`, in the network namespace of the creating thread."""
 
-    def __init__(self, port: int, target: tuple[str, int]) -> None:
-        self._listener = socket.create_server(("", port))
+    def __init__(
+        self,
+        port: int,
+        target: tuple[str, int],
+        listen_in: AbstractContextManager[None] | None = None,
+    ) -> None:
+        """Start the proxy. `listen_in` enters another namespace, only for the listening socket."""
+        with listen_in or nullcontext():
+            self._listener = socket.create_server(("", port))
         self._target = target
         self._is_closed = False
         threading.Thread(target=self._accept_connections, daemon=True).start()

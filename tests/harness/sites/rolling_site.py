@@ -7,19 +7,27 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
+import tempfile
 from abc import ABC, abstractmethod
 from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from heroctl_cli.cluster.local_cluster import LocalNode, build_exit_with_parent_command
 from heroctl_core import Client, __version__
 from heroctl_core.crypto.pki import CA_CERTIFICATE
+from tests.harness.injectors.emulated_network import EmulatedNetwork
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.programs import rolling_programs
+from tests.harness.programs.tcp_proxy import TcpProxy
 from tests.harness.servers.s3_server import S3Server
 from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
@@ -33,7 +41,12 @@ def _start_program(directory: Path, env: dict[str, str], *words: str) -> subproc
     command = [*build_exit_with_parent_command(), sys.executable, "-m", rolling_programs.__name__]
     with (directory / "server.log").open("ab") as log:
         return subprocess.Popen(
-            [*command, *words], cwd=directory, env=os.environ | env, stdout=log, stderr=log
+            [*command, *words],
+            cwd=directory,
+            env=os.environ | env,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
         )
 
 
@@ -50,8 +63,10 @@ class RollingSite(EmptySite, ABC):
         client_env: The variables that lead a program to the members, including the spare one.
     """
 
-    def __init__(self, directory: Path, old: Path, s3: S3Server) -> None:
-        super().__init__(directory, find_loopback_addresses("a", "b", "c", "d"))
+    def __init__(
+        self, directory: Path, old: Path, s3: S3Server, addresses: Mapping[str, str] | None = None
+    ) -> None:
+        super().__init__(directory, addresses or find_loopback_addresses("a", "b", "c", "d"))
         self.old = old
         self.s3 = s3
         self.backup_url = f"s3://{s3.bucket}/prod/"
@@ -180,16 +195,29 @@ class ServerSite(RollingSite):
 
 
 class EmbeddedSite(RollingSite):
-    """Programs that open a member from arguments, with an extension and without YAML."""
+    """Programs that open a member from arguments, with an extension and a task, without YAML."""
 
-    def __init__(self, directory: Path, old: Path, s3: S3Server) -> None:
-        super().__init__(directory, old, s3)
+    def __init__(
+        self,
+        directory: Path,
+        old: Path,
+        s3: S3Server,
+        addresses: Mapping[str, str] | None = None,
+        *,
+        is_standalone: bool = False,
+    ) -> None:
+        super().__init__(directory, old, s3, addresses)
+        if is_standalone:
+            self.nodes = {"a": self.nodes["a"]}
+        for machine in self.machines:
+            machine.env["HEROCTL_DATA_DIR"] = str(machine.data_dir)
+        self._is_standalone = is_standalone
+        self._runs_file = directory / "task-runs"
+        self._runs_file.touch()
         self._names_with_recover: set[str] = set()
 
     def create_cluster(self) -> None:
-        """Generate the key, and start the three programs."""
-        for machine in self.machines:
-            machine.env["HEROCTL_DATA_DIR"] = str(machine.data_dir)
+        """Generate the key, and start the programs."""
         self.run("a", "key", "generate", self.key_file)
         self.start()
         self.wait_for_all_voters()
@@ -198,21 +226,58 @@ class EmbeddedSite(RollingSite):
         """Add `recover=True` to a program's arguments."""
         self._names_with_recover.add(name)
 
+    def list_task_runs(self) -> list[str]:
+        """Return the due time of each run that has started, and require that none is repeated."""
+        runs = self._runs_file.read_text().split()
+        assert len(runs) == len(set(runs))
+        return runs
+
+    @contextmanager
+    def run_empty_copy(
+        self, release: Path, *, is_standalone: bool = False
+    ) -> Iterator[EmbeddedSite]:
+        """Run empty nodes with `recover` and this site's key and bucket. Requires root.
+
+        Their network namespace reaches only the bucket. Members have the original addresses there,
+        so that nothing but the sign of life keeps them from recovering.
+        """
+        directory = Path(tempfile.mkdtemp(prefix="copy-", dir=self.directory))
+        addresses = {machine.name: machine.raft for machine in self.machines}
+        port = urlsplit(self.s3.endpoint_url).port
+        assert port is not None
+        with (
+            EmulatedNetwork(["copy"]) as network,
+            closing(TcpProxy(port, ("127.0.0.1", port), listen_in=network.enter("copy"))),
+            EmbeddedSite(
+                directory, release, self.s3, addresses, is_standalone=is_standalone
+            ) as copy,
+        ):
+            shutil.copy(self.key_file, copy.key_file)
+            for name in copy.nodes:
+                copy.turn_recover_on(name)
+                with network.enter("copy"):
+                    copy.start(name)
+                wait(partial(copy.status, name), every_s=POLL_S)
+            yield copy
+
     def _add_member(self, name: str) -> None:
         self.start(name)
 
     def _spawn_process(self, node: LocalNode, _arguments: list[str]) -> subprocess.Popen[bytes]:
         options: dict[str, object] = {
-            "name": node.name,
             "data_dir": str(node.data_dir),
             "key_file": str(self.key_file),
-            "listen": node.raft,
-            "peers": self.list_peers(),
             "backup": self.backup_url,
         }
+        if self._is_standalone:
+            options["socket"] = True
+        else:
+            options |= {"name": node.name, "listen": node.raft, "peers": self.list_peers()}
         if node.name in self._names_with_recover:
             options["recover"] = True
-        return _start_program(node.directory, node.env, "member", json.dumps(options))
+        return _start_program(
+            node.directory, node.env, "member", str(self._runs_file), json.dumps(options)
+        )
 
 
 class OldClient:
@@ -238,7 +303,7 @@ class OldClient:
         wait(lambda: self._count_writes() >= goal, every_s=POLL_S)
 
     def stop(self) -> None:
-        """Let the current writes finish, and require that none has failed."""
+        """Let the current writes finish, and require that all succeeded and reached the cache."""
         self._process.terminate()
         assert self._process.wait(DEADLINE_S) == 0, self._read_log()
 
