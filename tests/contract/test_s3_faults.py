@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.setup.destination import list_clusters
+from heroctl_core.backup.storage import s3_client
 from heroctl_core.backup.storage.s3 import S3Storage
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
@@ -175,6 +176,22 @@ def test_slow_transfer_succeeds_but_an_idle_one_times_out(proxy: S3Faults, sourc
     proxy.plan_fault("GET", Fault(pause_s=0.6))
     with pytest.raises(StorageUnavailable, match=r"no response for s3:.*slow at https:.*timed"):
         download(reader, "slow")
+
+
+def test_early_retry_gives_a_slow_server_the_whole_timeout(proxy, storage, monkeypatch):
+    storage.put_bytes("slow", b"x")
+    monkeypatch.setattr(s3_client, "_EARLY_RETRY_S", 0.2)
+    policy = S3RetryPolicy(waits_s=(), retries_early=True)
+    proxy.requests.clear()
+    proxy.listing_delay_s = 1.0
+    activity = []  # The number of requests at each report to the watchdog.
+    monkeypatch.setattr(s3_client, "report_activity", lambda: activity.append(len(proxy.requests)))
+    uploader = S3Storage(proxy.server.storage(), policy)
+    for _ in range(2):  # The first round also reports that the clients are loaded.
+        activity.clear()
+        assert "slow" in [listed.name for listed in uploader.list()]
+    retried, answered = activity
+    assert retried < answered
 
 
 def test_small_object_may_take_longer_than_the_idle_timeout(proxy: S3Faults) -> None:

@@ -219,6 +219,7 @@ class S3Client:
             except StorageUnavailable as error:
                 if not isinstance(error.__cause__, _UNREACHABLE):
                     raise
+            report_activity()  # A watchdog must give the second attempt its whole time.
         key = str(target.get("Key", ""))
         operation += "_version" if "VersionId" in target else ""
         waits = list(self._retry_policy.waits_s)

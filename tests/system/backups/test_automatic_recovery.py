@@ -76,7 +76,7 @@ def test_deleted_backups_hold_an_empty_node_until_they_are_restored(site, proxy,
     command = [sys.executable, "-m", "heroctl_cli"]
     command += [values.get(word, word) for word in shlex.split(hint)]
     command += ["--endpoint", proxy.server.endpoint_url]
-    command += ["--yes", "--confirm-cluster", "heroctl", "--others-destroyed"]
+    command += ["--yes", "--confirm-cluster", "heroctl"]
     subprocess.run(command, check=True)
 
     with open_node(site, "new") as node:
