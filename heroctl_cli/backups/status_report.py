@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
-from heroctl_core.values.alerts import CONFLICT_ALERTS
+from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
 from ..commands.alert import print_alerts
 from ..terminal import output

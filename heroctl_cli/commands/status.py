@@ -10,7 +10,7 @@ import click
 from heroctl_core.base.formatting import format_count, format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
-from heroctl_core.values.alerts import CONFLICT_ALERTS
+from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
 from ..cluster import connection, quorum
 from ..cluster.joining import JOIN_ALERT, describe_recent_joins, is_waiting_to_join

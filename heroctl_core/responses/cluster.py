@@ -1,10 +1,13 @@
 """Responses about the cluster: its status, members, alerts, audit log and shared configuration."""
 
 # ruff: noqa: D101
-from typing import Annotated, Any, Literal, NotRequired, TypeAlias, TypedDict
+from typing import Annotated, Any, Final, Literal, NotRequired, TypeAlias, TypedDict
 
 from .backups import LagJson, RecoveryPointJson
 from .common import Keywords, ListJson, Newer, Time, component
+
+# During these alerts, a restore might not return what this cluster has uploaded.
+CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
 
 
 @component

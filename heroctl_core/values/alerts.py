@@ -7,9 +7,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-# During these alerts, a restore might not return what this cluster has uploaded.
-CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
-
 _SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
 _COMMAND_SEPARATOR: Final = "; "
 _ALTERNATIVE_SEPARATOR: Final = "; or: "  # If the line is pasted, only the first command runs.

@@ -19,10 +19,10 @@ from ...catalogue.records.earlier_cluster import (
 )
 from ...config.destinations import RECOVER_HINT
 from ...kinds import EXTRA_SECTIONS
+from ...responses.cluster import CONFLICT_ALERTS
 from ...server.status import Status
 from ...state.rows import KINDS, LOCKS
 from ...state.sizing import estimate_needed_bytes
-from ...values.alerts import CONFLICT_ALERTS
 from ..keys.loading import get_tls_status
 
 if TYPE_CHECKING:
