@@ -31,9 +31,9 @@ def follow_alerts(site: SimulatedSite, machine: SiteMachine, lasting: Collection
 def _follow_alert(site: SimulatedSite, machine: SiteMachine, alert: Alert) -> None:
     site.record(f"follow {alert.name}")
     is_choice = "; or: " in alert.action
-    for command in alert.commands[:1] if is_choice else alert.commands:
-        if command.startswith(("heroctl server", "systemctl")):
-            continue  # There is no other node to start.
+    starts = ("heroctl server", "systemctl")  # There is no other node to start.
+    commands = [command for command in alert.commands if not command.startswith(starts)]
+    for command in commands[:1] if is_choice else commands:
         follow_hints(site, machine, command.removeprefix("heroctl "))
         for _ in range(_EFFECT_S):
             if alert.key not in (each.key for each in machine.read_alerts()):
