@@ -81,9 +81,10 @@ def test_joiner_recovers_after_its_cluster_has_ended(
     if restarts:
         joiner.close()
         joiner = deployment.open("new", 0)
-    monkeypatch.setattr(generation_rules, "ABANDON_JOIN_AFTER_S", 0.0)
-    monkeypatch.setattr(actions, "_LEADER_CHANGE_TIMEOUTS", 0.5)
-    wait(lambda: "not all peers have started" in str(joiner.status().warnings))
+    with monkeypatch.context() as patch:  # Joining the recovered cluster needs the usual time.
+        patch.setattr(generation_rules, "ABANDON_JOIN_AFTER_S", 0.0)
+        patch.setattr(actions, "_LEADER_CHANGE_TIMEOUTS", 0.5)
+        wait(lambda: "not all peers have started" in str(joiner.status().warnings))
     others = [deployment.open("new", number) for number in (1, 2)]
     wait(lambda: all(node.status().is_ready for node in (joiner, *others)))
     assert joiner.settings.get("greeting").value == "hello"
