@@ -153,7 +153,7 @@ def test_unconfirmed_cluster_does_not_know_its_recovery_point(site: SimulatedSit
     let_time_pass(SETTLE_S)
     assert machine.node.status().recovery_point is None
     for command in ("status", "backup status"):
-        assert "unknown: this node has no record" in machine.run(command).stdout
+        assert "unknown: this node cannot tell yet" in machine.run(command).stdout
 
 
 @pytest.mark.parametrize(
