@@ -23,6 +23,8 @@ PUT: Final = "write/client"
 PUT_UNDER_LOCK: Final = "write/holder"
 CALL: Final = "call/client"
 
+_RUN_DURATION_S: Final = 1.0  # About half of all restarts then meet a run in progress.
+
 
 def run_member(runs: str, options_json: str) -> None:
     """Embed a member with these arguments of `open`, the extension, and a task that logs runs."""
@@ -33,7 +35,7 @@ def run_member(runs: str, options_json: str) -> None:
         def record(run: ActiveRun) -> None:
             with open(runs, "a") as file:
                 file.write(f"{run.due.isoformat()}\n")
-            run.lock.lost.wait(1)  # About half of all restarts then meet a run in progress.
+            run.lock.lost.wait(_RUN_DURATION_S)
 
         # signal.pause() would miss a signal that another thread takes.
         wait(lambda: False, timeout_s=3600, every_s=0.5)
