@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from ...backup.inventory.catalog import Location, list_former_snapshots
+from ...backup.inventory.catalog import Location
 from ...backup.naming.names import parse_archive_name
-from ...backup.storage.base import BackupStorage
+from ...backup.storage.base import BackupStorage, ListedObject
 from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.watchdog import Watchdog
 from ...crypto.keys import BackupKey
-from ...errors import ArchiveError, HeroctlError, ObjectMissing, PermissionMissing
+from ...errors import (
+    ArchiveError,
+    HeroctlError,
+    ObjectMissing,
+    PermissionMissing,
+    StorageError,
+    StorageUnavailable,
+)
 from .observations import DestinationReading
 from .sign_of_life import SIGN_BYTES_MAX, build_sign_name, open_sign
 
@@ -59,20 +66,32 @@ def _read_what_is_allowed(
     except PermissionMissing as error:
         denial = error
     try:
-        names = (parse_archive_name(listed.name) for listed in location.snapshots.list())
-        has_snapshot = any(name is not None and name.cluster == cluster for name in names)
+        has_snapshot = _includes_snapshot(location.snapshots.list(), cluster)
     except PermissionMissing as error:
         denial = error
     reading = DestinationReading(location.name, has_snapshot, sealed, error=denial)
-    if not has_snapshot and denial is None:
-        former = list_former_snapshots([location.snapshots], lambda name: name.cluster == cluster)
-        reading = replace(reading, has_only_deleted_snapshots=bool(former))
+    if not has_snapshot and denial is None and _has_deleted_snapshot(location.snapshots, cluster):
+        reading = replace(reading, has_only_deleted_snapshots=True)
     if sealed is None:
         return reading
     try:
         return replace(reading, sign=open_sign(sealed, cluster, keys))
     except ArchiveError as error:
         return replace(reading, sign_error=error)
+
+
+def _includes_snapshot(listing: Iterable[ListedObject], cluster: str) -> bool:
+    names = (parse_archive_name(listed.name) for listed in listing)
+    return any(name is not None and name.cluster == cluster for name in names)
+
+
+def _has_deleted_snapshot(snapshots: BackupStorage, cluster: str) -> bool:
+    try:
+        return _includes_snapshot(snapshots.list_versions(), cluster)
+    except StorageUnavailable:
+        raise  # The answer is unknown until the outage ends.
+    except StorageError:
+        return False  # Listing versions is optional, so a refusal must not block a new cluster.
 
 
 def _read_sign(claims: BackupStorage, name: str) -> bytes | None:

@@ -74,6 +74,7 @@ class MemoryStorage:
                 yield ListedObject(name, head.size_bytes, head.modified_ms)
 
     def list_versions(self, after: str = "") -> Iterator[ListedObject]:
+        self._raise_injected_failure("list_versions")
         return iter(())
 
     def delete(self, name: str) -> None:

@@ -9,7 +9,14 @@ import pytest
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import Damaged, PermissionMissing, StorageDenied, WrongKey
+from heroctl_core.errors import (
+    Damaged,
+    PermissionMissing,
+    StorageDenied,
+    StorageError,
+    StorageUnavailable,
+    WrongKey,
+)
 from heroctl_core.raft.generations.rules import PeerObservation, RuleInputs
 from heroctl_core.raft.members.membership import EMPTY
 from heroctl_core.raft.network.handshake import Hello, Relation
@@ -31,6 +38,7 @@ from heroctl_core.recovery.planning.confirmation_rules import (
     DestinationListing,
     has_destination_quorum,
 )
+from tests.harness.in_memory.bucket import VersionedStorage
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
 KEY = BackupKey(bytes(32))
@@ -135,6 +143,33 @@ def test_snapshots_that_can_only_be_listed_prevent_a_new_cluster() -> None:
     assert (
         decide_recovery(replace(build_inputs(), readings=readings)).action is RecoveryAction.FOUND
     )
+
+
+def read_inputs(snapshots: MemoryStorage, cluster: str = "shop") -> RecoveryInputs:
+    location = Location(snapshots, claims=MemoryStorage(snapshots.name))
+    return replace(build_inputs(), readings=read_destinations([location], cluster, [KEY]))
+
+
+def test_deleted_snapshot_holds_only_its_cluster_even_if_it_is_unreadable() -> None:
+    snapshots = VersionedStorage("main")
+    name = build_archive_name("shop", "a" * 32, 1, 5, 10**12, "0" * 8)
+    snapshots.put_bytes(name, b"")
+    snapshots.hide(name)
+    assert "at main were deleted" in find_wait(read_inputs(snapshots))
+    assert decide_recovery(read_inputs(snapshots, "other")).action is RecoveryAction.FOUND
+
+
+def test_outage_of_the_version_listing_prevents_a_new_cluster() -> None:
+    snapshots = MemoryStorage("main")
+    snapshots.failures["list_versions"] = StorageUnavailable("main: no response")
+    assert "main cannot be read" in find_wait(read_inputs(snapshots))
+
+
+@pytest.mark.parametrize("error", [PermissionMissing, StorageDenied, StorageError])
+def test_refused_version_listing_allows_a_new_cluster(error: type[StorageError]) -> None:
+    snapshots = MemoryStorage("main")
+    snapshots.failures["list_versions"] = error("main: refused")
+    assert decide_recovery(read_inputs(snapshots)).action is RecoveryAction.FOUND
 
 
 def test_denied_sign_counts_as_missing_only_if_a_listing_proves_it() -> None:
