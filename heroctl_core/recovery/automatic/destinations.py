@@ -10,6 +10,7 @@ from ...backup.inventory.catalog import Location
 from ...backup.naming.names import parse_archive_name
 from ...backup.storage.base import BackupStorage, ListedObject
 from ...backup.storage.parallel import call_in_parallel
+from ...backup.storage.s3_errors import has_expired_credentials
 from ...backup.storage.watchdog import Watchdog
 from ...crypto.keys import BackupKey
 from ...errors import (
@@ -88,9 +89,9 @@ def _includes_snapshot(listing: Iterable[ListedObject], cluster: str) -> bool:
 def _has_deleted_snapshot(snapshots: BackupStorage, cluster: str) -> bool:
     try:
         return _includes_snapshot(snapshots.list_versions(), cluster)
-    except StorageUnavailable:
-        raise  # The answer is unknown until the outage ends.
-    except StorageError:
+    except StorageError as error:
+        if isinstance(error, StorageUnavailable) or has_expired_credentials(error):
+            raise  # The answer is unknown until the outage ends.
         return False  # Listing versions is optional, so a refusal must not block a new cluster.
 
 

@@ -209,8 +209,8 @@ def find_deleted_backups(readings: Sequence[DestinationReading]) -> Hold | None:
     return Hold(
         f"the snapshots at {places} were deleted, but the bucket keeps their former versions",
         "if the old machines are permanently gone, stop one node and run there: heroctl recover "
-        "URL --key-file KEY --data-dir DATA_DIR --others-destroyed; for a new, empty cluster, use "
-        "another destination",
+        "URL --key-file KEY --data-dir DATA_DIR --others-destroyed; that needs the permission "
+        "s3:GetObjectVersion; for a new, empty cluster, use another destination",
     )
 
 

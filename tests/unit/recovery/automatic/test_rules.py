@@ -155,13 +155,19 @@ def test_deleted_snapshot_holds_only_its_cluster_even_if_it_is_unreadable() -> N
     name = build_archive_name("shop", "a" * 32, 1, 5, 10**12, "0" * 8)
     snapshots.put_bytes(name, b"")
     snapshots.hide(name)
-    assert "at main were deleted" in find_wait(read_inputs(snapshots))
+    wait = find_wait(read_inputs(snapshots))
+    assert "at main were deleted" in wait
+    assert "s3:GetObjectVersion" in wait
     assert decide_recovery(read_inputs(snapshots, "other")).action is RecoveryAction.FOUND
 
 
-def test_outage_of_the_version_listing_prevents_a_new_cluster() -> None:
+@pytest.mark.parametrize(
+    "error",
+    [StorageUnavailable("main: no response"), StorageDenied("main: the credentials have expired")],
+)
+def test_outage_of_the_version_listing_prevents_a_new_cluster(error: StorageError) -> None:
     snapshots = MemoryStorage("main")
-    snapshots.failures["list_versions"] = StorageUnavailable("main: no response")
+    snapshots.failures["list_versions"] = error
     assert "main cannot be read" in find_wait(read_inputs(snapshots))
 
 
