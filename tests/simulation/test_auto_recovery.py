@@ -66,6 +66,13 @@ needs_epoll = pytest.mark.skipif(
 )
 
 
+def test_wait_to_join_a_peer_without_a_quorum_leads_to_a_usable_hint() -> None:
+    run = run_once(1148)
+    assert run.violation is None
+    assert run.stats["hints followed: heroctl status shows their state"]
+    assert run.stats["hints followed: start its other members"]
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_invariants_hold(seed: int) -> None:
     run = run_once(seed)

@@ -79,6 +79,7 @@ class HintOperator:
             ("newest key file", True, self._restart_all),
             (f"delete claims/{SIGN} at", True, lambda: self._delete_signs(hold.hint)),
             ("run heroctl status there", True, lambda: self._ask_restorer(process, hold)),
+            ("heroctl status shows their state", True, lambda: None),  # It must end by itself.
         ]
         for words, is_possible, step in steps:
             if is_possible and words in hold.hint:
