@@ -10,7 +10,7 @@ from tests.harness.simulation.simulate import main, run_backups
 from tests.harness.simulation.weakened_backups import BACKUPS_WITHOUT
 
 SEEDS = 10
-ONCE_FAILED = (120, 144, 151, 798, 822)
+ONCE_FAILED = (120, 144, 151, 304, 798, 822)
 WRONG = "wrong state"
 REFUSED = "needless refusal"
 SPLIT = "two clusters"

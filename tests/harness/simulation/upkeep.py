@@ -23,6 +23,7 @@ from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.repair.rules import REQUESTED_BY
 from heroctl_core.backup.storage.base import BackupStorage
+from heroctl_core.backup.storage.write_only import WRITE_PROBE
 from heroctl_core.catalogue.records.backup_store import change_damage, list_damage
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import HeroctlError, StorageDenied
@@ -246,7 +247,8 @@ class UpkeepModel:
         copy = storage.name, name
         if not operation.startswith(("put", "delete")):
             return
-        if self._owners.setdefault(name, cluster) != cluster:
+        is_probe = (operation, name) == ("put_bytes", WRITE_PROBE)  # All clusters share this name.
+        if self._owners.setdefault(name, cluster) != cluster and not is_probe:
             self._violations.append(f"foreign object: {cluster} did {operation} {name}")
         if service == "repair" and cluster == "shop":
             self._stats["repairs"] += 1
