@@ -26,7 +26,7 @@ from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_
 pytestmark = pytest.mark.system
 
 CATALOGUE: Final = ROOT / "examples/catalogue"
-WIDTHS: Final = (390, 1024, 1280, 1336, 1366)
+WIDTHS: Final = (390, 1024, 1152, 1280, 1336, 1366)
 HOST: Final = "ip-10-0-0-3.eu-central-1.compute.internal"
 NODES: Final = ("10.0.0.1-7101", "10.0.0.2-7101", f"{HOST}-7101")
 NAME: Final = "billing_reconciliation_worker_eu_central_1_production"
