@@ -91,7 +91,8 @@ def _describe_recovery_point(report: BackupStatusJson) -> str:
 
 def _is_unverified(snapshot: RedundancyJson) -> bool:
     """Check whether a snapshot is stored, but no copy has been found good or bad yet."""
-    return set(snapshot["copies"].values()) - {"missing"} == {"unverified"}
+    states = set(snapshot["copies"].values()) - {"missing"}
+    return states == {"unverified"} and not snapshot["errors"]
 
 
 def _describe_redundancy(snapshot: RedundancyJson) -> str:

@@ -124,7 +124,9 @@ def summarize_newest_backup(
             None,
         )
         if newest_offsite is None:
-            return SummaryTile("Newest backup offsite", "None yet", note, "bad")
+            states = {each["copies"].get(place) for each in snapshots for place in offsite}
+            value = "None confirmed" if "unverified" in states else "None yet"
+            return SummaryTile("Newest backup offsite", value, note, "bad")
         newest = newest_offsite
         name = "Newest backup offsite"
         tone = "bad" if is_late else "warn"

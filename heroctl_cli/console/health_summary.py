@@ -7,7 +7,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from heroctl_core.base.formatting import format_age, format_count
-from heroctl_core.responses.cluster import ActiveAlertJson, MemberJson, StatusJson
+from heroctl_core.responses.cluster import (
+    UNREADABLE_BACKUPS,
+    ActiveAlertJson,
+    MemberJson,
+    StatusJson,
+)
 
 from ..cluster.joining import is_waiting_to_join
 from .formatting import format_since_time
@@ -83,8 +88,7 @@ def summarize_health(
             (*describe_data_loss(status), *_make_sentence_unless_empty(cluster_note)),
         )
     if "recovery_point" not in status:
-        explanation = "The recovery point is unknown until this node has a record of a backup."
-        return HealthSummary(StatusBadge("none", "Not known yet"), (SentencePart(explanation),))
+        return _summarize_unknown_recovery_point(status)
     if is_restore_untested(status):
         return HealthSummary(
             StatusBadge("warn", "Not safe yet"),
@@ -105,6 +109,16 @@ def summarize_health(
             StatusBadge("warn", f"Safe, with {format_count(len(notices), 'warning')}"), safe
         )
     return HealthSummary(StatusBadge("ok", "Healthy"), safe)
+
+
+def _summarize_unknown_recovery_point(status: StatusJson) -> HealthSummary:
+    if any(warning.startswith(UNREADABLE_BACKUPS) for warning in status.get("warnings", ())):
+        text = "The recovery point is unknown. To find out why, run heroctl backup doctor."
+        return HealthSummary(
+            StatusBadge("bad", "The backups cannot be read"), (SentencePart(text),)
+        )
+    text = "The recovery point is unknown until this node has a record of a readable backup."
+    return HealthSummary(StatusBadge("none", "Not known yet"), (SentencePart(text),))
 
 
 def is_restore_untested(status: StatusJson) -> bool:

@@ -55,6 +55,7 @@ class BackupFacts:
         collision: A stored state that the cluster does not have, which stops all backups.
         damage: The findings at each destination that no repair or newer snapshot has answered.
         losses: The findings at each destination that have made revisions unrestorable.
+        repaired: The latest loss that this node has seen repaired at each location.
         conflict: The reason why `restore --latest` would not select this cluster.
         earlier_cluster: The cluster over whose backups this one started empty.
         missed_writes: The record of stored writes that the last restore did not see.
@@ -75,6 +76,7 @@ class BackupFacts:
     collision: Collision | None = None
     damage: Mapping[str, Sequence[DamageFinding]] = field(default_factory=dict)
     losses: Mapping[str, Sequence[DamageFinding]] = field(default_factory=dict)
+    repaired: Mapping[str, DamageFinding] = field(default_factory=dict)
     conflict: str | None = None
     earlier_cluster: EarlierCluster | None = None
     missed_writes: MissedWrites | None = None

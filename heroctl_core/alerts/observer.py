@@ -41,6 +41,7 @@ from .facts import (
 
 if TYPE_CHECKING:
     from ..base.schedule import Schedule
+    from ..catalogue.records.damage import DamageFinding
     from ..crypto.renewal import Renewal
     from ..values.job_status import JobStatus
 
@@ -68,6 +69,7 @@ class Observer:
     uncopied_key: Callable[[], str | None]  # See `facts.BackupFacts`.
     uptime_s: Callable[[], float]  # This clock is monotonic.
     lag_s: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
+    repaired: Callable[[], Mapping[str, DamageFinding]]  # See `facts.BackupFacts`.
     scheduled: Tasks
     job_statuses: Callable[[], Mapping[str, JobStatus]]
     count_refusals: Callable[[], int]
@@ -234,6 +236,7 @@ class Observer:
                 name: [found for found in evidence.list_findings(name) if found.has_lost_revisions]
                 for name in destinations
             },
+            repaired=self.repaired(),
             conflict=conflict.get("text") if conflict else None,
             earlier_cluster=read_earlier_cluster(records, self.replicator.machine.epoch),
             missed_writes=MISSED_WRITES.read(records),

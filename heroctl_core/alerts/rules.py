@@ -165,7 +165,7 @@ RULES: Final = (
     AlertRule(
         "copy_failed",
         _WARNING,
-        backups.find_failed_uploads,
+        backups.find_failed_copies,
         "fix the destination's error; the upload is retried automatically or with the next backup",
         (_DOCTOR, "heroctl backup run"),
     ),

@@ -42,6 +42,7 @@ from ..errors import (
     StorageError,
 )
 from ..raft.interface import Replicator
+from .health.protection import read_confirmed_archives
 from .health.safety import read_judged_archives
 from .inventory.destination_contents import (
     CopyRedundancy,
@@ -193,7 +194,7 @@ class StoredBackups(Service):
             }
         )
         listings, warnings = split_results_and_errors(results)
-        snapshots = merge_listings(read_judged_archives(self._backups), listings)
+        snapshots = merge_listings(read_confirmed_archives(self._backups), listings)
         return SnapshotListing(
             [
                 snapshot
@@ -410,7 +411,7 @@ class StoredBackups(Service):
         self._backups._require_complete_state()
         members = self._replicator.status().members
         places = list_active_locations(self._destinations, (member.name for member in members))
-        archives = filter_copies(read_judged_archives(self._backups), places)
+        archives = filter_copies(read_confirmed_archives(self._backups), places)
         return BackupOverview(
             [
                 evaluate_3_2_1_rule(snapshot, self._destinations)

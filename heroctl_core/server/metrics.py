@@ -31,7 +31,7 @@ Samples = Mapping[tuple[str, ...], float]
 def collect_backup_metrics(
     archives: Iterable[Archive], destinations: Sequence[str], now_ms: int
 ) -> Mapping[str, Samples]:
-    """Return the samples of each backup metric, by metric name.
+    """Return the times and sizes of the uploaded snapshots, by metric name.
 
     `archives` must contain only copies at locations that the cluster still uses. A destination that
     never had a copy reports the time 0, because alerting rules cannot match a missing sample.
@@ -55,8 +55,13 @@ def collect_backup_metrics(
             (((name,), copy.tried_ms) for name, _, copy in copies), now_ms
         ),
         "heroctl_backup_size_bytes": {(name,): size for name, size in sizes.items()},
-        "heroctl_backup_copies": Counter((name, str(copy.state)) for name, _, copy in copies),
     }
+
+
+def collect_copy_metrics(archives: Iterable[Archive]) -> Mapping[str, Samples]:
+    """Return the number of copies in each state, as `heroctl backup status` shows them."""
+    copies = (item for archive in archives for item in archive.copies.items())
+    return {"heroctl_backup_copies": Counter((name, str(copy.state)) for name, copy in copies)}
 
 
 def collect_restore_test_metrics(
@@ -375,7 +380,7 @@ def _collect_sizes(status: Status, actor: Actor) -> dict[str, MetricValue]:
 
 
 def _collect_recovery_point(status: Status) -> Samples:
-    if (point := status.recovery_point) is None:
+    if (point := status._metric_point or status.recovery_point) is None:
         return {}
     return {(): float("inf") if point.seconds is None else point.seconds}
 

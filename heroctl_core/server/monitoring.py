@@ -105,7 +105,8 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
 
 def render_metrics_text(node: ApiNode, actor: Actor) -> str:
     """Return the metrics that `actor` may see, in the Prometheus text format."""
-    from ..backup.health.safety import read_judged_archives  # These imports are slow.
+    from ..backup.health.protection import read_confirmed_archives  # These imports are slow.
+    from ..backup.health.safety import read_judged_archives
     from . import metrics
 
     node_status = node.status()
@@ -113,15 +114,20 @@ def render_metrics_text(node: ApiNode, actor: Actor) -> str:
     locations = list_active_locations(
         node_status.destinations, (member.name for member in node_status.raft.members)
     )
+
+    def collect_backups() -> dict[str, metrics.Samples]:
+        uploaded = filter_copies(read_judged_archives(node.backups), locations)
+        confirmed = filter_copies(read_confirmed_archives(node.backups), locations)
+        return {
+            **metrics.collect_backup_metrics(uploaded, node_status.destinations, now_ms),
+            **metrics.collect_copy_metrics(confirmed),
+        }
+
     extra_metrics = metrics.run_collectors(
         {
             "process": metrics.collect_process_metrics,
             "api": lambda: metrics.collect_refusal_metrics(node._refusals.count_by_route()),
-            "backups": lambda: metrics.collect_backup_metrics(
-                filter_copies(read_judged_archives(node.backups), locations),
-                node_status.destinations,
-                now_ms,
-            ),
+            "backups": collect_backups,
             "restore_tests": lambda: metrics.collect_restore_test_metrics(
                 node.backups.restore_tests(), now_ms
             ),

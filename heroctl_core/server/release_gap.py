@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
-from typing import Final
 
 from ..raft.interface import Member
-
-# Patch releases and development builds count as the release that they follow.
-_RELEASE: Final = re.compile(r"(\d{1,9})\.(\d{1,9})\b")
+from ..values.releases import parse_release
 
 
 def list_release_gap_warnings(members: Iterable[Member]) -> list[str]:
@@ -18,9 +14,9 @@ def list_release_gap_warnings(members: Iterable[Member]) -> list[str]:
     A disconnected member does not count, because it may have been upgraded since it was last seen.
     """
     releases = {
-        f"{member.name} ({member.version})": (int(match[1]), int(match[2]))
+        f"{member.name} ({member.version})": release
         for member in sorted(members, key=lambda member: member.name)
-        if member.connected and (match := _RELEASE.match(member.version))
+        if member.connected and (release := parse_release(member.version))
     }
     newest = max(releases, key=releases.__getitem__, default="")
     behind = [name for name in releases if _has_release_between(releases[name], releases[newest])]

@@ -86,7 +86,7 @@ class Status:
         destinations: The names of the backup destinations in this node's configuration.
         outlook: The lag of continuous backup, or None if it is disabled.
         recovery_point: The data that would be lost if the site were lost now, or None if it is not
-            known yet.
+            known yet or the backups cannot be read.
         tested_ms: The time at which a restore test last passed, in Unix milliseconds. It is 0 if
             none has passed, and None if it is not known yet.
         has_unit: Whether systemd runs this node as the unit heroctl-server.
@@ -127,6 +127,7 @@ class Status:
     state_limit_bytes: int | None = None
     memory_needed_bytes: int | None = None
     memory_limit_bytes: int | None = None
+    _metric_point: RecoveryPoint | None = None  # See `Protection.metric_point`.
 
     @property
     def mode(self) -> Mode:

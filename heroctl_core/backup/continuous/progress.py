@@ -19,6 +19,7 @@ from typing import Final
 
 from ...base.clock import DAY_MS
 from ...catalogue.records.backup_records import Archive, CopyState, Run, RunState, UploadedChanges
+from ...catalogue.records.failed_checks import remove_mark
 from ..runs.scheduling import retry_after_ms
 
 # The requester shown for snapshots that continuous backup starts.
@@ -104,7 +105,7 @@ def needs_snapshot(
     overwrites denies every retry after a lost response. The wait doubles with each such snapshot.
     """
     copies = [
-        copy
+        remove_mark(copy)
         for archive in archives
         if archive.generation == generation
         and archive.revision >= after

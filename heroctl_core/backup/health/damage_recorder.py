@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 
-from ...catalogue.records.backup_records import CopyState, UploadedChanges
+from ...catalogue.records.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    UploadedChanges,
+    replace_archive_copy,
+)
 from ...catalogue.records.backup_store import Backups, change_damage, read_damage
 from ...catalogue.records.declarations import DESTINATIONS
 from ...config.model import Config, Storage
@@ -88,7 +95,8 @@ def record_judgement(
     """Update the damage record of a destination, and wait for a quorum.
 
     Findings beyond the cluster's `revision` are ignored. The cluster cannot have written those
-    objects, and no snapshot would ever answer them.
+    objects, and no snapshot would ever answer them. A snapshot whose damage is disproved has been
+    read in full, so its copy is no longer unverified.
     """
     found = [replace(new, found_ms=now_ms) for new in judgement.found if new.revision <= revision]
     change_damage(
@@ -96,3 +104,18 @@ def record_judgement(
         destination,
         lambda damage: damage.remove(lambda known: known in judgement.disproved).add(found),
     )
+    intact = {finding.name for finding in judgement.disproved}
+    confirm = partial(_confirm_unverified_copy, destination, now_ms)
+    for archive in backups.archives():
+        if archive.name in intact and confirm(archive) != archive:
+            backups._change_archive(archive.name, confirm)
+
+
+def _confirm_unverified_copy(
+    destination: str, now_ms: int, archive: Archive | None
+) -> Archive | None:
+    copy = archive.copies.get(destination) if archive else None
+    if copy is None or copy.state is not CopyState.UNVERIFIED:
+        return archive
+    verified = Copy(CopyState.OK, copy.tried_ms, verified_ms=now_ms, opened_ms=now_ms)
+    return replace_archive_copy(destination, verified, archive)

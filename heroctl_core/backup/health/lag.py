@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
 from ...catalogue.records.backup_records import Archive, UploadedChanges
+from ...responses.cluster import UNREADABLE_BACKUPS
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
 if TYPE_CHECKING:
@@ -96,6 +97,7 @@ class LagSummary:
     has_leader: bool
     conditions: Mapping[str, str] = field(default_factory=dict)
     is_known: bool = True
+    _unreadable: Collection[str] = ()  # The locations whose last check failed.
 
     @property
     def seconds(self) -> dict[str, float]:
@@ -104,20 +106,23 @@ class LagSummary:
 
     @property
     def best(self) -> DestinationLag | None:
-        """The destination with the smallest lag, among the offsite ones if there are any."""
+        """The readable destination with the smallest lag, among the offsite ones if any exist."""
         offsite = [lag for lag in self.exposures if lag.destination in self.offsite]
 
         def sort_key(lag: DestinationLag) -> tuple[float, int, bool]:
             is_conditional = lag.destination in self.conditions
             return lag.seconds_at(self.now_ms), -lag.sent_revision, is_conditional
 
-        return min(offsite or self.exposures, key=sort_key, default=None)
+        candidates = offsite or self.exposures
+        readable = (lag for lag in candidates if lag.destination not in self._unreadable)
+        return min(readable, key=sort_key, default=None)
 
     @property
     def text(self) -> str:
         """A one-line summary of the recovery point."""
         if not self.is_known:
-            return UNKNOWN_TEXT
+            has_unreadable = any(lag.destination in self._unreadable for lag in self.exposures)
+            return f"unknown: {UNREADABLE_BACKUPS}" if has_unreadable else UNKNOWN_TEXT
         best = self.best
         if best is None or not best.sent_revision:
             if best is not None and best.is_lowered:
@@ -129,6 +134,7 @@ class LagSummary:
 
     def to_json(self) -> LagJson:
         """Serialize the lag summary for the API and the command line."""
+        problems = dict.fromkeys(self._unreadable, UNREADABLE_BACKUPS)
         return {
             "text": self.text,
             "at_most": not self.leads,
@@ -138,7 +144,7 @@ class LagSummary:
                     "stored_until": rfc3339(lag.sent_ms) if lag.sent_revision else None,
                     "revision": lag.sent_revision,
                     "offsite": lag.destination in self.offsite,
-                    "problem": lag.problem,
+                    "problem": lag.problem or problems.get(lag.destination),
                 }
                 for lag in self.exposures
             },

@@ -1,7 +1,7 @@
 """Decide what the cluster may promise about a restore, from its uploads and its own evidence.
 
 Upload records say what was stored. Verification and restore tests say what of it is unusable.
-`derive_safety` combines the two, and the status, metrics, alerts and console all show its result.
+`derive_safety` combines the two, and `protection.py` reports as much of it as can be read.
 Only the functions that take `Backups` read anything.
 
 A bad change segment lowers the recovery point to the revision before it, and a bad snapshot to the

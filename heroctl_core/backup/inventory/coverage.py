@@ -15,6 +15,7 @@ from operator import attrgetter
 from typing import Protocol
 
 from ...catalogue.records.damage import Damage, DamageFinding, Finder
+from ...limits import BACKUP_RECORDS
 from ..naming.names import (
     SegmentName,
     SkipMarker,
@@ -168,6 +169,19 @@ def assess(listing: Listing, expected: ExpectedContents | None, reads: ReadResul
             gaps = [gap for gap in gaps if gap.until > snapshot.revision]
     lost = [part for gap in gaps for part in _find_lost_parts(gap, listing, points)]
     return Assessment(spans, lost if listing.is_complete else [], damaged, judgement)
+
+
+def add_verified_snapshots(
+    judgement: Judgement, expected: ExpectedContents, reads: ReadResults
+) -> Judgement:
+    """Add the intact snapshots that the cluster has not verified, such as those before a restore.
+
+    Each is reported as a disproved finding, which a node of an earlier release accepts and ignores.
+    """
+    revisions = _filter_snapshots(expected, reads.intact - expected.snapshot_sizes.keys())
+    newest = sorted(revisions, key=revisions.__getitem__)[-BACKUP_RECORDS:]
+    doubts = (build_finding(name, 0, reads.found_by) for name in newest)
+    return Judgement(judgement.found, (*judgement.disproved, *doubts))
 
 
 def find_gaps(segments: Iterable[RevisionRange], after: int, end: int) -> Iterator[tuple[int, int]]:

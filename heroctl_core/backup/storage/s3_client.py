@@ -50,7 +50,7 @@ from ...config.unset_variables import advise_setting_variable, find_unset_variab
 from ...errors import FileFault, ObjectMissing, StorageDenied, StorageUnavailable
 from ...version import __version__
 from .base import PARALLEL_READS, ProgressCallback
-from .retry_delay import limit_retry_delay
+from .retry_delay import is_retry_period_over, limit_retry_delay
 from .s3_errors import (
     CA_HINT,
     KEY_HINT,
@@ -223,6 +223,7 @@ class S3Client:
         key = str(target.get("Key", ""))
         operation += "_version" if "VersionId" in target else ""
         waits = list(self._retry_policy.waits_s)
+        started_s = time.monotonic()
         while True:
             client = self._get_client()
             try:
@@ -234,6 +235,8 @@ class S3Client:
                 if failure.action is RetryAction.RENEW and self._refresh_credentials(client):
                     continue
                 if failure.action is not RetryAction.RETRY or not waits:
+                    raise failure.error from error
+                if is_retry_period_over(time.monotonic() - started_s):
                     raise failure.error from error
                 delay_s = limit_retry_delay(waits.pop(0)) * random.uniform(0.5, 1.0)
                 if isinstance(error, boto.ClientError):

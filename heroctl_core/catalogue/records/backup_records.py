@@ -97,8 +97,9 @@ class Copy:
         tried_ms: The time of the last attempt.
         verified_ms: When the destination last reported the correct size and digest.
         opened_ms: When the copy was last downloaded, decrypted and checked record by record.
-        error: Why the last attempt failed.
-        failing_ms: Since when every attempt has failed.
+        error: Why the last attempt failed. For an `ok` copy, why its destination could not be read
+            at the last check.
+        failing_ms: Since when every attempt or check has failed.
     """
 
     state: CopyState

@@ -96,6 +96,8 @@ class PassProgress:
         wait_s: How long after that the next round may read.
         revision: The revision of the last object that was read, or None if the pass is complete.
         name: The name of that object.
+        newest_revision: The revision of the newest segment that this pass has read.
+        newest_snapshot: The name of the newest snapshot that this pass has read.
     """
 
     started_ms: int
@@ -103,6 +105,8 @@ class PassProgress:
     wait_s: int = 0
     revision: int | None = None
     name: str = ""
+    newest_revision: int = 0
+    newest_snapshot: str = ""
 
 
 @dataclass(frozen=True, slots=True)

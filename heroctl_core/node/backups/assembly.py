@@ -44,6 +44,7 @@ from ...base.threads import create_library_thread
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import RestoreTest, Run
 from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.damage import DamageFinding
 from ...catalogue.rotation import KeyringSource
 from ...config.destinations import is_among
 from ...config.model import Config, Storage
@@ -131,7 +132,8 @@ class _SchedulerBuilder:
         # be read once.
         locations = [Location(self.local), *self.destinations.values()]
         tasks = [self._build_destination_tasks(location.snapshots) for location in locations]
-        tasks += [self._build_repair_tasks(location, locations) for location in locations]
+        guarded = [*map(_guard_directory, locations)]
+        tasks += [self._build_repair_tasks(location, guarded) for location in guarded]
         return Scheduler(
             planner, tasks, self.closing, self.counters, self.monitor.request_check, self.urgency
         )
@@ -220,6 +222,10 @@ class _SchedulerBuilder:
     def _build_repair_tasks(
         self, location: Location, all_locations: Sequence[Location]
     ) -> DestinationTasks:
+        def report_loss(loss: DamageFinding) -> None:
+            now_ms = self.replicator.clock_ms()
+            self.counters.repaired[location.name] = replace(loss, found_ms=now_ms)
+
         repair = SelfRepair(
             self.config,
             self.replicator,
@@ -230,6 +236,7 @@ class _SchedulerBuilder:
             [other for other in all_locations if other is not location],
             key_ids=lambda: self.snapshots.key_ids.split(","),
             unsent_dir=self.data_dir.backups / _UNSENT_DIR,
+            report_loss=report_loss,
         )
         # A repair has its own thread, so that it delays no upload. A conflict must be known first.
         return DestinationTasks(

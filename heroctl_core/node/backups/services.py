@@ -22,6 +22,7 @@ from ...catalogue.records.declarations import (
     REHEARSAL,
     STARTED_TEST,
 )
+from ...catalogue.records.failed_checks import has_upload_error
 from ...catalogue.records.record_types import ConfigDigest
 from ...catalogue.rotation import KeyringSource
 from ...catalogue.write_gate import WriteGate
@@ -43,10 +44,11 @@ if TYPE_CHECKING:
     from ...backup.continuous.service import ContinuousBackupService
     from ...backup.health.damage_recorder import DamageRecorder
     from ...backup.health.lag import DestinationLag, LagSummary
+    from ...backup.health.protection import Protection
     from ...backup.health.recovery_point import RecoveryPoint
-    from ...backup.health.safety import Safety
     from ...backup.runs.save import SnapshotSaver
     from ...backup.runs.scheduler import Scheduler
+    from ...catalogue.records.damage import DamageFinding
     from ...recovery.selftest.restore_tests import RestoreTests
     from ...values.backups import ClusterPosition
 
@@ -313,6 +315,10 @@ class NodeBackups:
         """The bytes uploaded so far for each upload in progress, by destination."""
         return {} if self._scheduler is None else {**self._scheduler.counters.sent}
 
+    def get_repaired_losses(self) -> Mapping[str, DamageFinding]:
+        """Return the latest loss that self-repair has replaced at each location."""
+        return {} if (scheduler := self._scheduler) is None else {**scheduler.counters.repaired}
+
     def get_lag_s(self) -> Mapping[str, float]:
         """Return the age in seconds of the oldest change that each destination is missing.
 
@@ -321,31 +327,35 @@ class NodeBackups:
         return {} if (outlook := self.lag_summary) is None else outlook.seconds
 
     def refresh_cache(self) -> None:
-        """Cache the backup records that `recovery_point` and `tested_ms` need.
+        """Cache the backup records that `find_recovery_points` and `tested_ms` need.
 
         Reading the records requires the engine, but a status request must return immediately even
         if the engine hangs.
         """
         copies = (copy for archive in self._backups.archives() for copy in archive.copies.values())
         has_run_failed = any(run.state is RunState.FAILED for run in self._backups.runs())
-        self._has_backup_failed = has_run_failed or any(copy.error for copy in copies)
+        self._has_backup_failed = has_run_failed or any(map(has_upload_error, copies))
         self.tested_ms = self._backups.tested_ms()
 
-    @property
-    def recovery_point(self) -> RecoveryPoint | None:
-        """The data that a site loss would cost now, or None if that is unknown.
+    def find_recovery_points(self) -> tuple[RecoveryPoint | None, RecoveryPoint | None]:
+        """Return the data that a site loss would cost now, for the status and for the metric.
 
-        It is available with or without continuous backup.
+        Each is None if it is unknown. They are available with or without continuous backup.
         """
-        point = self._derive_safety().recovery_point
-        if self._config.backup.enabled or self._replicator.machine.is_rehearsal:
-            return point if self._is_known(point) else None
-        if not (self._is_known(point) or self._has_no_destination()):
-            return None
+        protection = self._derive_protection()
+        point = protection.recovery_point
+        is_off = not (self._config.backup.enabled or self._replicator.machine.is_rehearsal)
+        is_known = self._is_known(protection.safety.recovery_point)
+        if not (is_known or (is_off and self._has_no_destination())):
+            return None, None
+        if is_off and point is not None:
+            point = replace(point, enable_hint=self._get_enable_hint())
+        return point, protection.metric_point
+
+    def _get_enable_hint(self) -> str:
         if self._config._is_from_arguments:
-            return replace(point, enable_hint=_ARGUMENT_ENABLE_HINT)
-        hint = _SHARED_ENABLE_HINT if self._config.cluster.shared else _LOCAL_ENABLE_HINT
-        return replace(point, enable_hint=hint)
+            return _ARGUMENT_ENABLE_HINT
+        return _SHARED_ENABLE_HINT if self._config.cluster.shared else _LOCAL_ENABLE_HINT
 
     def _has_no_destination(self) -> bool:
         """Return whether no destination is set, and no shared configuration may add one."""
@@ -358,8 +368,10 @@ class NodeBackups:
         """The continuous backup lag of all destinations, or None if no changes are uploaded."""
         if self._continuous is None:
             return None
-        safety = self._derive_safety()
-        return safety.lag and replace(safety.lag, is_known=self._is_known(safety.recovery_point))
+        protection = self._derive_protection()
+        if protection.lag is None or self._is_known(protection.safety.recovery_point):
+            return protection.lag
+        return replace(protection.lag, is_known=False)
 
     def _is_known(self, point: RecoveryPoint) -> bool:
         """Return whether the records from which `point` was derived describe the destinations."""
@@ -384,10 +396,11 @@ class NodeBackups:
 
         return bool(list_moved_destinations(self._backups, storages))
 
-    def _derive_safety(self) -> Safety:
+    def _derive_protection(self) -> Protection:
         """Combine the uploads with the cached evidence and the current damage. Never blocks."""
         from ...backup.health.lag import LagSummary
-        from ...backup.health.safety import BackupEvidence, derive_safety
+        from ...backup.health.protection import derive_protection
+        from ...backup.health.safety import BackupEvidence
 
         raft = self._replicator.status()
         storages = self._config.backup.storage
@@ -405,7 +418,7 @@ class NodeBackups:
         evidence = BackupEvidence(
             raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests
         )
-        return derive_safety(evidence, storages, uploads, self._replicator.clock_ms())
+        return derive_protection(evidence, storages, uploads, self._replicator.clock_ms())
 
     def warn_if_nothing_is_stored(self) -> None:
         """Warn if an embedded standalone node closes before any destination has a snapshot.

@@ -103,6 +103,7 @@ def _build_observer(
         uncopied_key=lambda: node.backups.uncopied_key,
         uptime_s=get_uptime_s,
         lag_s=node.backups.get_lag_s,
+        repaired=node.backups.get_repaired_losses,
         scheduled=node.catalogue.tasks,
         job_statuses=node.catalogue.jobs._list_managed_statuses,
         count_refusals=node.catalogue.refusals.count_recent,

@@ -10,16 +10,17 @@ from ...base.file_limit import accept_failures
 from ...base.files import runs_in_systemd_unit
 from ...base.log_handler import count_dropped_lines, list_drop_warnings
 from ...base.memory_limit import get_memory_limit
-from ...catalogue.records.backup_records import CopyState
+from ...catalogue.records.backup_records import CopyState, list_active_locations
 from ...catalogue.records.earlier_cluster import (
     KEEP_NEW_CLUSTER,
     WARNING_PREFIX,
     has_original_history,
     read_earlier_cluster,
 )
+from ...catalogue.records.failed_checks import find_failed_checks
 from ...config.destinations import RECOVER_HINT
 from ...kinds import EXTRA_SECTIONS
-from ...responses.cluster import CONFLICT_ALERTS
+from ...responses.cluster import CONFLICT_ALERTS, UNREADABLE_BACKUPS
 from ...server.status import Status
 from ...state.rows import KINDS, LOCKS
 from ...state.sizing import estimate_needed_bytes
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from ...backup.health.lag import LagSummary
     from ...base.periodic import PeriodicRunner
     from ...config.model import Config
+    from ...raft.interface import Member
     from ..parts import NodeParts
     from ..shared_config import SharedConfigReplica
 
@@ -51,11 +53,11 @@ def gather_status(
     tables[LOCKS] = LOCKS
     tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
     lag = node.backups.lag_summary
-    recovery_point = node.backups.recovery_point
+    recovery_point, metric_point = node.backups.find_recovery_points()
     active_alerts = alerts.current
     if any(alert.name in CONFLICT_ALERTS for alert in active_alerts):
         lag = lag and replace(lag, is_known=False)
-        recovery_point = None
+        recovery_point = metric_point = None
     raft = node.runtime.status()
     if readiness_obstacle and not raft._write_obstacle:
         raft = replace(raft, _write_obstacle=readiness_obstacle)
@@ -90,6 +92,7 @@ def gather_status(
             *node.backups.find_config_warnings(),
             *node.file_reporter.list_warnings(),
             *_list_upload_failures(node, config, lag),
+            *_list_failed_checks(node, config, raft.members),
             *sign_warnings,
             *(() if shared_config is None else shared_config.list_warnings()),
         ),
@@ -98,6 +101,7 @@ def gather_status(
         destinations=tuple(storage.name for storage in config.backup.storage),
         outlook=lag,
         recovery_point=recovery_point,
+        _metric_point=metric_point,
         tested_ms=node.backups.tested_ms,
         has_unit=runs_in_systemd_unit(),
         _is_config_shared=config.cluster.shared,
@@ -134,4 +138,18 @@ def _list_upload_failures(node: NodeParts, config: Config, lag: LagSummary | Non
         f"backups do not reach {name}: {error.removeprefix(f'{name}: ')}"
         for name in (storage.name for storage in config.backup.storage)
         if (error := errors.get(name))
+    ]
+
+
+def _list_failed_checks(node: NodeParts, config: Config, members: Sequence[Member]) -> list[str]:
+    """Warn about each location whose last check failed, an hour before an alert would."""
+    if not config.backup.enabled:  # No check runs, so the warning would never end.
+        return []
+    archives, _ = node.catalogue.backups._recall_history() or ([], [])
+    destinations = (storage.name for storage in config.backup.storage)
+    locations = list_active_locations(destinations, (member.name for member in members))
+    return [
+        f"{UNREADABLE_BACKUPS} at {name}: {check.error}"
+        for name, check in find_failed_checks(archives).items()
+        if name in locations
     ]

@@ -15,7 +15,13 @@ from typing import Final, Literal
 
 from ...backup.health.damage_recorder import DamageRecorder
 from ...backup.inventory.catalog import Catalog, Location
-from ...backup.inventory.coverage import Assessment, Listing, ReadResults, assess
+from ...backup.inventory.coverage import (
+    Assessment,
+    Listing,
+    ReadResults,
+    add_verified_snapshots,
+    assess,
+)
 from ...backup.inventory.findings import (
     ExpectedContents,
     Judgement,
@@ -144,10 +150,14 @@ def verify_destinations(
         usable = listing.sizes.keys() - verifier.reads.damaged
         floors = catalog.find_expired_revisions(usable, window_start_ms, now_ms)
         listing = replace(listing, skipped=skipped.get(location.name, ()), floors=floors)
-        assessment = assess(listing, expectations.get(location.name), verifier.reads)
-        if recorder and assessment.judgement != Judgement():
+        expected = expectations.get(location.name)
+        assessment = assess(listing, expected, verifier.reads)
+        judgement = assessment.judgement
+        if expected is not None:
+            judgement = add_verified_snapshots(judgement, expected, verifier.reads)
+        if recorder and judgement != Judgement():
             try:
-                recorder.record(location.name, assessment.judgement)
+                recorder.record(location.name, judgement)
             except HeroctlError as error:
                 warnings.append(f"the findings at {location.name} were not recorded: {error}")
         results.append(verifier.summarize(listing, assessment))

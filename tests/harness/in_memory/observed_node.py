@@ -47,6 +47,7 @@ class ObservedNode:
             uncopied_key=lambda: None,
             uptime_s=self.clock.monotonic_s,
             lag_s=lambda: {"far": 7.5},
+            repaired=dict,
             scheduled=self.tasks,
             job_statuses=self.catalogue.jobs._list_managed_statuses,
             count_refusals=lambda: 0,

@@ -159,16 +159,19 @@ def test_objects_older_than_all_records_are_repaired(
     assert [path.read_bytes() for path in paths] == contents and not node.has_findings
 
 
-@pytest.mark.parametrize(("idle_s", "is_damage"), [(HOUR_S, True), (DAY_S, False)])
-def test_upload_misses_only_a_segment_that_cannot_have_expired(
+@pytest.mark.parametrize(("idle_s", "is_damage"), [(HOUR_S, True), (8 * DAY_S, False)])
+def test_check_misses_only_a_segment_that_cannot_have_expired(
     tmp_path: Path, idle_s: int, *, is_damage: bool
 ) -> None:
     node = RepairingNode(tmp_path)
     node.save()
     node.write("a")
-    node.list_segment_files()[0].unlink()
+    node.take_snapshot()
+    for destination in node.stores:
+        node.list_segment_files(destination)[0].unlink()
     node.advance(idle_s)
     node.write("b")
+    node.repair()
     assert node.has_findings is is_damage
 
 

@@ -55,6 +55,7 @@ class AgingNode:
             uncopied_key=lambda: None,
             uptime_s=clock.monotonic_s,
             lag_s=dict,
+            repaired=dict,
             scheduled=catalogue.tasks,
             job_statuses=dict,
             count_refusals=lambda: 0,

@@ -288,7 +288,7 @@ def test_timeout_is_logged_as_node_too_busy(
     assert caplog.messages[0] == "continuous backup is delayed: this node is too busy"
 
 
-def test_stored_segments_are_checked_at_most_once_a_minute(
+def test_uploads_make_no_request_for_stored_segments(
     node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store_first_backup(node)
@@ -298,7 +298,7 @@ def test_stored_segments_are_checked_at_most_once_a_minute(
     for number in range(18):
         put(node, f"job-{number}")
         node.advance(10)
-    assert len(checked) == 3
+    assert checked == [] and len(node.names()) > 18
 
 
 def test_snapshot_follows_a_long_chain_even_across_a_leader_change(

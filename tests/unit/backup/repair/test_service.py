@@ -139,7 +139,7 @@ def test_deleted_segments_of_a_busy_cluster_are_back_within_minutes(node: Repair
         segment.unlink()
     for name in "defghijklm":
         put(node, name)
-        node.advance()
+        node.advance(30)
         node.repair()
     assert all(segment.exists() for segment in segments)
 
@@ -535,7 +535,7 @@ def test_damage_to_a_snapshot_that_is_stored_during_a_round_is_repaired(
         flip_byte(get_snapshot_file(node))
         node.report(name)
 
-    monkeypatch.setattr(verification.VerificationRound, "run", store_damaged_snapshot)
+    monkeypatch.setattr(verification.VerificationRound, "continue_pass", store_damaged_snapshot)
     node.repair(HOUR_S)
     assert get_snapshot_file(node).read_bytes() == get_snapshot_file(node, "far").read_bytes()
     assert not node.has_findings

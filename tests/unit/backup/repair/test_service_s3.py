@@ -65,9 +65,13 @@ def test_bucket_that_forbids_overwrites_gets_a_snapshot(
     assert not any(request.startswith("PUT") for request in proxy.requests)
 
 
-def test_write_only_key_costs_one_request_an_hour(node: RepairingNode, proxy: S3Faults) -> None:
+def test_write_only_key_costs_two_requests_for_each_check(
+    node: RepairingNode, proxy: S3Faults
+) -> None:
     proxy.plan_fault("^(GET|HEAD)", DENIED, times=100)
+    node.take_snapshot()
     proxy.requests.clear()
-    for _ in range(12):
-        node.repair(600)
-    assert len(proxy.requests) == 2 and not node.has_findings
+    for _ in range(10):
+        node.repair(60)
+    assert len(proxy.requests) == 4 and not node.has_findings
+    assert node.newest.copies["far"].error is None
