@@ -7,6 +7,7 @@ Invariants:
 - A snapshot is verified before it is uploaded, and confirmed before an older one is deleted.
 - Retention deletes only objects with the cluster's name and id, and none at a destination while
   another history of the cluster is stored.
+- A copy is reported as good only while the last check of its location has succeeded.
 - What cannot be read is unknown, not missing. A destination is given up when it is silent, never
   because a listing is long, and it does not stop the other destinations.
 

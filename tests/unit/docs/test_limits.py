@@ -124,7 +124,7 @@ def test_one_token_gets_the_documented_number_of_locks() -> None:
 def test_limits_on_the_backups_page_match_the_code() -> None:
     page = (ROOT / "docs/how-to/backups.md").read_text(encoding="utf-8")
     rounds_per_day = UNITS["days"] / read_constant("backup.repair.verification.READ_INTERVAL_S")
-    assert parse_figures(read_paragraph("It reads at most", page)) == [
+    assert parse_figures(read_paragraph("The verification reads at most", page)) == [
         rounds_per_day * read_constant("backup.repair.verification.ROUND_REQUESTS"),
         rounds_per_day * read_constant("backup.repair.verification.ROUND_BYTES"),
     ]
