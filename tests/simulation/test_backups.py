@@ -59,6 +59,10 @@ CAUGHT_BY = {
     "backup-repair-unreadable": (68, "needless repair"),
     "backup-repair-snapshot": (12, "no repair"),
     "backup-repair-hourly": (12, "too many snapshots"),
+    "backup-failed-checks": (2, "false claim"),
+    "backup-frequent-checks": (2, "false claim"),
+    "backup-local-checks": (10, "false claim"),
+    "backup-read-checks": (6, "false claim"),
 }
 
 

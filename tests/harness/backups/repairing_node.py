@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
+
+import pytest
 
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.findings import build_finding
@@ -37,6 +40,7 @@ class RepairingNode(ContinuousNode):
     def __init__(self, folder: Path, far: model.Storage | None = None) -> None:
         super().__init__(folder)
         self.root = folder
+        self.losses: list[DamageFinding] = []
         entries = [model.Storage("local", name, path=folder / name) for name in self.stores]
         for name in self.stores:
             (folder / name).mkdir()
@@ -66,6 +70,7 @@ class RepairingNode(ContinuousNode):
                 [other for other in locations if other is not location],
                 key_ids=lambda: [(keys or [KEY])[0].key_id],
                 unsent_dir=self.folder / "unsent",
+                report_loss=self.losses.append,
             )
             for location in locations
         ]
@@ -111,3 +116,27 @@ class RepairingNode(ContinuousNode):
 
     def count_repair_snapshots(self) -> int:
         return sum(run.by == REQUESTED_BY for run in self.backups.runs())
+
+
+def get_snapshot_file(node: RepairingNode, destination: str = "near") -> Path:
+    return node.root / destination / node.newest.name
+
+
+def fail_with(error: Exception) -> Callable[..., None]:
+    def fail(*_: object) -> None:
+        raise error
+
+    return fail
+
+
+def record_reads(node: RepairingNode, patch: pytest.MonkeyPatch) -> list[str]:
+    """Return a list that receives the name of every object that is downloaded from near."""
+    names: list[str] = []
+    for storage in (node.stores["near"], node.changes["near"]):
+
+        def get(name: str, *rest: Any, original: Any = storage.get) -> None:
+            names.append(name)
+            original(name, *rest)
+
+        patch.setattr(storage, "get", get)
+    return names

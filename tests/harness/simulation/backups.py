@@ -26,11 +26,12 @@ from .backup_outages import OutageChecks
 from .backup_writer import CLUSTER, TrueState
 from .invariants import Violation
 from .outages import simulate_waiting
+from .protection import ProtectionModel
 from .recoveries import RecoveryRace
 from .upkeep import UpkeepModel
 
 _EVENTS: Final = (2, 6)
-_UPKEEP_EVERY: Final = 4  # That stage takes longer than the others together.
+_UPKEEP_EVERY: Final = 4  # The stages with a running cluster take longer than the others.
 
 
 class BackupModel:
@@ -44,9 +45,11 @@ class BackupModel:
         self._outages = OutageChecks(self._history, later_random)
         self._race = RecoveryRace(self._history, later_random)
         self.stats: Counter[str] = self._history.events
-        self._upkeep = None
+        self._upkeep: UpkeepModel | ProtectionModel | None = None
         if seed % _UPKEEP_EVERY == 0:
             self._upkeep = UpkeepModel(Random(f"{seed} upkeep"), directory, self.stats)
+        elif seed % _UPKEEP_EVERY == 2:
+            self._upkeep = ProtectionModel(Random(f"{seed} protection"), directory, self.stats)
 
     def digest(self) -> str:
         """Return a hash of the events and outcomes."""

@@ -202,7 +202,7 @@ class UpkeepModel:
         self._run_tasks(70)
         self._is_damage_unknown = False
         self._check()
-        for destination, promised in self._cluster.read_safety().revisions.items():
+        for destination, promised in self._cluster.read_protection().safety.revisions.items():
             if promised < self._last_write:
                 self._fail(f"no repair: {destination} has {promised} of {self._last_write}")
 
@@ -222,7 +222,7 @@ class UpkeepModel:
 
     def _check_promise(self) -> None:
         """Restore from one destination, and compare the result with what the status promises."""
-        safety = self._cluster.read_safety()
+        safety = self._cluster.read_protection().safety
         destination = self._random.choice(_DESTINATIONS)
         locations = [
             Location(self._storages[name, ""], self._storages[name, "changes"])

@@ -15,7 +15,8 @@ from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.continuous.spool import Spool
 from heroctl_core.backup.health import damage_recorder
 from heroctl_core.backup.health.lag import LagSummary
-from heroctl_core.backup.health.safety import Safety, derive_safety, read_evidence
+from heroctl_core.backup.health.protection import Protection, derive_protection
+from heroctl_core.backup.health.safety import read_evidence
 from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.inventory.destination_contents import describe_destinations
 from heroctl_core.backup.pruning.prune import Retention
@@ -74,6 +75,7 @@ class UpkeepCluster:
             replicator, self.catalogue.writer, lambda: [KEY]
         )
         (directory / "backups").mkdir(parents=True)
+        self.own = Location(DirectoryStorage(f"local@{_NODE}", directory / "backups"))
 
     def start(self) -> None:
         """Create the services. As after a change of leader, only disk and records are kept."""
@@ -81,7 +83,7 @@ class UpkeepCluster:
         backups = self.backups
         clock = self._clock
         replicator.machine.ensure_journal()
-        own = Location(DirectoryStorage(f"local@{_NODE}", self._directory / "backups"))
+        own = self.own
         locations = self._open_locations("upload")
         counters = BackupCounters()
         spool = Spool(self._directory / "unsent")
@@ -116,12 +118,15 @@ class UpkeepCluster:
         retentions = self._open_retentions(own)
         traits = describe_destinations(self._config.backup.storage)
         self.stored = StoredBackups(replicator, backups, retentions, traits)
-        self._tasks: list[Callable[[], object]] = [
-            self._open_planner(own, counters).run_due,
-            *(uploader.upload_pending for uploader in uploaders),
+        continuous = [
             self._writer.flush_if_due,
             *(sender.send_due for sender in senders),
             self._writer.run_maintenance,
+        ]
+        self._tasks: list[Callable[[], object]] = [
+            self._open_planner(own, counters).run_due,
+            *(uploader.upload_pending for uploader in uploaders),
+            *(continuous if self._config.backup.continuous else ()),
             *(retention.prune_due for retention in retentions),
             *(repair.run_due for repair in self._open_repairs(own)),
         ]
@@ -155,14 +160,17 @@ class UpkeepCluster:
             recorder=recorder,
         )
 
-    def read_safety(self) -> Safety:
+    def read_protection(self) -> Protection:
         """Return what the status, the metrics, the alerts and the console show."""
         self._writer.update_lag()
         now_ms = self._clock.time_ms()
         storages = self._config.backup.storage
-        uploads = LagSummary(self._writer.lags, (), now_ms, leads=True, has_leader=True)
+        offsite = [storage.name for storage in storages if storage.offsite]
+        uploads = None
+        if self._config.backup.continuous:
+            uploads = LagSummary(self._writer.lags, offsite, now_ms, leads=True, has_leader=True)
         evidence = read_evidence(self.backups, self.replicator.status().lineage[-1].number)
-        return derive_safety(evidence, storages, uploads, now_ms)
+        return derive_protection(evidence, storages, uploads, now_ms)
 
     def _open_planner(self, own: Location, counters: BackupCounters) -> RunPlanner:
         saver = SnapshotSaver(
@@ -208,5 +216,5 @@ class UpkeepCluster:
                 key_ids=lambda: [KEY.key_id],
                 unsent_dir=self._directory / "unsent",
             )
-            for location in locations[:-1]
+            for location in locations
         ]

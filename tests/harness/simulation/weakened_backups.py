@@ -18,7 +18,9 @@ from heroctl_core.backup.inventory.findings import Judgement
 from heroctl_core.backup.naming import timelines
 from heroctl_core.backup.naming.ownership import Owner, SegmentOwnership
 from heroctl_core.backup.naming.timelines import Timeline, TimelinePoint, is_superseded
+from heroctl_core.backup.repair import location_check
 from heroctl_core.backup.repair import rules as repair_rules
+from heroctl_core.backup.repair import service as repair_service
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.storage import s3_errors, watchdog
@@ -70,7 +72,7 @@ def _return(value: object) -> Callable[..., object]:
     return lambda *_, **__: value
 
 
-BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
+BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, object]]] = {
     "backup-replaces": (timelines, "is_replaced", lambda *_: False),
     "backup-replaces-revision": (timelines, "is_replaced", lambda old, new: old.id in new.replaces),
     "backup-takeover": (timelines, "is_superseded", lambda *_: False),
@@ -126,6 +128,11 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-repair-unreadable": (repair_rules, "is_proven", _return(True)),
     "backup-repair-snapshot": (repair_rules, "may_take_snapshot", _return(False)),
     "backup-repair-hourly": (repair_rules, "may_take_snapshot", _return(True)),
+    # A copy counts only while a check confirms it. Each of these restores a rule of release 0.10.0.
+    "backup-failed-checks": (repair_rules, "may_mark_copies", _return(False)),
+    "backup-frequent-checks": (repair_service, "CHECK_INTERVAL_S", 3600),
+    "backup-local-checks": (SelfRepair, "_has_recorded_copy", _return(False)),
+    "backup-read-checks": (location_check, "check_snapshot_is_readable", _return(None)),
 }
 
 # Only the simulation of real nodes needs these.

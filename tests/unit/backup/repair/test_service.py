@@ -25,7 +25,15 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.recovery.source.repository import BackupRepository
 from tests.harness.backups.continuous_node import put
-from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
+from tests.harness.backups.repairing_node import (
+    DAY_S,
+    HOUR_S,
+    RepairingNode,
+    fail_with,
+    flip_byte,
+    get_snapshot_file,
+    record_reads,
+)
 from tests.harness.in_memory.bucket import VersionedStorage
 from tests.harness.in_memory.memory_node import CLUSTER, KEY
 
@@ -40,30 +48,6 @@ def node(tmp_path: Path) -> RepairingNode:
     node.write("a", "b", "c")
     node.repair()
     return node
-
-
-def get_snapshot_file(node: RepairingNode, destination: str = "near") -> Path:
-    return node.root / destination / node.newest.name
-
-
-def fail_with(error: Exception) -> Callable[..., None]:
-    def fail(*_: object) -> None:
-        raise error
-
-    return fail
-
-
-def record_reads(node: RepairingNode, patch: pytest.MonkeyPatch) -> list[str]:
-    """Return a list that receives the name of every object that is downloaded from near."""
-    names: list[str] = []
-    for storage in (node.stores["near"], node.changes["near"]):
-
-        def get(name: str, *rest: Any, original: Any = storage.get) -> None:
-            names.append(name)
-            original(name, *rest)
-
-        patch.setattr(storage, "get", get)
-    return names
 
 
 def delete_snapshot(node: RepairingNode, name: str) -> None:

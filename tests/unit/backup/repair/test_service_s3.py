@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.backup.repair import location_check
 from tests.harness.backups.repairing_node import HOUR_S, RepairingNode, flip_byte
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.servers.s3_server import s3_server
@@ -75,3 +76,12 @@ def test_write_only_key_costs_two_requests_for_each_check(
         node.repair(60)
     assert len(proxy.requests) == 4 and not node.has_findings
     assert node.newest.copies["far"].error is None
+
+
+def test_check_gives_up_a_request_after_the_retry_period(
+    node: RepairingNode, proxy: S3Faults, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(location_check, "_RETRY_PERIOD_S", 0)
+    proxy.plan_fault("^GET", Fault(503, "SlowDown"), times=1)
+    node.repair()
+    assert "SlowDown" in str(node.copy("far").error)

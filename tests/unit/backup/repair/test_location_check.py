@@ -1,0 +1,259 @@
+"""Tests for the periodic check of each location, and for what is reported after it."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from heroctl_core.backup.continuous.progress import needs_snapshot
+from heroctl_core.backup.health.protection import derive_protection, read_confirmed_archives
+from heroctl_core.backup.health.safety import read_evidence, read_judged_archives
+from heroctl_core.backup.repair import verification
+from heroctl_core.backup.repair.location_check import CHECK_INTERVAL_S
+from heroctl_core.backup.runs.run import rewrap_object
+from heroctl_core.catalogue.records import damage
+from heroctl_core.catalogue.records.failed_checks import find_failed_checks
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import ObjectMissing, PermissionMissing, StorageDenied, StorageUnavailable
+from heroctl_core.raft.interface import Member
+from heroctl_core.version import __version__
+from tests.harness.backups.repairing_node import (
+    DAY_S,
+    HOUR_S,
+    RepairingNode,
+    fail_with,
+    flip_byte,
+    get_snapshot_file,
+    record_reads,
+)
+from tests.harness.in_memory.memory_node import KEY
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> RepairingNode:
+    """Return a node with two snapshots and a later segment, directly after a check."""
+    node = RepairingNode(tmp_path)
+    node.save()
+    node.take_snapshot()
+    node.write("a")
+    node.repair()
+    return node
+
+
+@pytest.fixture
+def refuse(node, monkeypatch):
+    """Return a function that makes operations on the snapshots at near fail."""
+
+    def refuse(error, *operations):
+        for operation in operations:
+            monkeypatch.setattr(node.stores["near"], operation, fail_with(error))
+
+    return refuse
+
+
+def list_states(node, location="near"):
+    return [archive.copies[location].state for archive in read_confirmed_archives(node.backups)]
+
+
+def get_failures(node):
+    return find_failed_checks(node.backups.archives())
+
+
+@pytest.mark.parametrize(
+    ("error", "operations"),
+    [
+        (StorageDenied("no such bucket"), ["list"]),
+        (StorageUnavailable("503"), ["list"]),
+        (ObjectMissing("a proxy answers 404"), ["list"]),
+        (StorageDenied("archived"), ["read_start"]),
+        (PermissionMissing("denied"), ["read_start"]),
+        (PermissionMissing("denied"), ["list", "read_start"]),
+    ],
+)
+def test_no_copy_counts_until_a_check_succeeds(node, refuse, monkeypatch, error, operations):
+    revision = node.node.revision
+    refuse(error, *operations)
+    for _ in range(3):
+        node.repair(CHECK_INTERVAL_S)
+        assert list_states(node) == ["unverified", "unverified"]
+    assert list_states(node, "far") == ["ok", "ok"]
+    monkeypatch.undo()
+    node.repair(CHECK_INTERVAL_S)
+    assert list_states(node) == ["ok", "ok"]
+    assert node.node.revision == revision + 2  # Only the two changes were written.
+
+
+def test_mark_causes_no_snapshot_and_does_not_reach_retention(node, refuse):
+    refuse(StorageDenied("archived"), "read_start")
+    node.repair(CHECK_INTERVAL_S)
+    node.repair(DAY_S)
+    archives = read_judged_archives(node.backups)
+    assert get_failures(node) and archives[0].copies["near"].state == "ok"
+    assert not needs_snapshot("near", node.newest.revision, archives, 1, node.clock.time_ms())
+    assert not node.has_findings and node.count_repair_snapshots() == 0
+
+
+def test_recovery_point_comes_from_a_readable_offsite_destination(node, refuse):
+    def derive(*offsite):
+        storages = [replace(each, offsite=each.name in offsite) for each in node.block.storage]
+        evidence = read_evidence(node.backups, 1)
+        return derive_protection(evidence, storages, None, node.clock.time_ms())
+
+    refuse(StorageDenied("no such bucket"), "list")
+    node.repair(CHECK_INTERVAL_S)
+    assert derive("near").recovery_point is None
+    assert derive("near").metric_point == derive("far").recovery_point
+    node.repair(HOUR_S)
+    assert derive("near").metric_point.seconds is None
+    both = derive("near", "far")
+    assert both.recovery_point == both.metric_point == derive("far").recovery_point
+
+
+@pytest.mark.parametrize("harm", [Path.unlink, lambda path: os.truncate(path, 0)])
+def test_read_decides_if_the_key_may_not_list(node, refuse, harm):
+    refuse(PermissionMissing("denied"), "list")
+    node.repair(CHECK_INTERVAL_S)
+    assert not get_failures(node)
+    harm(get_snapshot_file(node))
+    node.repair(CHECK_INTERVAL_S)
+    assert [*get_failures(node)] == ["near"]
+
+
+@pytest.mark.parametrize("also_denied", [[], ["list"]])
+def test_write_only_key_counts_from_the_next_snapshot_until_it_is_revoked(
+    node, refuse, also_denied
+):
+    refuse(PermissionMissing("denied"), "head", "get", "read_start", *also_denied)
+    node.repair(CHECK_INTERVAL_S)
+    assert get_failures(node)
+    node.take_snapshot()
+    assert not get_failures(node)
+    node.repair(DAY_S)
+    assert not any(archive.copies["near"].error for archive in node.backups.archives())
+    refuse(StorageDenied("unknown key"), "list")
+    node.repair(CHECK_INTERVAL_S)
+    assert get_failures(node)
+
+
+def test_new_snapshot_does_not_restart_a_lasting_failure(node, refuse):
+    refuse(StorageDenied("archived"), "read_start")
+    node.repair(CHECK_INTERVAL_S)
+    failures = get_failures(node)
+    node.take_snapshot()
+    node.repair()
+    assert failures and get_failures(node) == failures
+
+
+def test_check_keeps_the_error_of_an_upload(node, refuse):
+    refuse(StorageUnavailable("full"), "put")
+    node.take_snapshot()
+    node.repair(CHECK_INTERVAL_S)
+    assert node.copy("near").error == "full" and not get_failures(node)
+
+
+@pytest.mark.parametrize(
+    ("version", "is_connected", "is_marked"),
+    [
+        ("0.10.0", True, False),
+        ("0.10.0", False, True),
+        ("0.11.0", True, True),
+        (__version__, True, True),
+    ],
+)
+def test_no_mark_is_written_beside_a_member_that_would_not_clear_it(
+    node, refuse, monkeypatch, version, is_connected, is_marked
+):
+    status = node.node.replicator.status()
+    other = Member("f" * 32, "other", "", voter=True, connected=is_connected, version=version)
+    status = replace(status, members=(*status.members, other))
+    monkeypatch.setattr(node.node.replicator, "status", lambda: status)
+    refuse(StorageDenied("no such bucket"), "list")
+    node.repair(CHECK_INTERVAL_S)
+    assert bool(get_failures(node)) is is_marked
+
+
+def test_rewrapped_snapshot_is_read_under_its_new_name(node):
+    rewrap_object(node.stores["near"], node.newest.name, [KEY], [BackupKey(bytes(range(1, 33)))])
+    node.repair(CHECK_INTERVAL_S)
+    assert not get_failures(node) and not node.losses
+
+
+def test_unreadable_segment_of_the_latest_state_keeps_the_mark(node, monkeypatch):
+    monkeypatch.setattr(node.changes["near"], "get", fail_with(StorageDenied("archived")))
+    node.repair(HOUR_S)
+    node.repair(CHECK_INTERVAL_S)
+    assert get_failures(node)["near"].error == "archived"
+    monkeypatch.undo()
+    node.repair(CHECK_INTERVAL_S)
+    assert not get_failures(node)
+
+
+def test_follower_replaces_only_its_copy_of_the_newest_snapshot(node, monkeypatch):
+    status = replace(node.node.replicator.status(), role="follower")
+    monkeypatch.setattr(node.node.replicator, "status", lambda: status)
+    newest = get_snapshot_file(node, "backups")
+    content = newest.read_bytes()
+    for file in node.folder.glob("*.tar.gz"):
+        file.unlink()
+    node.repair(CHECK_INTERVAL_S)
+    assert [*node.folder.glob("*.tar.gz")] == [newest]
+    flip_byte(newest)
+    node.repair(DAY_S)
+    assert newest.read_bytes() == content
+
+
+def let_snapshots_leave_the_window(node):
+    node.take_snapshot()
+    node.clock.advance(8 * DAY_S)
+    node.take_snapshot()
+    node.repair()
+    return [node.root / "near" / archive.name for archive in node.backups.archives()[2:]]
+
+
+def test_wrong_size_is_damage_outside_the_recovery_window(node, monkeypatch):
+    monkeypatch.setattr(damage, "FINDINGS_MAX", 1)  # The two oldest findings are merged.
+    node.take_snapshot()
+    for file in let_snapshots_leave_the_window(node):
+        os.truncate(file, 0)
+    node.repair(CHECK_INTERVAL_S)
+    revision = node.node.revision
+    node.repair(CHECK_INTERVAL_S)
+    assert list_states(node) == ["ok", "ok", "failed", "failed", "failed"]
+    assert node.node.revision == revision
+
+
+def test_older_snapshot_does_not_stand_in_for_an_emptied_destination(node, refuse, monkeypatch):
+    expired = let_snapshots_leave_the_window(node)
+    for file in (node.root / "near").glob("*.tar.gz"):
+        file.unlink()
+    refuse(StorageUnavailable("full"), "put")
+    node.repair(CHECK_INTERVAL_S)
+    assert "ok" not in list_states(node)
+    monkeypatch.undo()
+    node.repair(CHECK_INTERVAL_S)
+    assert list_states(node)[0] == "ok" and not any(map(Path.exists, expired))
+
+
+@pytest.mark.parametrize("leader", ["memory", "other"])
+def test_leader_reports_a_loss_whichever_node_repairs_it(node, leader):
+    for destination in node.stores:
+        get_snapshot_file(node, destination).unlink()
+    node.restart_repairs(node=leader)
+    node.repair()
+    assert [loss.name for loss in node.losses] == [node.newest.name] * 2
+
+
+def test_long_pass_first_reads_what_was_stored_meanwhile(node, monkeypatch):
+    node.write(*"bcdefg")
+    monkeypatch.setattr(verification, "ROUND_REQUESTS", 5)
+    reads = record_reads(node, monkeypatch)
+    node.repair(HOUR_S)
+    assert node.newest.name in reads
+    snapshot = node.take_snapshot()
+    node.write("h")
+    reads.clear()
+    node.repair(HOUR_S)
+    assert reads == [node.list_segment_files()[-1].name, snapshot]
