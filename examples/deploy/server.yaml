@@ -148,7 +148,8 @@ backup:
 ##     The name of the bucket. Required for s3.
 #    bucket: heroctl-backups
 ##     The region of the S3 bucket. Unless the provider implies one, it defaults to
-##     AWS_DEFAULT_REGION, the AWS profile's region or AWS_REGION, in that order.
+##     AWS_DEFAULT_REGION, the AWS profile's region or AWS_REGION, in that order. If the store
+##     rejects the region in AWS_REGION, us-east-1 is used.
 #    region: us-east-2
 ##     The prefix of every object key in the bucket.
 #    prefix: cluster-prod/

@@ -54,7 +54,8 @@ class Storage:
     region: str | None = option(
         None,
         "The region of the S3 bucket. Unless the provider implies one, it defaults to "
-        "`AWS_DEFAULT_REGION`, the AWS profile's region or `AWS_REGION`, in that order.",
+        "`AWS_DEFAULT_REGION`, the AWS profile's region or `AWS_REGION`, in that order. If the "
+        "store rejects the region in `AWS_REGION`, `us-east-1` is used.",
         example="us-east-2",
         pattern=("^[A-Za-z0-9-]{1,63}$", "letters, digits and '-', as in us-east-2"),
     )

@@ -63,10 +63,13 @@ from .s3_errors import (
     classify_error_response,
     format_s3_error_response,
     is_transient_response,
+    may_reject_region,
+    may_reject_signature,
 )
 from .watchdog import report_activity
 
 CONNECT_S: Final = 10
+FALLBACK_REGION: Final = "us-east-1"  # boto3 signs for this region if it finds none.
 _EARLY_RETRY_S: Final = 5.0  # A closing node still has time for the second attempt.
 _SLOW_OPERATIONS: Final = ("upload_part", "complete_multipart_upload")
 _CREDENTIAL_RELOAD_S: Final = 60
@@ -178,6 +181,9 @@ class S3Client:
         self._retry_policy = retry_policy
         self._lock = threading.Lock()
         self._cached_client: Any = None
+        self._fallback_client: Any = None  # It signs for FALLBACK_REGION.
+        self._is_region_guessed = False  # Only AWS_REGION names the region.
+        self._has_succeeded = False
         self._created_s = 0.0
         self._keys: tuple[str | None, str | None] = (None, None)
         provider = get_provider(config.provider, config.endpoint_url)
@@ -227,7 +233,7 @@ class S3Client:
         while True:
             client = self._get_client()
             try:
-                result = request(client)
+                result = self._send_with_region_fallback(client, request)
             except _REQUEST_ERRORS as error:
                 failure = self._classify_exception(operation, key, error)
                 if isinstance(error, _UNREACHABLE) and not self._retry_policy.retries_unreachable:
@@ -243,8 +249,53 @@ class S3Client:
                     report_activity(delay_s)
                 time.sleep(delay_s)
             else:
+                self._has_succeeded = True
                 report_activity()
                 return result
+
+    def _send_with_region_fallback(self, client: Any, request: Callable[[Any], T]) -> T:
+        """Send a request, and repeat it for FALLBACK_REGION if the store may reject AWS_REGION.
+
+        boto3 ignores that variable, so a program may have it for an unrelated AWS service. The same
+        responses have other causes, such as an expired token. Later requests therefore use the
+        fallback only once it has worked.
+        """
+        try:
+            return request(client)
+        except boto.ClientError as error:
+            if not self._should_try_fallback_region(client, _parse_error_response(error.response)):
+                raise
+            first_error = error
+        fallback = self._get_fallback_client()
+        report_activity()
+        try:
+            result = request(fallback)
+        except boto.ClientError as error:
+            if may_reject_region(_parse_error_response(error.response)):
+                raise first_error from None
+            raise
+        with self._lock:
+            if self._cached_client is client:
+                self._cached_client = fallback
+        return result
+
+    def _should_try_fallback_region(self, client: Any, response: S3ErrorResponse) -> bool:
+        if not self._is_region_guessed or client.meta.region_name == FALLBACK_REGION:
+            return False
+        # At AWS, the region selects the host. Requests for GovCloud or China must stay there.
+        if f".{client.meta.region_name}." in client.meta.endpoint_url:
+            return False
+        # A store that assumes its own region sees only a wrong signature. Every HEAD with a
+        # write-only key looks the same, and must not be sent twice forever.
+        if may_reject_signature(response):
+            return not self._has_succeeded or client is not self._cached_client
+        return may_reject_region(response)
+
+    def _get_fallback_client(self) -> Any:
+        with self._lock:
+            if self._fallback_client is None:
+                self._fallback_client = self._create_client(*self._keys, FALLBACK_REGION)
+            return self._fallback_client
 
     def _get_client(self) -> Any:
         is_loading = self._cached_client is None  # Possibly in another thread.
@@ -252,6 +303,8 @@ class S3Client:
             if self._cached_client is None:
                 self._keys = _load_credentials(self._config)
                 self._created_s = time.monotonic()
+                self._fallback_client = None
+                self._has_succeeded = False
                 self._cached_client = self._create_client(*self._keys)
             if is_loading:
                 report_activity()  # Loading boto3 is not the destination's silence.
@@ -272,7 +325,9 @@ class S3Client:
                 self._cached_client = None
             return True
 
-    def _create_client(self, key_id: str | None, secret: str | None) -> Any:
+    def _create_client(
+        self, key_id: str | None, secret: str | None, region: str | None = None
+    ) -> Any:
         config = self._config
         provider = get_provider(config.provider, config.endpoint_url)
         proxies = {"http": config.proxy_url, "https": config.proxy_url}
@@ -295,9 +350,11 @@ class S3Client:
             session = _create_session()
             if key_id is None and secret is None:
                 _mark_credential_failures(session.get_credentials())
+            configured_region = config.region or provider.region
+            self._is_region_guessed = not (configured_region or session.region_name)
             client = session.client(
                 "s3",
-                region_name=config.region or provider.region or _find_region(session),
+                region_name=region or configured_region or _find_region(session),
                 endpoint_url=resolve_endpoint(config.provider, config.endpoint_url, config.region),
                 verify=None if config.ca_file is None else str(config.ca_file),
                 aws_access_key_id=key_id,

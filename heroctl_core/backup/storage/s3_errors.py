@@ -121,6 +121,11 @@ _UNSUPPORTED_STATUSES: Final = frozenset({400, 404, 405, 501})
 _PERMISSION_CODES: Final = frozenset({"AccessDenied", "Forbidden", "Unauthorized", "403"})
 # Without an error name, these statuses may also mean that the credentials have expired.
 _AMBIGUOUS_CODES: Final = frozenset({"400", "401"})
+# R2 sends the first code for a wrong region, and MinIO and Garage the second. HEAD gets no name.
+_REGION_CODES: Final = frozenset(
+    {"InvalidRegionName", "AuthorizationHeaderMalformed", "InvalidRegion", "400"}
+)
+_SIGNATURE_CODES: Final = frozenset({"SignatureDoesNotMatch", "403"})
 # Denials that are not caused by a missing permission: a pattern for the code or message, a
 # description, and a hint.
 _OTHER_DENIALS: Final = tuple(
@@ -213,6 +218,17 @@ def classify_credential_failure(storage: str, reason: str, *, is_transient: bool
 def is_transient_response(response: S3ErrorResponse) -> bool:
     """Check whether the same request is likely to succeed after a delay."""
     return response.code in _TRANSIENT_CODES or response.status in _TRANSIENT_STATUSES
+
+
+def may_reject_region(response: S3ErrorResponse) -> bool:
+    """Check whether a store may send this response because of the region in the signature."""
+    names_region = response.status == 400 and "region" in response.message.lower()
+    return names_region or (response.code or str(response.status)) in _REGION_CODES
+
+
+def may_reject_signature(response: S3ErrorResponse) -> bool:
+    """Check whether a response may mean that the store has computed a different signature."""
+    return response.code in _SIGNATURE_CODES
 
 
 def _classify_permanent_s3_failure(

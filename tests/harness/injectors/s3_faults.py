@@ -48,6 +48,7 @@ class S3Faults:
     `requests` lists the received requests, such as `PUT /backups/prod/a?partNumber=1`. `headers`
     holds the last request's headers with lower-case names. With `writes_once`, objects cannot be
     overwritten, as if a bucket policy forbade it. `listing_delay_s` delays each page of a listing.
+    `region_faults` has the fault for every request that is signed for a region.
     """
 
     def __init__(self, behind: S3Server) -> None:
@@ -56,6 +57,7 @@ class S3Faults:
         self.headers: dict[str, str] = {}
         self.writes_once = False
         self.listing_delay_s = 0.0
+        self.region_faults: dict[str, Fault] = {}
         self._stored = set[str]()
         self._planned: list[tuple[re.Pattern[str], Fault]] = []
         self._lock = threading.Lock()
@@ -84,6 +86,9 @@ class S3Faults:
         with self._lock:
             self.requests.append(request)
             self.headers = {name.lower(): value for name, value in headers}
+            for region, fault in self.region_faults.items():
+                if f"/{region}/s3/" in self.headers["authorization"]:
+                    return fault
             for index, (pattern, fault) in enumerate(self._planned):
                 if pattern.search(request):
                     del self._planned[index]

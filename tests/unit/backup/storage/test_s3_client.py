@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from botocore.exceptions import ClientError
 
 from heroctl_core import limits
 from heroctl_core.backup.storage.s3 import S3Storage
 from heroctl_core.backup.storage.s3_client import S3Client
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.config.model import Secret, Storage
+from heroctl_core.errors import StorageDenied
 
 
 def open_client(bucket: str) -> object:
@@ -73,3 +75,24 @@ def test_aws_region_is_the_last_source_of_the_region(
     config = Storage("s3", "far", "backups", access_key_id="id", secret_access_key=Secret("secret"))
     client = S3Client(replace(config, **settings), S3RetryPolicy())
     assert client.call_with_retries("none", {}, lambda boto: boto.meta.region_name) == expected
+
+
+def test_rejected_request_stays_in_its_aws_region(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "absent"))
+    monkeypatch.setenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")
+    monkeypatch.setenv("AWS_REGION", "us-gov-west-1")
+    monkeypatch.delenv("AWS_DEFAULT_REGION", raising=False)
+    monkeypatch.delenv("AWS_PROFILE", raising=False)
+    regions = []
+
+    def reject_without_sending(client: Any) -> None:
+        regions.append(client.meta.region_name)
+        raise ClientError({"ResponseMetadata": {"HTTPStatusCode": 400}}, "HeadObject")
+
+    config = Storage("s3", "far", "backups", access_key_id="id", secret_access_key=Secret("secret"))
+    client = S3Client(config, S3RetryPolicy())
+    with pytest.raises(StorageDenied):
+        client.call_with_retries("head_object", {}, reject_without_sending)
+    assert regions == ["us-gov-west-1"]
