@@ -25,14 +25,17 @@ from ..base.files import is_nearly_full, wrap_os_errors
 from ..base.formatting import format_age, format_count, format_size
 from ..base.schedule import Schedule
 from ..base.user import find_temp_dir
-from ..config.model import Backup
+from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
+from ..config.s3_providers import build_lifecycle_rule
 from ..errors import HeroctlError, StorageDenied, StorageError
 from .inventory.destination_contents import predict_3_2_1_shortfalls
 from .naming.names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .naming.object_metadata import KEY_IDS
 from .pruning.former_keys import find_former_key_uses
 from .storage.base import BackupStorage
+from .storage.factory import CLAIMS
+from .storage.s3 import S3Storage
 
 if TYPE_CHECKING:
     from ..responses.backups import DiagnosisJson
@@ -145,6 +148,22 @@ def check_destination(
     if all(finding.level is Level.WARN for finding in findings):
         return [_build_write_only_finding(destination, name)]
     return findings
+
+
+def advise_expiring_versions(storage: BackupStorage, prefix: str, config: Config) -> str:
+    """Return the advice for a versioned bucket, which ends with a lifecycle configuration.
+
+    Raises:
+        StorageDenied: The destination's settings are not valid.
+    """
+    sign_prefix = prefix + CLAIMS if config.cluster.recover else None
+    is_for_b2 = isinstance(storage, S3Storage) and storage.is_at_backblaze()
+    days = config.backup.retention_days
+    rule = build_lifecycle_rule(prefix, days, sign_prefix, is_for_b2=is_for_b2)
+    return (
+        "they use space until a lifecycle rule expires them; applying a lifecycle configuration "
+        f"replaces the bucket's existing rules, so add those to this example: {rule}"
+    )
 
 
 def _build_write_only_finding(destination: str, name: str) -> Finding:

@@ -28,10 +28,12 @@ class S3Provider(NamedTuple):
     connections: int = 4
 
 
+_B2_DOMAIN: Final = ".backblazeb2.com"
+
 PROVIDERS: Final = {
     "aws": S3Provider(),
     "r2": S3Provider(region="auto", connections=2),  # R2 sometimes rejects more connections.
-    "b2": S3Provider("https://s3.{region}.backblazeb2.com"),
+    "b2": S3Provider("https://s3.{region}" + _B2_DOMAIN),
     "wasabi": S3Provider("https://s3.{region}.wasabisys.com"),
     "minio": S3Provider(region="us-east-1"),
 }
@@ -55,7 +57,15 @@ def ends_with_bucket(endpoint_url: str | None, bucket: str | None) -> bool:
     return urlsplit(endpoint_url or "").path.rstrip("/").endswith(f"/{bucket}")
 
 
-def build_lifecycle_rule(prefix: str, days: int, sign_prefix: str | None = None) -> str:
+def is_backblaze(name: str | None, endpoint_url: str | None) -> bool:
+    """Return whether the provider's name or the endpoint shows that a bucket is at B2."""
+    host = urlsplit(endpoint_url or "").hostname or ""
+    return name == "b2" or host.rstrip(".").endswith(_B2_DOMAIN)
+
+
+def build_lifecycle_rule(
+    prefix: str, days: int, sign_prefix: str | None = None, *, is_for_b2: bool = False
+) -> str:
     """Return a JSON lifecycle rule that expires noncurrent versions after `days` days.
 
     Below `sign_prefix` they expire after one day, because the sign of life adds 2,880 a day.
@@ -63,6 +73,10 @@ def build_lifecycle_rule(prefix: str, days: int, sign_prefix: str | None = None)
     rules = [_build_expiration("heroctl-former-versions", prefix, days)]
     if sign_prefix is not None:
         rules.append(_build_expiration("heroctl-former-signs", sign_prefix, 1))
+    # B2 accepts this only beside a rule that expires current objects, which would delete backups.
+    if not is_for_b2:
+        for rule in rules:
+            rule["Expiration"] = {"ExpiredObjectDeleteMarker": True}
     return json.dumps({"Rules": rules})
 
 
@@ -72,7 +86,6 @@ def _build_expiration(name: str, prefix: str, days: int) -> dict[str, object]:
         "Status": "Enabled",
         "Filter": {"Prefix": prefix},
         "NoncurrentVersionExpiration": {"NoncurrentDays": days},
-        "Expiration": {"ExpiredObjectDeleteMarker": True},
     }
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from ...config.model import Storage
+from ...config.s3_providers import is_backblaze
 from ...errors import (
     ObjectMissing,
     PermissionMissing,
@@ -198,6 +199,10 @@ class S3Storage:
                 return bool(self._client.call("get_bucket_versioning").get("Status") == "Enabled")
         except StorageError:
             return None
+
+    def is_at_backblaze(self) -> bool:
+        """Return whether the bucket is at B2, even if only an AWS variable or profile says so."""
+        return is_backblaze(self._config.provider, self._client.find_endpoint_url())
 
     def can_read_locks(self, name: str) -> bool | None:
         """Return whether the credentials can read object locks, or None if that is unknown.

@@ -297,6 +297,10 @@ class S3Client:
                 self._fallback_client = self._create_client(*self._keys, FALLBACK_REGION)
             return self._fallback_client
 
+    def find_endpoint_url(self) -> str:
+        """Return the endpoint in use. Raises StorageDenied if the settings are not valid."""
+        return str(self._get_client().meta.endpoint_url)
+
     def _get_client(self) -> Any:
         is_loading = self._cached_client is None  # Possibly in another thread.
         with self._lock:
@@ -446,7 +450,7 @@ class S3Client:
         """
         if operation != "list_objects_v2" or response.code != "NoSuchKey":
             return False
-        return ends_with_bucket(self._get_client().meta.endpoint_url, self._config.bucket)
+        return ends_with_bucket(self.find_endpoint_url(), self._config.bucket)
 
     def _describe_endpoint(self, error: Exception) -> str:
         """Return the scheme and host of the proxy or endpoint that failed, without credentials."""
@@ -454,7 +458,7 @@ class S3Client:
         candidates = (
             details.get("proxy_url"),
             details.get("endpoint_url"),
-            self._get_client().meta.endpoint_url,
+            self.find_endpoint_url(),
         )
         url = next(url for url in map(urlsplit, filter(None, candidates)) if url.netloc)
         return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"

@@ -15,6 +15,7 @@ from heroctl_core import ControlPlane, Doctor
 from heroctl_core.backup.destination_doctor import (
     Finding,
     Level,
+    advise_expiring_versions,
     check_destination,
     check_keys,
     check_schedule,
@@ -25,6 +26,7 @@ from heroctl_core.backup.naming.object_metadata import KEY_IDS
 from heroctl_core.backup.storage import watchdog
 from heroctl_core.backup.storage.base import ListedObject, ProgressCallback, no_progress
 from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.backup.storage.s3 import S3Storage
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.deadlines import deadline_scope
 from heroctl_core.base.local_ports import find_free_ports
@@ -302,3 +304,31 @@ def test_released_arguments_give_the_same_results_and_warn(tmp_path: Path) -> No
     findings = [each.examine(actor=OPERATOR) for each in (doctor, node.doctor)]
     old, new = ([f for f in each if f.subject in ("key", "schedule")] for each in findings)
     assert old == new and old
+
+
+@pytest.mark.parametrize(
+    ("provider", "endpoint", "variable", "expires_markers"),
+    [
+        (None, None, "", True),
+        (None, "https://backblazeb2.com.test", "", True),
+        ("b2", "https://gateway.test", "", False),
+        (None, "https://s3.eu-central-003.backblazeb2.com:443/", "", False),
+        (None, None, "https://s3.eu-central-003.backblazeb2.com", False),
+    ],
+)
+def test_lifecycle_rule_expires_delete_markers_except_at_b2(
+    monkeypatch: pytest.MonkeyPatch,
+    provider: str | None,
+    endpoint: str | None,
+    variable: str,
+    *,
+    expires_markers: bool,
+) -> None:
+    """The advice needs no request to the endpoint."""
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", variable)
+    monkeypatch.setenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false")
+    bucket = Storage("s3", "far", "backups", access_key_id="id", secret_access_key=Secret("secret"))
+    storage = S3Storage(replace(bucket, provider=provider, endpoint_url=endpoint))
+    advice = advise_expiring_versions(storage, "prod/", Config())
+    assert ("ExpiredObjectDeleteMarker" in advice) == expires_markers
+    assert "replaces the bucket's existing rules" in advice
