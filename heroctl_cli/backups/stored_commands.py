@@ -36,6 +36,7 @@ _ENDS_HOLD_WARNING: Final = (
     "--yes ends the hold on backups from before the restore; after that, "
     "only the current retention policy applies"
 )
+_DELETE_ADVICE: Final = "delete single backups with heroctl snapshot delete"
 
 dest_option = click.option(
     "--dest", metavar="NAME|all", default="all", show_default=True,
@@ -110,7 +111,8 @@ def _list_without_node(config: Config, dest: str) -> ArchiveListJson:
 @click.command(
     "prune",
     help="Apply the retention policy to stored backups. Without --yes, only show what would be "
-    "deleted and why.",
+    "deleted and why. A full destination can be pruned although its last upload failed, if its "
+    "newest verified backup still downloads intact.",
 )
 @dest_option
 @click.option(
@@ -142,13 +144,50 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
             output.print_result(
                 all_plans, text=lambda: _print_retention_plans(plans, empty_message)
             )
+            _advise_freeing_space(
+                {name: plan for name, plan in plans.items() if not _count_deletions(plan)}
+            )
             return code
         results = {
             destination: _prune_destination(client, destination, plan, versions=versions)
             for destination, plan in plans.items()
         }
     output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
+    _advise_freeing_space({name: plans[name] for name in results if _has_kept_all(results[name])})
     return _report_deletion_warnings(results) or code
+
+
+def _count_deletions(plan: RetentionPlanJson) -> int:
+    changes = plan.get("changes")
+    segment_count = changes["delete"] if changes else 0
+    return segment_count + sum(archive["delete"] for archive in plan["archives"])
+
+
+def _has_kept_all(result: DeletionJson) -> bool:
+    has_deleted_segments = "changes" in result and result["changes"]["deleted"] > 0
+    return not (result["deleted"] or has_deleted_segments)
+
+
+def _advise_freeing_space(plans: Mapping[str, RetentionPlanJson]) -> None:
+    """Say what would free space at the destinations where these plans free none."""
+    destinations_by_advice: dict[str, list[str]] = {}
+    for destination, plan in plans.items():
+        if plan["archives"]:
+            destinations_by_advice.setdefault(_choose_advice(plan), []).append(destination)
+    for advice, destinations in destinations_by_advice.items():
+        output.print_notice(f"to free space at {', '.join(destinations)}, {advice}")
+
+
+def _choose_advice(plan: RetentionPlanJson) -> str:
+    if _count_deletions(plan):
+        return "remove what prevents the deletion, such as a lock or a missing permission"
+    if plan["blocked"]:
+        return f"resolve the warning, or {_DELETE_ADVICE}"
+    return (
+        "keep fewer backups (lower backup.retention_days, keep_at_least, keep or "
+        f"continuous.keep_days) and prune again, or {_DELETE_ADVICE}; a versioned bucket frees "
+        "space only after a prune with --versions"
+    )
 
 
 def _print_retention_plans(plans: Mapping[str, RetentionPlanJson], empty_message: str) -> None:
@@ -169,11 +208,10 @@ def _print_retention_plans(plans: Mapping[str, RetentionPlanJson], empty_message
         ],
         empty_message=empty_message,
     )
-    delete_count = sum(archive["delete"] for plan in plans.values() for archive in plan["archives"])
+    delete_count = sum(map(_count_deletions, plans.values()))
     for destination, plan in plans.items():
         if changes := plan.get("changes"):
             output.print_line(f"{destination}: {_describe_segment_retention_plan(changes)}")
-            delete_count += changes["delete"]
     summary = f"{format_count(delete_count, 'object')} would be deleted; pass --yes to delete"
     output.print_notice(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
 

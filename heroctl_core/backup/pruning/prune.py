@@ -59,6 +59,7 @@ from ..inventory.evicted import infer_evicted_records, infer_records_before
 from ..naming.names import SKIP_MARKER_PREFIX, VERSION_SEPARATOR, segment_listing_marker
 from ..naming.ownership import Owner, TimelineCheck
 from ..storage.base import BackupStorage
+from .full_destination import choose_plan_for_full_destination, has_run_out_of_space
 from .policy_age import advance_policy_age
 from .retention import (
     RetentionFacts,
@@ -230,17 +231,27 @@ class Retention:
 
         `plan_all` adds the change segments. Automatic retention deletes nothing if the plan has a
         `doubt`. A `manual` plan is for an operator to confirm, so it ignores the hold on the
-        backups from before the last restore. Every other rule still applies to them.
+        backups from before the last restore. Every other rule still applies to them. At a full
+        destination, it checks the newest verified snapshot instead of waiting for the last run's.
 
         Raises:
-            StorageError: The destination cannot be listed.
+            StorageError: The destination cannot be listed, or that snapshot cannot be read.
         """
         return self._make_retention_plan(self._check_timelines(self.name), manual=manual)
 
     def _make_retention_plan(
-        self, timelines: TimelineCheck, lost: Iterable[str] = (), *, manual: bool = False
+        self,
+        timelines: TimelineCheck,
+        lost: Iterable[str] = (),
+        *,
+        manual: bool = False,
+        keeps_hold: bool = False,
     ) -> RetentionPlan:
-        """Gather the facts for `plan_retention`. The snapshots in `lost` count as present."""
+        """Gather the facts for `plan_retention`. The snapshots in `lost` count as present.
+
+        With `keeps_hold`, the hold after a restore applies even to a `manual` plan.
+        """
+        ignores_hold = manual and not keeps_hold
         hold = self._read_retention_hold()
         other = describe_other_history(
             self._replicator, self._backups, self.name, self._destinations
@@ -259,22 +270,31 @@ class Retention:
             dropped = infer_records_before(deploy.restored_ms, self.name, undamaged, archives)
             evicted = chain(evicted, dropped)
         now_ms = self._read_conservative_time_ms()
+        verified = self._find_verified_archives(evicted)
         facts = RetentionFacts(
             owner=self.owner,
-            verified=self._find_verified_archives(evicted),
+            verified=verified,
             last_run=self._read_last_run(),
             tests=self._backups.restore_tests(),
             readable=filter_readable_destinations(self._destinations, self._backups.archives()),
             stored_elsewhere=self._find_local_archives_also_at_destination(),
-            hold=None if manual else hold,
+            hold=None if ignores_hold else hold,
             timelines=timelines,
             other_nodes=self._list_snapshots_of_other_nodes() if self._is_local else (),
             policy_age_ms=self._compute_policy_age().age_ms,
             unreadable_records=self._find_unreadable_records(),  # Last: the lists above fill it.
         )
-        plan = plan_retention([*sizes, *lost], self._policy, now_ms, facts)
+        names = [*sizes, *lost]
+        plan = plan_retention(names, self._policy, now_ms, facts)
+        if manual and self._is_full():
+            facts = replace(facts, awaits_last_run=False)
+            relaxed = plan_retention(names, self._policy, now_ms, facts)
+            plan = choose_plan_for_full_destination(self.storage, plan, relaxed, verified)
         # A blocked plan shows no deletions, so confirming it must not release any.
-        return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
+        return replace(plan, ends_hold=ignores_hold and hold is not None and not plan.blocked)
+
+    def _is_full(self) -> bool:
+        return has_run_out_of_space(self.name, self._backups.archives(), self._backups.runs())
 
     def _list_snapshots_of_other_nodes(self) -> list[list[str]]:
         """Return the recorded snapshots in the directory of each other member."""
@@ -334,7 +354,7 @@ class Retention:
         versions = {listed.name for listed in self.storage.list_versions()}
         present = {listed.name for listed in self.storage.list() if self.owner.owns(listed.name)}
         timelines = self._check_timelines(self.name)
-        plan = self._make_retention_plan(timelines, versions)
+        plan = self._make_retention_plan(timelines, versions, manual=True, keeps_hold=True)
         return self._add_segment_deletions_to_plan(
             plan_versions(plan, versions, present), timelines, are_former=True
         )

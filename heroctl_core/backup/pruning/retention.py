@@ -34,6 +34,8 @@ from .segment_retention import SegmentPrunePlan
 if TYPE_CHECKING:
     from ...responses.backups import ArchiveVerdictJson, RetentionPlanJson
 
+NEWEST_VERIFIED: Final = "the newest verified backup"
+
 
 @dataclass(frozen=True, slots=True)
 class RetentionDecision:
@@ -115,6 +117,7 @@ class RetentionFacts:
         unreadable_records: The backup records that this node cannot decode.
         other_nodes: The snapshots in each other node's directory, if this is a node's directory.
         policy_age_ms: How long the policy has applied to regular backups.
+        awaits_last_run: Whether deletions require a verified snapshot of `last_run`.
     """
 
     owner: Owner
@@ -128,6 +131,7 @@ class RetentionFacts:
     unreadable_records: Collection[str] = ()
     other_nodes: Sequence[Sequence[str]] = ()
     policy_age_ms: int = 0
+    awaits_last_run: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,7 +432,7 @@ def _find_snapshots_kept_by_policy(
     if verified:
         # A wrong clock may have given the newest state an old date.
         for archive in (verified[0], max(verified, key=lambda a: a.parsed.state)):
-            kept[archive.name] = "the newest verified backup"
+            kept[archive.name] = NEWEST_VERIFIED
     days = format_count(policy.days, "day")
     for archive in snapshots:
         if archive.parsed.created_ms > now_ms - policy.days * DAY_MS:
@@ -557,7 +561,7 @@ def _describe_missing_recent_backup(
         return f"a clock is wrong: the last run began at {rfc3339(last_run.started_ms)}"
     if not any(archive.verified for archive in snapshots):
         return "no backup has been verified at this destination yet"
-    if last_run is not None and last_run.archive not in facts.verified:
+    if facts.awaits_last_run and last_run is not None and last_run.archive not in facts.verified:
         began = rfc3339(last_run.started_ms)
         return f"this destination has no verified backup from the last run, which began at {began}"
     return None

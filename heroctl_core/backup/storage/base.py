@@ -19,9 +19,16 @@ PARALLEL_READS: Final = 16  # The number of small objects that are read at the s
 ProgressCallback = Callable[[int], None]
 
 
+# Backup records keep only the text of an error, so every release must use these words.
+FULL_MESSAGE: Final = "the destination is full"
 FULL_HINT: Final = (
     "free up space there, or keep fewer backups: heroctl snapshot prune shows what can be deleted"
 )
+
+
+def describes_lack_of_space(error: str) -> bool:
+    """Check whether a recorded error, which may be truncated, is that of a full destination."""
+    return FULL_MESSAGE in error or FULL_HINT in error
 
 
 def no_progress(_bytes: int) -> None:

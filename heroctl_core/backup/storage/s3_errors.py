@@ -25,7 +25,7 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from .base import FULL_HINT
+from .base import FULL_HINT, FULL_MESSAGE
 
 # S3 rejects signatures that are 15 minutes off. This leaves room for a slow upload.
 SKEW_S: Final = 840
@@ -161,6 +161,16 @@ _TRANSIENT_CODES: Final = frozenset(
     | {"Throttling", "IDPCommunicationError"}  # STS sends these with the status 400.
 )
 _TRANSIENT_STATUSES: Final = frozenset({408, 429, *range(500, 600)}) - {501}
+_FULL_CODE_SUFFIXES: Final = ("QuotaExceeded", "StorageFull", "StorageLimitExceeded")
+# Some stores use a general code, such as AccessDenied or EntityTooLarge.
+_FULL_PHRASES: Final = (
+    "storage cap exceeded",  # B2
+    "quota is reached",  # Garage
+    "upload exceeds quota",  # OpenStack Swift
+    "bucket quota exceeded",
+    "disk quota exceeded",
+    "no space left on device",
+)
 KEY_HINT: Final = (
     "check this destination's access key in the backup settings, the files named there or the "
     "AWS_* variables; if it is in the output of heroctl config show --shared, correct it with "
@@ -187,7 +197,7 @@ def classify_error_response(
         error = StorageDenied(f"{prefix}: {_CREDENTIAL_ERRORS[response.code]}", hint=KEY_HINT)
         return S3Failure(error, RetryAction.RENEW)
     if _is_storage_full(response):
-        text = f"{prefix}: the destination is full ({format_s3_error_response(response)})"
+        text = f"{prefix}: {FULL_MESSAGE} ({format_s3_error_response(response)})"
         return S3Failure(StorageUnavailable(text, hint=FULL_HINT))
     if is_transient_response(response):
         hint = "the request failed several times; check whether the provider reports an outage"
@@ -261,8 +271,10 @@ def _classify_permanent_s3_failure(
 
 def _is_storage_full(response: S3ErrorResponse) -> bool:
     """Check whether a response means that the store is full or over its quota."""
-    is_over_quota = response.code.endswith("QuotaExceeded")
-    return response.status == 507 or is_over_quota or "storage cap exceeded" in response.message
+    if response.status == 429 or response.code in _TRANSIENT_CODES:  # This quota limits requests.
+        return False
+    has_full_code = response.status == 507 or response.code.endswith(_FULL_CODE_SUFFIXES)
+    return has_full_code or any(words in response.message.lower() for words in _FULL_PHRASES)
 
 
 def format_s3_error_response(response: S3ErrorResponse) -> str:

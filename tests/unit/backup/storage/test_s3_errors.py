@@ -125,3 +125,18 @@ def test_failure_is_not_taken_for_a_store_without_versions_or_locks(
 ) -> None:
     error = classify_error_response("far", "s3://b/a", operation, S3ErrorResponse(400, code)).error
     assert isinstance(error, StorageDenied | StorageUnavailable)
+
+
+@pytest.mark.parametrize(
+    ("response", "is_full"),
+    [
+        (S3ErrorResponse(403, "AccessDenied", "Forbidden: Bucket size quota is reached"), True),
+        (S3ErrorResponse(400, "EntityTooLarge", "Upload exceeds quota."), True),
+        (S3ErrorResponse(500, "InternalError", "write: no space left on device"), True),
+        (S3ErrorResponse(403, "AccessDenied", "Transaction cap exceeded"), False),
+        (S3ErrorResponse(429, "RequestQuotaExceeded"), False),
+    ],
+)
+def test_only_a_limit_on_storage_means_full(response: S3ErrorResponse, *, is_full: bool) -> None:
+    error = classify_error_response("far", "s3://backups/a", "put_object", response).error
+    assert ("the destination is full" in error.message) == is_full
