@@ -162,7 +162,7 @@ class RequestsModel:
         return bucket
 
     def _check_promises(self) -> None:
-        safety = self._cluster.read_safety()
+        safety = self._cluster.read_protection().safety
         assert safety.lag is not None
         for bucket in self._buckets:
             promised = safety.revisions[bucket.name]
@@ -187,7 +187,7 @@ class RequestsModel:
         self._check_promises()
 
     def _describe_delay(self) -> str | None:
-        summary = self._cluster.read_safety().lag
+        summary = self._cluster.read_protection().safety.lag
         assert summary is not None
         for lag in summary.exposures:
             if lag.problem or lag.sent_revision < max(1, self._last_write):

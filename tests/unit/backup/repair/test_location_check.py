@@ -86,6 +86,14 @@ def test_no_copy_counts_until_a_check_succeeds(node, refuse, monkeypatch, error,
     assert node.node.revision == revision + 2  # Only the two changes were written.
 
 
+def test_brief_outage_is_reported_briefly(node, refuse, monkeypatch):
+    refuse(StorageUnavailable("503"), "list")
+    node.repair(CHECK_INTERVAL_S)
+    monkeypatch.undo()
+    node.repair(30)
+    assert not get_failures(node)
+
+
 def test_mark_causes_no_snapshot_and_does_not_reach_retention(node, refuse):
     refuse(StorageDenied("archived"), "read_start")
     node.repair(CHECK_INTERVAL_S)
