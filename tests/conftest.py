@@ -181,6 +181,14 @@ def _preserve_process_state() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def _disable_instance_metadata() -> Iterator[None]:
+    """Keep a command whose access key is refused from looking for this machine's IAM role."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
 def _stop_socket_servers_promptly() -> Iterator[None]:
     """Let the standard library's servers notice a shutdown after 10 ms instead of 500 ms."""
     with pytest.MonkeyPatch.context() as patch:

@@ -7,6 +7,8 @@ import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from operator import methodcaller
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
@@ -50,21 +52,47 @@ def reject_path_in_data_directory(file: str) -> None:
             )
 
 
-def _parse_stored_object_location(
-    file: str, embedded: local.LocalMachine | None = None
-) -> ObjectLocation | None:
-    """Parse `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. An existing file is always a path."""
-    if "/" not in file or os.path.lexists(file):
-        return None
-    from heroctl_core.backup.storage import sources
+def _may_name_stored_object(file: str) -> bool:
+    """Check for `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. An existing file is always a path."""
+    return "/" in file and not os.path.lexists(file)
 
-    machine = embedded or local.resolve_local_machine(None)
-    storages = []
-    if (config := machine.config) is not None:
-        own = sources.local_backup_destination(config.node.name, machine.data_dir)
-        storages = [*config.backup.storage, own]
+
+def _resolve_owner(given: local.LocalMachine | None) -> local.LocalMachine:
+    """Return the local node with its destinations, which the name of an archive may refer to."""
+    if given is None:
+        key_files = click.get_current_context().params.get("key_files", ())
+        return _resolve_owner(local.resolve_local_machine(None, key_files))
+    if given.is_embedded:
+        return local.resolve_local_machine(given.data_dir, given.key_files, for_restore=True)
+    # --data-dir and --key-file may be for another node than that of server.yaml.
+    return replace(local.resolve_local_machine(None), key_files=given.key_files)
+
+
+def _find_stored_object(file: str, given: local.LocalMachine | None) -> ObjectLocation | None:
+    """Return the object that `file` names with the settings that reach it, or None for a path."""
+    if not _may_name_stored_object(file):
+        return None
+    from heroctl_core.backup.storage import sources  # These imports are slow.
+
+    from ..setup import buckets
+    from ..setup.destination import BucketOptions
+    from ..setup.keys import list_known_destinations
+
+    machine = _resolve_owner(given)
     with complete_recover_hint(format_recover_flags()):
-        return sources.resolve_location(file, storages)
+        url = sources.resolve_location(file, ())
+    if url is not None:
+        probe = methodcaller("head", url.name)
+        known = list_known_destinations(machine)
+        storage = buckets.find_bucket(url.storage, BucketOptions(), known, probe)
+        return replace(url, storage=storage)
+    if machine.config is None:
+        return None
+    own = sources.local_backup_destination(machine.config.node.name, machine.data_dir)
+    if location := sources.resolve_location(file, [*machine.config.backup.storage, own]):
+        storage = buckets.find_node_bucket(location.storage, machine.data_dir)
+        return replace(location, storage=storage)
+    return None
 
 
 def _is_configured_destination(name: str) -> bool:
@@ -101,11 +129,11 @@ def _suggest_recover_on_new_machine() -> str | None:
     return f"{suggest_recover(machine, format_recover_flags())}; or check the path"
 
 
-def get_archive_name(file: str, embedded: local.LocalMachine | None = None) -> str:
-    """Return the archive's name for restore reports, as valid Unicode of limited length."""
+def get_archive_name(file: str) -> str:
+    """Return an open archive's name for restore reports, as valid Unicode of limited length."""
     if file == "-":
         return "stdin"
-    if _parse_stored_object_location(file, embedded) is not None:
+    if _may_name_stored_object(file):
         return file[-_NAME_MAX:]
     return os.fsencode(Path(file).absolute()).decode(errors="replace")[-_NAME_MAX:]
 
@@ -136,16 +164,16 @@ def _download_stored_object(
 
 @contextmanager
 def provide_archive_file(
-    file: str, connect: running.Connect | None = None, embedded: local.LocalMachine | None = None
+    file: str, connect: running.Connect | None = None, machine: local.LocalMachine | None = None
 ) -> Iterator[Path]:
     """Yield the path of a local file that contains the archive.
 
     An archive from stdin or from a destination is copied to a temporary file for the duration of
     the block. With `connect`, the running cluster is notified of a damaged or lost stored snapshot.
-    `embedded` is the embedded node whose destinations `file` may name.
+    `machine` has the node and the kits that know the destinations. The default uses --key-file.
     """
     if file != "-":
-        if (source := _parse_stored_object_location(file, embedded)) is not None:
+        if (source := _find_stored_object(file, machine)) is not None:
             with _download_stored_object(source, file, connect) as path:
                 yield path
             return

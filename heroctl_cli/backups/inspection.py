@@ -51,12 +51,7 @@ def show_timelines(
 
     Exit with code 10 if the report is incomplete.
     """
-    repository = (
-        _open_local_backup_repository(addr, key_files)
-        if source is None
-        else source.open_repository(key_files)
-    )
-    if repository is not None:
+    if (repository := _open_repository(addr, key_files, source)) is not None:
         from .reporter import TerminalReporter
 
         report = repository.describe_timelines(dest, TerminalReporter()).to_json()
@@ -68,17 +63,22 @@ def show_timelines(
     return StorageError.exit_code if report["warnings"] else 0
 
 
-@click.command("verify", help="Verify every stored backup object and check for gaps.")
+@click.command(
+    "verify", help=f"Verify every stored backup object and check for gaps. {url_source.URL_HELP}"
+)
 @dest_option
 @local.key_file_option
+@url_source.add_url_source
 @progress.add_progress_option
 @connection.add_connection_options
-def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
+def verify_backups(
+    addr: str | None, dest: str, key_files: tuple[Path, ...], source: url_source.UrlSource | None
+) -> int:
     """Verify the stored backups.
 
     Exit with code 7 for damage or a gap, 8 for a missing key, and 10 if a read failed.
     """
-    if (repository := _open_local_backup_repository(addr, key_files)) is not None:
+    if (repository := _open_repository(addr, key_files, source)) is not None:
         from .reporter import TerminalReporter
 
         report = repository.verify(dest, TerminalReporter()).to_json()
@@ -97,28 +97,34 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
     return next((code for kind, code in _EXIT_CODES.items() if kind in kinds), int(bool(kinds)))
 
 
-def _open_local_backup_repository(
-    addr: str | None, key_files: tuple[Path, ...]
+def _open_repository(
+    addr: str | None, key_files: tuple[Path, ...], source: url_source.UrlSource | None
 ) -> BackupRepository | None:
-    """Open the backup destinations that the local server.yaml defines.
+    """Open the URL, or the destinations of the local server.yaml or of a stopped program.
 
-    Return None if there is no such file or a cluster address was given. The caller must then ask a
-    node to read the backups.
+    Return None if there are none or a cluster address was given. The caller must then ask a node to
+    read the backups.
     """
+    if source is not None:
+        return source.open_repository(key_files)
     machine = states.resolve_backup_reader_settings(addr, key_files)
     if machine.config is None:
         if key_files:
             raise UsageError(
                 "--key-file cannot be checked, because the node reads the backups with its own "
                 "keys",
-                hint="omit it, or set HEROCTL_CONFIG to a server.yaml and give no cluster address",
+                hint="omit it, give the destination's URL, or set HEROCTL_CONFIG to a server.yaml "
+                "and give no cluster address",
             )
         return None
-    from heroctl_core import BackupRepository  # This import is slow.
+    from heroctl_core import BackupRepository  # These imports are slow.
 
+    from ..setup.buckets import find_node_buckets
+
+    config = find_node_buckets(machine.config, machine.data_dir)
     recorder = running.connect_damage_recorder(lambda: connection.connect(addr), machine.data_dir)
     return BackupRepository.open(
-        machine.config, keys=machine.load_keys(), data_dir=machine.data_dir, _recorder=recorder
+        config, keys=machine.load_keys(), data_dir=machine.data_dir, _recorder=recorder
     )
 
 

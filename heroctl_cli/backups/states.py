@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial, wraps
 from pathlib import Path
@@ -176,7 +176,21 @@ def resolve_backup_reader_settings(
     belong to another cluster. A node of the selected cluster then has to read the backups.
     """
     machine = local.resolve_local_machine(None, key_files)
-    return replace(machine, config=None) if connection.is_cluster_specified(addr) else machine
+    if connection.is_cluster_specified(addr):
+        return replace(machine, config=None)
+    return _add_destinations_if_stopped(machine)
+
+
+def _add_destinations_if_stopped(machine: local.LocalMachine) -> local.LocalMachine:
+    """Add the destinations of an embedded node that cannot be asked to read them."""
+    if not machine.is_embedded:
+        return machine
+    # A killed program leaves its socket behind, so only a connection shows whether it runs.
+    with suppress(Unreachable), connection.connect_to_local_node(machine.data_dir):
+        return machine
+    stopped = local.resolve_local_machine(machine.data_dir, machine.key_files, for_restore=True)
+    has_destination = stopped.is_embedded and stopped.config and stopped.config.backup.storage
+    return stopped if has_destination else machine
 
 
 def build_recovery_request(
@@ -233,6 +247,8 @@ def provide_selected_archive(
     """Yield the archive that FILE or the options select, for a command that reads it."""
     require_one_archive_source(file, selection)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
+    if file is None and not connection.is_cluster_specified(addr):
+        machine = _add_destinations_if_stopped(machine)
     wanted = build_recovery_request(selection, machine) if file is None else file
     with provide_archive(wanted, machine, connect, with_key=True) as selected:
         yield selected
@@ -248,17 +264,17 @@ def provide_archive(
 ) -> Iterator[SelectedArchive]:
     """Yield the archive that `wanted` names, or build one for the point in time it selects.
 
-    If there is a local server.yaml, this process reads the backup destinations itself. Otherwise it
+    If `machine` has a configuration, this process reads the destinations itself. Otherwise it
     calls `connect` and asks a running node to read them. `connect` is None for a restore into a
     node that is stopped or has no quorum.
     """
     if isinstance(wanted, str):
-        embedded = machine if machine.is_embedded else None
-        with archives.provide_archive_file(wanted, connect, embedded) as path:
-            yield SelectedArchive(archives.get_archive_name(wanted, embedded), path)
+        with archives.provide_archive_file(wanted, connect, machine) as path:
+            yield SelectedArchive(archives.get_archive_name(wanted), path)
     elif machine.config is not None:
         from heroctl_core.recovery.source.repository import BackupRepository
 
+        from ..setup.buckets import find_node_buckets
         from .reporter import TerminalReporter
 
         if machine.knows_no_backups:
@@ -266,7 +282,7 @@ def provide_archive(
         locate = None if connect is None else partial(running.fetch_cluster_position, connect)
         recorder = running.connect_damage_recorder(connect, machine.data_dir) if connect else None
         repository = BackupRepository.open(
-            machine.config,
+            find_node_buckets(machine.config, machine.data_dir),
             keys=machine.load_keys(),
             data_dir=machine.data_dir,
             locate=locate,

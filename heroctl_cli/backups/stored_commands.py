@@ -18,7 +18,7 @@ from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreac
 from ..cluster import connection, local
 from ..cluster.long_requests import wait_for_node
 from ..terminal import output
-from . import status_report, stored_names, url_source
+from . import states, status_report, stored_names, url_source
 from .status_report import NO_BACKUPS
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def list_backups(
     """List stored backups. Exit with code 10 if a destination did not respond."""
     if source is not None:
         url_source.read_keys(key_files)  # A listing needs no key, but a bad kit should show now.
-        listing = _list_without_node(source.build_config(), "all")
+        listing = _list_without_node(source.build_config(key_files, only_lists=True), "all")
     elif key_files:
         raise UsageError("--key-file needs a URL", hint="omit it: a listing needs no key")
     else:
@@ -81,18 +81,21 @@ def list_backups(
 
 
 def _list_through_node(addr: str | None, dest: str) -> ArchiveListJson:
-    """Ask a node for the listing, or read the destinations in server.yaml if none is reachable."""
+    """Ask a node for the listing, or read the local node's destinations if none is reachable."""
     try:
         with connection.connect(addr) as client:
             return wait_for_node(
                 client, lambda api: api.list_backup_archives(_select_destination(dest))
             )
     except Unreachable:
-        config = local.resolve_local_machine(None).config
-        if connection.is_cluster_specified(addr) or config is None:
+        machine = states.resolve_backup_reader_settings(addr, ())
+        if machine.config is None:
             raise
-    output.print_notice("no node is reachable: reading the destinations in server.yaml directly")
-    return _list_without_node(config, dest)
+    from ..setup.buckets import find_node_buckets  # This import is slow.
+
+    origin = "of the embedded node" if machine.is_embedded else "in server.yaml"
+    output.print_notice(f"no node is reachable: reading the destinations {origin} directly")
+    return _list_without_node(find_node_buckets(machine.config, machine.data_dir), dest)
 
 
 def _list_without_node(config: Config, dest: str) -> ArchiveListJson:

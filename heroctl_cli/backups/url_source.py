@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -15,11 +16,12 @@ from click.core import ParameterSource
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import UsageError
+from heroctl_core.errors import ConfigError, FileFault, UsageError
 
 from ..cluster import local
+from ..cluster.local_arguments import warn_once
 from ..setup import destination
-from ..setup.keys import read_key_option
+from ..setup.keys import list_known_destinations, read_key_option
 from ..terminal import output
 
 if TYPE_CHECKING:
@@ -35,13 +37,27 @@ class UrlSource:
     """A destination that the operator named, and the cluster to read there, if one was named."""
 
     storage: model.Storage
+    options: destination.BucketOptions
     cluster: str | None
 
-    def build_config(self) -> model.Config:
-        """Return a configuration with only this destination, which is never written."""
-        cluster = model.Cluster(destination.choose_cluster(self.storage, self.cluster))
+    def build_config(
+        self, key_files: tuple[Path, ...], *, only_lists: bool = False
+    ) -> model.Config:
+        """Return a configuration with only this destination, which is never written.
+
+        Call `read_keys` first, because a kit on stdin may say where the bucket is.
+        """
+        from ..setup import buckets  # This import is slow.
+
+        storage = self.storage
+        if storage.type == "s3":
+            probe = buckets.find_any_snapshot if only_lists else buckets.check_readable
+            known = list_known_destinations(_resolve_machine(key_files))
+            found = buckets.find_bucket(storage, self.options, known, probe)
+            storage = replace(found, name=storage.name)
+        cluster = model.Cluster(destination.choose_cluster(storage, self.cluster))
         node = model.Node(data_dir=Path(os.devnull))  # The backups of a local node do not count.
-        return model.Config(cluster, node, backup=model.Backup(storage=(self.storage,)))
+        return model.Config(cluster, node, backup=model.Backup(storage=(storage,)))
 
     def open_repository(self, key_files: tuple[Path, ...]) -> BackupRepository:
         """Open this destination and, given a key, those to which the backups have moved since."""
@@ -49,8 +65,8 @@ class UrlSource:
         from heroctl_core.recovery.source.discovery import follow_moved_backups
         from heroctl_core.recovery.source.repository import BackupRepository
 
-        config = self.build_config()
         keys = read_keys(key_files)
+        config = self.build_config(key_files)
         if keys:
             config = follow_moved_backups(config, keys)
         for storage in config.backup.storage[1:]:
@@ -60,13 +76,22 @@ class UrlSource:
         return BackupRepository.open(config, keys=keys)
 
 
+def _resolve_machine(key_files: tuple[Path, ...]) -> local.LocalMachine:
+    """Return the local node. A URL must also work where the node's files are broken."""
+    regular = tuple(filter(os.path.isfile, key_files))  # A pipe can be read only once.
+    try:
+        return local.resolve_local_machine(None, regular, for_restore=True)
+    except (ConfigError, FileFault) as error:
+        warn_once(f"ignoring the local node: {error.message}")
+        return local.LocalMachine(Path(os.devnull), (), None)
+
+
 def read_keys(files: tuple[Path, ...]) -> list[BackupKey]:
-    """Read the kits of --key-file or HEROCTL_KEY_FILE, or else the key of an embedded node."""
+    """Read the kits of --key-file or HEROCTL_KEY_FILE, or else the keys of the local node."""
     names = [*map(str, files)] or [*filter(None, [os.environ.get("HEROCTL_KEY_FILE")])]
-    if not names and os.environ.get("HEROCTL_DATA_DIR") and not os.environ.get("HEROCTL_CONFIG"):
-        machine = local.resolve_local_machine(None)
-        return machine.load_keys() if machine.is_embedded else []
-    return [read_key_option(name) for name in names]
+    if names:
+        return [read_key_option(name) for name in names]
+    return local.load_readable_keys(()) if _resolve_machine(()).key_files else []
 
 
 def add_url_source(function: F) -> F:
@@ -86,9 +111,10 @@ def add_url_source(function: F) -> F:
                 is ParameterSource.COMMANDLINE
             ):
                 raise UsageError(f"a URL and --{name} cannot be used together")
-        with destination.hide_personal_aws_settings():
-            storage = destination.build_destination(url, bucket)
-            return function(source=UrlSource(storage, cluster), **given)
+        source = UrlSource(destination.apply_bucket_options(url, bucket), bucket, cluster)
+        # boto3 would prefer a personal key to the machine's role.
+        with destination.hide_personal_aws_settings() if bucket.uses_role else nullcontext():
+            return function(source=source, **given)
 
     url = click.argument("url", required=False)
     for option in reversed((url, destination.cluster_option, *destination.BUCKET_OPTIONS)):

@@ -27,6 +27,7 @@ from .local_arguments import find_embedded_node
 if TYPE_CHECKING:
     from heroctl_core.node.restores.offline import LocalSettings
     from heroctl_core.recovery.applying.restore import Probe
+    from heroctl_core.recovery.facts import StoredEnds
     from heroctl_core.snapshot.archive import KeyWrapper
 
 data_dir_option = click.option(
@@ -61,7 +62,7 @@ config_option = click.option(
 class LocalMachine:
     """The local node's data directory, key files and configuration.
 
-    `config` is None if there is no configuration file, unless a restore has taken it from the
+    `config` is None if there is no configuration file, unless a command has taken it from the
     arguments of an embedded node. `is_embedded` means that the node has recorded such arguments.
     """
 
@@ -125,7 +126,6 @@ class LocalMachine:
     def describe_stopped_node(self) -> LocalSettings:
         """Describe the stopped local node for offline operations, including its peers."""
         from heroctl_core.node.restores.offline import LocalSettings  # This import is slow.
-        from heroctl_core.recovery.source.stored_ends import find_stored_ends
 
         config = self.config
         if config is None:
@@ -151,10 +151,19 @@ class LocalMachine:
             cluster_name=config.cluster.name,
             address=None if is_standalone else config.raft.advertised,
             peers=config.raft.peers,
-            find_ends=lambda: find_stored_ends(config, self.load_keys(), output.print_notice),
+            find_ends=lambda: self._find_stored_ends(config),
             config=config,
             note=output.print_notice,
         )
+
+    def _find_stored_ends(self, config: Config) -> StoredEnds:
+        # These imports are slow.
+        from heroctl_core.recovery.source.stored_ends import find_stored_ends
+
+        from ..setup.buckets import find_node_buckets
+
+        completed = find_node_buckets(config, self.data_dir)
+        return find_stored_ends(completed, self.load_keys(), output.print_notice)
 
     def build_peer_probe(self, stopped: LocalSettings) -> Probe:
         """Return a function that probes peer addresses with the local node's credentials."""
@@ -177,8 +186,8 @@ def resolve_local_machine(
 ) -> LocalMachine:
     """Resolve the local node's data directory, key files and configuration.
 
-    Only a restore without a quorum passes `for_restore`, which gives it the destinations of an
-    embedded node. Other commands must ask that node, because only it may have the credentials.
+    `for_restore` adds the destinations of an embedded node, for a command that reads them itself.
+    A command asks a running node instead if it can, because only that may have the credentials.
     """
     config = _load_config(config_file)
     env_key_file = os.environ.get("HEROCTL_KEY_FILE")

@@ -15,6 +15,7 @@ from heroctl_core.errors import HeroctlError, NoKey
 from ..terminal import output
 
 if TYPE_CHECKING:
+    from heroctl_core.config.aws_defaults import AwsDefaults
     from heroctl_core.config.model import Config, Storage
     from heroctl_core.node.recorded_arguments import RecordedArguments
 
@@ -23,7 +24,7 @@ _WARNED: Final = "heroctl.local_arguments.warned"
 
 
 class EmbeddedNode(NamedTuple):
-    """What a command knows about an embedded node. `config` is set only for a restore."""
+    """What a command knows about an embedded node. `config` is set only with `for_restore`."""
 
     key_files: tuple[Path, ...]
     config: Config | None = None
@@ -47,7 +48,7 @@ def find_embedded_node(
         return _open_record(record, given_key_files, for_restore=for_restore)
     except HeroctlError as error:
         advice = "" if given_key_files else "; name its key with HEROCTL_KEY_FILE"
-        _warn_once(f"ignoring the arguments of the node in {data_dir}: {error.message}{advice}")
+        warn_once(f"ignoring the arguments of the node in {data_dir}: {error.message}{advice}")
         return None
 
 
@@ -55,12 +56,24 @@ def list_embedded_destinations(data_dir: Path, key: BackupKey) -> tuple[Storage,
     """Return the destinations that a node has recorded, or warn if its record cannot be used."""
     from heroctl_core.node.recorded_arguments import read_recorded_arguments  # This import is slow.
 
+    aws = load_aws_defaults(data_dir)
     try:
         record = read_recorded_arguments(data_dir)
-        return record.list_destinations([key]) if record and record.key_file else ()
+        return record.list_destinations([key], aws) if record and record.key_file else ()
     except HeroctlError as error:
         output.warn(f"the destinations of the node in {data_dir} are unknown: {error.message}")
         return ()
+
+
+def load_aws_defaults(data_dir: Path) -> AwsDefaults | None:
+    """Return the AWS settings that a node has recorded, or warn if its record cannot be used."""
+    from heroctl_core.node.recorded_aws_defaults import read_aws_defaults  # This import is slow.
+
+    try:
+        return read_aws_defaults(data_dir)
+    except HeroctlError as error:
+        warn_once(f"ignoring the AWS settings of the node in {data_dir}: {error.message}")
+        return None
 
 
 def _open_record(
@@ -87,8 +100,9 @@ def _load_keys(own: Path, given: tuple[Path, ...]) -> list[BackupKey]:
     return keys
 
 
-def _warn_once(warning: str) -> None:
-    meta = click.get_current_context().meta
-    if not meta.get(_WARNED):
-        meta[_WARNED] = True
+def warn_once(warning: str) -> None:
+    """Warn about a node's files, unless this command has already given the same warning."""
+    warned = click.get_current_context().meta.setdefault(_WARNED, set())
+    if warning not in warned:
+        warned.add(warning)
         output.warn(warning)

@@ -48,7 +48,10 @@ def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[Diagno
     # This imports every storage backend.
     from heroctl_core.node.backups.doctor import examine_backup_setup
 
+    from ..setup.buckets import find_node_buckets
+
     assert config is not None
+    config = find_node_buckets(config, config.node.data_dir)
     return [finding.to_json() for finding in examine_backup_setup(config)]
 
 

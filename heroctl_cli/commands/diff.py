@@ -75,7 +75,7 @@ def diff_snapshots(
                 )
             else:
                 connect = partial(connection.connect, addr, data_dir=data_dir)
-                path = stack.enter_context(archives.provide_archive_file(name, connect))
+                path = stack.enter_context(archives.provide_archive_file(name, connect, machine))
                 chosen = states.SelectedArchive(name, path, file_keys)
             opened = open_archive(
                 chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys

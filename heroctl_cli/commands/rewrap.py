@@ -91,13 +91,16 @@ def _rekey_archives_at_destinations(
         open_locations,
     )
 
+    from ..setup.buckets import find_node_buckets
+
     errors: list[ArchiveError | StorageDenied] = []
     if machine.config is None:
         raise UsageError(
             "no local server.yaml defines a backup destination",
             hint="set HEROCTL_CONFIG to the path of server.yaml",
         )
-    locations = filter_locations(open_locations(machine.config), dest)
+    config = find_node_buckets(machine.config, machine.data_dir)
+    locations = filter_locations(open_locations(config), dest)
     renamed = {
         location.name: _rekey_archives_in_storage(location.snapshots, machine, errors)
         for location in locations

@@ -7,7 +7,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import wraps
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -49,7 +49,7 @@ BUCKET_OPTIONS: Final = (
         "--s3-credentials",
         type=click.Path(path_type=Path),
         help="File with the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... Without it, "
-        "the command asks for them.",
+        "the command asks for them, unless it only reads the bucket and finds a key.",
     ),
     click.option(
         "--s3-role", is_flag=True, help="Use the machine's IAM role instead of an access key."
@@ -79,7 +79,11 @@ class BucketOptions:
     ca_file: Path | None = None
     addressing_style: str | None = None
     proxy: str | None = None
-    uses_environment: bool = field(default=False, compare=False)
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether an option selects the credentials, so that no others may be used."""
+        return self.uses_role or self.credentials_file is not None
 
     def reject_if_given(self) -> None:
         """Raise UsageError if any option was given, because there is no bucket to apply it to."""
@@ -109,7 +113,7 @@ def add_bucket_options(function: F) -> F:
         bucket = pop_bucket_options(given)
         # Unlike a server, a program that embeds its node finds credentials as the AWS tools do.
         if given.get("data_dir") is not None:
-            return function(bucket=replace(bucket, uses_environment=True), **given)
+            return function(bucket=bucket, **given)
         with hide_personal_aws_settings():
             return function(bucket=bucket, **given)
 
@@ -119,7 +123,15 @@ def add_bucket_options(function: F) -> F:
 
 
 def build_destination(url: str, options: BucketOptions) -> Storage:
-    """Return the destination at `url`, asking for bucket credentials if necessary."""
+    """Return the destination at `url` for a new server, asking for its key if necessary."""
+    storage = apply_bucket_options(url, options)
+    if storage.type == "local" or options.has_credentials:
+        return storage
+    return ask_for_access_key(storage)
+
+
+def apply_bucket_options(url: str, options: BucketOptions) -> Storage:
+    """Return the destination at `url`, with only the settings that the options give."""
     storage = parse_destination(url)
     if storage.type == "local":
         options.reject_if_given()
@@ -137,10 +149,12 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
     _validate_bucket(storage)
     for warning in list_prefix_warnings([storage]):
         output.warn(warning)
-    if options.uses_role or (options.uses_environment and options.credentials_file is None):
+    if options.credentials_file is None:
         return storage
-    file = options.credentials_file
-    key_id, secret = _ask_for_credentials() if file is None else _read_credentials_file(file)
+    return _add_access_key(storage, *_read_credentials_file(options.credentials_file))
+
+
+def _add_access_key(storage: Storage, key_id: str, secret: str) -> Storage:
     if not all(text.isascii() and text.isprintable() for text in (key_id, secret)):
         raise UsageError(
             "the bucket's credentials contain typographic or invisible characters",
@@ -184,11 +198,17 @@ def choose_cluster(storage: Storage, requested: str | None, *, with_deleted: boo
 
     `with_deleted` also accepts a cluster whose snapshots are left only as former versions.
     """
-    from heroctl_core.backup.storage.s3_errors import adapt_hint_to_options, adapt_hint_to_recovery
+    from heroctl_core.backup.storage.s3_errors import (
+        NO_CREDENTIALS_HINT,
+        adapt_hint_to_options,
+        adapt_hint_to_recovery,
+    )
 
     try:
         current = list_clusters(storage)
     except StorageError as error:
+        if error.hint == NO_CREDENTIALS_HINT and not _are_personal_settings_hidden():
+            error.hint = "set the AWS variables or AWS_PROFILE, or pass --s3-credentials FILE"
         adapt_hint_to_options(error)
         adapt_hint_to_recovery(error, storage)
         raise
@@ -239,7 +259,8 @@ def _read_credentials_file(path: Path) -> tuple[str, str]:
     return values["access_key_id"], values["secret_access_key"]
 
 
-def _ask_for_credentials() -> tuple[str, str]:
+def ask_for_access_key(storage: Storage) -> Storage:
+    """Return `storage` with a key that the operator types. Raise UsageError without a terminal."""
     if not sys.stdin.isatty():
         raise UsageError(
             "cannot ask for the bucket's credentials without a terminal",
@@ -249,7 +270,11 @@ def _ask_for_credentials() -> tuple[str, str]:
     secret = output.run_prompt(
         lambda: click.prompt("S3 secret access key", hide_input=True, err=True)
     )
-    return str(key_id).strip(), str(secret).strip()
+    return _add_access_key(storage, str(key_id).strip(), str(secret).strip())
+
+
+def _are_personal_settings_hidden() -> bool:
+    return all(os.environ.get(name) == os.devnull for name in _AWS_FILE_VARIABLES)
 
 
 @contextmanager

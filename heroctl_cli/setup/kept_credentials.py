@@ -26,7 +26,7 @@ def keep_credentials(shared: SharedConfig | None, given: Storage) -> SharedConfi
             hint=f"omit the option{other}",
         )
     updated = tuple(
-        _copy_credentials(given, each) if is_among(each, [given]) else each for each in storages
+        copy_credentials(given, each) if is_among(each, [given]) else each for each in storages
     )
     return replace(shared, backup=replace(shared.backup, storage=updated))
 
@@ -50,7 +50,8 @@ def describe_kept_credentials(given: Storage) -> str:
     )
 
 
-def _copy_credentials(source: Storage, target: Storage) -> Storage:
+def copy_credentials(source: Storage, target: Storage) -> Storage:
+    """Return `target` with the access key that was given for `source`, or without any."""
     return replace(
         target,
         access_key_id=source.access_key_id,

@@ -6,7 +6,7 @@ Its last line alone opens no backup from before a key change. `key confirm`, `in
 refuse that line, and `join` and `recover` warn about it.
 
 The recovery commands have each destination's endpoint, region, CA file, addressing style and proxy.
-For a node opened from arguments, these may come from the AWS environment variables.
+The first three may come from the AWS variables or profile of the node's process.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from heroctl_core.node.keys.cache import choose_offline_backup_key, read_key_cac
 from heroctl_core.node.keys.files import find_missing_key
 
 from ..cluster import local
-from ..cluster.local_arguments import list_embedded_destinations
+from ..cluster.local_arguments import list_embedded_destinations, load_aws_defaults
 from ..terminal import output
 from .key_node import find_embedded_data_dir
 
@@ -54,6 +54,8 @@ KIT_FILE_NAME: Final = "recovery-kit.txt"
 _RECOVER_LINE: Final = re.compile(r"^[ \t>]*#\s+heroctl recover (.+)$", re.MULTILINE)
 _CLUSTER_IN_TITLE: Final = re.compile(r"kit[\s>]+for[\s>]+cluster[\s>]+(\S+),[\s>]+key")
 _PROMPT: Final = "recovery kit"
+# A key in the click context for the destinations of kits, which a pipe or a prompt gives only once.
+_READ_DESTINATIONS: Final = "heroctl.keys.read_destinations"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +99,9 @@ def _is_certificate(file: str) -> bool:
 
 def _parse_kit(content: bytes, source: str) -> Kit:
     key = parse_key(content, source)
+    if context := click.get_current_context(silent=True):
+        destinations = _parse_kit_destinations(decode(content), None)
+        context.meta.setdefault(_READ_DESTINATIONS, []).append(destinations)
     title = _CLUSTER_IN_TITLE.search(decode(content))
     return Kit(key, title[1] if title else None)
 
@@ -233,9 +238,12 @@ def merge_kits(kits: Sequence[BackupKey], newest_ids: Collection[str] = ()) -> B
 def write_kit(file: str, key: BackupKey, config: Config) -> None:
     """Write the local node's recovery kit to a new file, or to stdout if `file` is `-`."""
     data_dir = find_embedded_data_dir()
+    storage = config.backup.storage
     if data_dir is not None:
         storage = list_embedded_destinations(data_dir, key)
-        config = replace(config, backup=replace(config.backup, storage=storage))
+    elif aws := load_aws_defaults(config.node.data_dir):
+        storage = tuple(map(aws.apply, storage))
+    config = replace(config, backup=replace(config.backup, storage=storage))
     kit = format_kit(key, config, is_embedded=data_dir is not None)
     if file != "-":
         write_atomic(file, kit, overwrite=False)
@@ -298,6 +306,20 @@ def read_kit_destinations(file: str, given: Storage | None = None) -> list[Stora
             text = decode(Path(file).read_bytes())
     except TextParseError:
         return []
+    return _parse_kit_destinations(text, given)
+
+
+def list_known_destinations(machine: local.LocalMachine) -> list[list[Storage]]:
+    """Return the destinations of the local node, and then those of each kit of this command."""
+    own = [] if machine.config is None else list(machine.config.backup.storage)
+    if own and (aws := load_aws_defaults(machine.data_dir)):
+        own = list(map(aws.apply, own))
+    already_read = click.get_current_context().meta.get(_READ_DESTINATIONS, [])
+    readable = [str(file) for file in machine.key_files if os.access(file, os.R_OK)]
+    return [own, *already_read, *map(read_kit_destinations, readable)]
+
+
+def _parse_kit_destinations(text: str, given: Storage | None) -> list[Storage]:
     storages = []
     for arguments in _RECOVER_LINE.findall(text.replace("\r", "\n")):
         with suppress(ValueError, UsageError):  # An operator may have edited the comment.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..base.text import check_name
@@ -167,6 +167,9 @@ class Storage:
         "The interval in days at which self-repair downloads the recovery window to find damage.",
         bounds=(1, 365),
     )
+    # Whether a command has taken `endpoint_url` from the node's AWS settings. The node's records
+    # and the shared configuration identify such a destination without it.
+    _has_default_endpoint: bool = field(default=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -133,5 +133,12 @@ def is_among(storage: Storage, others: Iterable[Storage]) -> bool:
 def _identify_place(storage: Storage) -> tuple[object, ...]:
     if storage.path is not None:
         return (storage.path.resolve(),)
+    return format_destination(storage), identify_endpoint(storage)
+
+
+def identify_endpoint(storage: Storage) -> str:
+    """Return the endpoint that a destination's own settings name, or an empty string."""
+    if storage._has_default_endpoint:
+        return ""
     endpoint = resolve_endpoint(storage.provider, storage.endpoint_url, storage.region)
-    return format_destination(storage), (endpoint or "").rstrip("/")
+    return (endpoint or "").rstrip("/")

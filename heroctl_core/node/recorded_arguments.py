@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ..base.codec import pack, unpack
+from ..config.aws_defaults import AwsDefaults
 from ..config.model import Backup, Config, Node, Raft, Storage, Tls
-from ..config.s3_providers import get_provider
 from ..config.shared import SharedConfig, parse_blocks, serialize_blocks
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import decrypt_with_key, encrypt_with_key
@@ -26,7 +26,6 @@ from ..raft.datadir.identity import read_json, write_json
 
 _LABEL: Final = "heroctl arguments v1"
 _REWRITE_HINT: Final = "the node writes it again when it starts"
-_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 
 log = logging.getLogger("heroctl.config")
 
@@ -51,7 +50,7 @@ class RecordedArguments(NamedTuple):
         """
         content = self._unseal(keys)
         backup = replace(
-            parse_blocks({"backup": content["backup"]}).backup,
+            _parse_backup(content),
             encryption_key_file=key_files,
             encryption_recipients=tuple(content["recipients"]),
         )
@@ -63,18 +62,20 @@ class RecordedArguments(NamedTuple):
         raft = Raft(content["listen"], content["advertise"], content["peers"])
         return replace(config, raft=raft, tls=Tls(auto=True))
 
-    def list_destinations(self, keys: Sequence[BackupKey]) -> tuple[Storage, ...]:
+    def list_destinations(
+        self, keys: Sequence[BackupKey], current: AwsDefaults | None
+    ) -> tuple[Storage, ...]:
         """Return the destinations for a recovery kit, with what the node's variables add to them.
+
+        `current` is the content of aws.json, which release 0.10.0 does not write.
 
         Raises:
             ArchiveError: None of `keys` has sealed the record.
             ConfigError: A newer release has written settings that this one does not accept.
         """
         content = self._unseal(keys)
-        return tuple(
-            _add_aws_defaults(storage, content.get("aws_region"), content.get("aws_ca_file"))
-            for storage in parse_blocks({"backup": content["backup"]}).backup.storage
-        )
+        at_start = AwsDefaults(region=content.get("aws_region"), ca_file=content.get("aws_ca_file"))
+        return tuple(map((current or at_start).apply, _parse_backup(content).storage))
 
     def _unseal(self, keys: Sequence[BackupKey]) -> Any:
         context = os.fsencode(self.key_file or "")
@@ -96,12 +97,12 @@ def read_recorded_arguments(data_dir: Path) -> RecordedArguments | None:
         raise Damaged(f"{path} is not a record of arguments", hint=_REWRITE_HINT) from error
 
 
-def record_arguments(config: Config, data_dir: Path, key: BackupKey) -> None:
+def record_arguments(config: Config, data_dir: Path, key: BackupKey, aws: AwsDefaults) -> None:
     """Write the record, or delete it if the node has a configuration. A failure is only logged."""
     path = data_dir / ARGUMENTS_FILE
     if config._is_from_arguments:
         try:
-            write_json(path, _serialize(config, key))
+            write_json(path, _serialize(config, key, aws))
             return
         except (HeroctlError, UnicodeError) as error:
             log.warning("commands will need HEROCTL_KEY_FILE, because of %s: %s", path, error)
@@ -110,7 +111,7 @@ def record_arguments(config: Config, data_dir: Path, key: BackupKey) -> None:
         path.unlink()
 
 
-def _serialize(config: Config, key: BackupKey) -> dict[str, str | None]:
+def _serialize(config: Config, key: BackupKey, aws: AwsDefaults) -> dict[str, str | None]:
     if not config.backup.encryption_key_file:
         return {"key_file": None, "sealed": ""}
     key_file = config.backup.encryption_key_file[0].absolute()
@@ -119,54 +120,27 @@ def _serialize(config: Config, key: BackupKey) -> dict[str, str | None]:
         "listen": config.raft.listen if config.tls.auto else None,
         "advertise": config.raft.advertise,
         "peers": dict(config.raft.peers),
-        "backup": _serialize_backup(config.backup),
+        "backup": _serialize_backup(config.backup, aws.endpoint_url),
         "recipients": list(config.backup.encryption_recipients),
-        "aws_region": _find_aws_region(config.backup),
-        "aws_ca_file": os.environ.get("AWS_CA_BUNDLE"),
+        "aws_endpoint": aws.endpoint_url,
+        "aws_region": aws.region,
+        "aws_ca_file": aws.ca_file,
     }
     sealed = encrypt_with_key(pack(content), key, _LABEL, os.fsencode(key_file))
     return {"key_file": str(key_file), "sealed": sealed.hex()}
 
 
-def _find_aws_region(backup: Backup) -> str | None:
-    """Return the region that the S3 client takes from the service's environment."""
-    region = os.environ.get("AWS_DEFAULT_REGION")
-    has_bucket = any(storage.type == "s3" for storage in backup.storage)
-    if region or not (has_bucket and os.environ.get("AWS_REGION")):
-        return region
-    # This import loads boto3, which knows whether a profile takes precedence over AWS_REGION.
-    from ..backup.storage.s3_client import find_default_region
-
-    return find_default_region()
-
-
-def _serialize_backup(backup: Backup) -> object:
-    resolved = replace(backup, storage=tuple(map(_resolve_endpoint, backup.storage)))
+def _serialize_backup(backup: Backup, endpoint_url: str | None) -> object:
+    """Include the default endpoint, so that the commands of every release find the provider."""
+    resolved = replace(backup, storage=tuple(map(AwsDefaults(endpoint_url).apply, backup.storage)))
     return serialize_blocks(SharedConfig(resolved), with_secrets=True)["backup"]
 
 
-def _resolve_endpoint(storage: Storage) -> Storage:
-    """Add the endpoint from the service's environment, which an operator's shell may not have.
-
-    A restore would otherwise look for a bucket of the same name at AWS.
-    """
-    is_ignored = os.environ.get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "").lower() == "true"
-    has_own = storage.endpoint_url is not None or storage.provider not in (None, "aws")
-    if storage.type != "s3" or has_own or is_ignored:
-        return storage
-    endpoint = next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), None)
-    if endpoint is None:
-        return storage
-    # With only an endpoint, MinIO's default region would replace that of the environment.
-    return replace(storage, endpoint_url=endpoint, provider="aws")
-
-
-def _add_aws_defaults(storage: Storage, region: str | None, ca_file: str | None) -> Storage:
-    """Add the region and the CA where the S3 client has taken them from the environment."""
-    if storage.type != "s3":
-        return storage
-    if not (storage.region or get_provider(storage.provider, storage.endpoint_url).region):
-        storage = replace(storage, region=region)
-    if ca_file and storage.ca_file is None:
-        storage = replace(storage, ca_file=Path(ca_file))
-    return storage
+def _parse_backup(content: Any) -> Backup:
+    backup = parse_blocks({"backup": content["backup"]}).backup
+    default = "aws", content.get("aws_endpoint")
+    storages = (
+        replace(each, _has_default_endpoint=(each.provider, each.endpoint_url) == default)
+        for each in backup.storage
+    )
+    return replace(backup, storage=tuple(storages))

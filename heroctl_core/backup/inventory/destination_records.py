@@ -43,9 +43,8 @@ from ...catalogue.records.declarations import (
 )
 from ...catalogue.records.missed_writes import request_missed_write_check
 from ...catalogue.records.record_types import DestinationUrls
-from ...config.destinations import format_destination
+from ...config.destinations import format_destination, identify_endpoint
 from ...config.model import Storage
-from ...config.s3_providers import resolve_endpoint
 from ...errors import StorageError
 from ...raft.interface import Replicator
 from ..naming.names import parse_segment_name, segment_listing_marker
@@ -62,8 +61,7 @@ log: Final = logging.getLogger("heroctl.backup")
 
 def compute_url_id(storage: Storage) -> str:
     """Return a digest of where a destination stores its objects. It reveals no credentials."""
-    endpoint = resolve_endpoint(storage.provider, storage.endpoint_url, storage.region) or ""
-    url = f"{endpoint.rstrip('/')} {format_destination(storage)}"
+    url = f"{identify_endpoint(storage)} {format_destination(storage)}"
     return sha256(url.encode(errors="surrogateescape")).hexdigest()[:16]
 
 

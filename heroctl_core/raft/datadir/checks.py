@@ -16,6 +16,7 @@ from .header import Header, parse_header
 from .identity import IDENTITY_FILE, read_identity, read_json
 
 ARGUMENTS_FILE: Final = "arguments.json"
+AWS_DEFAULTS_FILE: Final = "aws.json"
 CLUSTER_KEY: Final = "cluster.key"
 KEY_STATE_FILE: Final = "keys.json"
 RECEIPT_FILE: Final = "receipt.json"
@@ -28,6 +29,7 @@ _CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")
 _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found", "workers", "hooks", ARGUMENTS_FILE),
+    AWS_DEFAULTS_FILE,
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),
 }

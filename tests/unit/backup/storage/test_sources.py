@@ -26,11 +26,11 @@ def test_destination_and_name_resolve_to_an_object() -> None:
     assert resolve_location("/srv/backups/a.tar.gz", [FAR, NEAR]) is None
 
 
-def test_s3_url_uses_the_configuration_of_its_bucket() -> None:
+def test_s3_url_resolves_to_a_bucket_a_prefix_and_a_name() -> None:
     found = resolve_location("s3://backups/old/2025/a.tar.gz", [NEAR, FAR])
     assert found is not None
     assert (found.name, found.storage.prefix) == ("a.tar.gz", "old/2025/")
-    assert found.storage.endpoint_url == FAR.endpoint_url
+    assert found.storage.bucket == FAR.bucket
     version = "?versionId=3/L4kqtJlcpXroDTDmJ+rm"
     former = resolve_location(f"s3://backups/old/a.tar.gz{version}", [FAR])
     assert former is not None and (former.name, former.storage.prefix) == (
