@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 # After a change to the model, find new seeds with: scripts/simulate --seeds 200 --without RULE
 CAUGHT_BY = {
-    "backup-upload-evidence": (6, "broken promise"),
+    "backup-upload-evidence": (31, "broken promise"),
     "backup-failing-snapshot": (32, "no backup"),
     "backup-retried-statuses": (1, "needless refusal"),
 }
