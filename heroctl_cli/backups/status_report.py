@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
-from heroctl_core.responses.cluster import CONFLICT_ALERTS
+from heroctl_core.responses.cluster import CONFLICT_ALERTS, UNREADABLE_BACKUPS
 
 from ..commands.alert import print_alerts
 from ..terminal import output
@@ -163,6 +163,8 @@ def _print_backup_lag(backup_lag: LagJson) -> None:
     """Print how far continuous backup is behind at each destination."""
     rows = [
         [name, lag["stored_until"], lag["revision"], f"{lag['lacks_s']:g} s", lag["offsite"]]
+        if lag["problem"] != UNREADABLE_BACKUPS
+        else [name, "unknown", "unknown", "unknown", lag["offsite"]]
         for name, lag in backup_lag["destinations"].items()
     ]
     output.print_table(["DESTINATION", "STORED UNTIL", "REVISION", "LAG", "OFFSITE"], rows)

@@ -122,7 +122,7 @@ def break_bucket(site: ReadmeSite, minio: Minio, slack: WebhookReceiver) -> None
         return next((alert for alert in alerts if alert["subject"] == "s3-1"), None)
 
     alert = wait(find_alert, every_s=POLL_S)
-    assert alert["name"] in ("backup_damaged", "revisions_lost", "copy_missing")
+    assert alert["name"] in ("backup_damaged", "revisions_lost", "copy_missing", "copy_failed")
     wait(lambda: any(alert["name"] in each["text"] for each in slack.payloads), every_s=POLL_S)
     store_backup(site)
 

@@ -56,6 +56,7 @@ def test_unreadable_bucket_stops_counting_and_raises_an_alert_after_an_hour(site
         result = machine.run(command)
         assert re.search("recovery point:? +unknown", result.stdout)
         assert "healthy" not in result.stdout and "connection refused" in result.stderr
+    assert bool(re.search(r"^far +unknown", result.stdout, re.MULTILINE)) is is_continuous
     assert machine.run("snapshot list -o json").json[0]["copies"]["far"] == "unverified"
     report = machine.node.backups.status()
     assert (report.recovery_point_s, report.snapshots[0].copies["far"]) == (None, "unverified")

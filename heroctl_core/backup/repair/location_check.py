@@ -25,7 +25,6 @@ from ...catalogue.records.failed_checks import (
 from ...catalogue.records.record_types import PassProgress
 from ...errors import FileFault, PermissionMissing, StorageError
 from ...raft.interface import Replicator
-from ..health.restore_test_history import is_write_only
 from ..health.safety import read_evidence
 from ..inventory.catalog import Catalog, Location
 from ..inventory.findings import find_latest_window_start_ms
@@ -33,7 +32,7 @@ from ..runs.run import format_error_for_record
 from ..storage.retry_delay import retry_period_scope
 from . import rules
 from .access import check_snapshot_is_readable
-from .reading import ObjectReader, RangedObject
+from .reading import ObjectReader
 from .rules import Condition, RepairFacts, Step
 from .verification import READ_INTERVAL_S, VerificationRound
 
@@ -66,7 +65,6 @@ class LocationCheck:
         self._verify_every_days = verify_every_days
         # No other node continues the pass over this node's directory, so it needs no record.
         self._local_progress = PassProgress(0, replicator.clock_ms(), READ_INTERVAL_S)
-        self._unreadable: RangedObject | None = None  # It is needed, but its download failed.
 
     def run(self) -> RepairFacts | None:
         """Check the location. Return the facts for a repair, unless it could not be listed."""
@@ -99,7 +97,7 @@ class LocationCheck:
         skipped |= {archive.name for archive in archives if rules.is_removed(archive.name, facts)}
         self._read_newest_snapshot(archives, facts.listed, skipped)
         try:
-            self._read_objects(verification, facts)
+            self._read_objects(verification)
         finally:
             self._record_findings(verification.take_findings(), facts)
 
@@ -116,23 +114,18 @@ class LocationCheck:
             with retry_period_scope(_RETRY_PERIOD_S):
                 check_snapshot_is_readable(self._location.snapshots, newest, listed)
 
-    def _read_objects(self, verification: VerificationRound, facts: RepairFacts) -> None:
+    def _read_objects(self, verification: VerificationRound) -> None:
         """Continue the full verification. Raise StorageError if the latest state is unreadable."""
-        if self._unreadable is not None:
-            verification.read_again(self._unreadable)
         record = PASS_PROGRESS[self._name]
         last = self._local_progress if self._is_local else record.read(self._backups)
-        if progress := verification.continue_pass(last, self._verify_every_days):
+        progress = verification.continue_pass(last, self._verify_every_days)
+        if progress is not None and progress != last:
             if self._is_local:
                 self._local_progress = progress
             else:
                 record.write(self._backups, progress)
-        self._unreadable = None
-        expects_denial = is_write_only(self._name, facts.archives)
-        for item, error in verification.unreadable.items():
-            if not (expects_denial and isinstance(error, PermissionMissing)):
-                self._unreadable = item
-                raise error
+        if verification.failure is not None:
+            raise verification.failure
 
     def _record_findings(
         self, findings: Sequence[DamageFinding], facts: RepairFacts

@@ -98,6 +98,8 @@ class PassProgress:
         name: The name of that object.
         newest_revision: The revision of the newest segment that this pass has read.
         newest_snapshot: The name of the newest snapshot that this pass has read.
+        unreadable: An object of the latest state whose download failed. A new leader must try it
+            too, or it would count the destination again.
     """
 
     started_ms: int
@@ -107,6 +109,7 @@ class PassProgress:
     name: str = ""
     newest_revision: int = 0
     newest_snapshot: str = ""
+    unreadable: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -143,13 +143,12 @@ def _list_upload_failures(node: NodeParts, config: Config, lag: LagSummary | Non
 
 def _list_failed_checks(node: NodeParts, config: Config, members: Sequence[Member]) -> list[str]:
     """Warn about each location whose last check failed, an hour before an alert would."""
-    if not config.backup.enabled:  # No check runs, so the warning would never end.
-        return []
+    advice = "" if config.backup.enabled else "; to check them again, turn backup.enabled on"
     archives, _ = node.catalogue.backups._recall_history() or ([], [])
     destinations = (storage.name for storage in config.backup.storage)
     locations = list_active_locations(destinations, (member.name for member in members))
     return [
-        f"{UNREADABLE_BACKUPS} at {name}: {check.error}"
+        f"{UNREADABLE_BACKUPS} at {name}: {check.error}{advice}"
         for name, check in find_failed_checks(archives).items()
         if name in locations
     ]

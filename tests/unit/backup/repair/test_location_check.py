@@ -192,11 +192,27 @@ def test_rewrapped_snapshot_is_read_under_its_new_name(node):
 def test_unreadable_segment_of_the_latest_state_keeps_the_mark(node, monkeypatch):
     monkeypatch.setattr(node.changes["near"], "get", fail_with(StorageDenied("archived")))
     node.repair(HOUR_S)
+    node.restart_repairs()
     node.repair(CHECK_INTERVAL_S)
     assert get_failures(node)["near"].error == "archived"
     monkeypatch.undo()
     node.repair(CHECK_INTERVAL_S)
     assert not get_failures(node)
+
+
+def test_denied_listing_of_only_the_segments_is_a_failure(node, monkeypatch):
+    monkeypatch.setattr(node.changes["near"], "list", fail_with(PermissionMissing("denied")))
+    node.repair(CHECK_INTERVAL_S)
+    assert [*get_failures(node)] == ["near"]
+
+
+def test_large_download_that_breaks_is_not_repeated_by_each_check(node, refuse, monkeypatch):
+    monkeypatch.setattr(verification, "_REPEATED_BYTES_MAX", 1)
+    refuse(StorageUnavailable("connection reset"), "get")
+    node.repair(HOUR_S)
+    reads = record_reads(node, monkeypatch)
+    node.repair(CHECK_INTERVAL_S)
+    assert reads == []
 
 
 def test_follower_replaces_only_its_copy_of_the_newest_snapshot(node, monkeypatch):
