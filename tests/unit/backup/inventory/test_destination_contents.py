@@ -58,6 +58,21 @@ def test_deleted_copy_is_missing_until_it_is_back(shop: Shop, far: MemoryStorage
     assert (found.missing, found.orphans) == ((), ())
 
 
+def test_copy_that_is_recorded_during_the_listing_keeps_its_state(
+    shop: Shop, far: MemoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    list_objects = far.list
+
+    def store_and_list(*args: Any) -> Any:
+        shop.put(far, outline_of(1))
+        shop.remember(outline_of(1), far=CopyState.OK)
+        return list_objects(*args)
+
+    monkeypatch.setattr(far, "list", store_and_list)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
+    assert [*copies(shop).values()] == [CopyState.OK]
+
+
 def test_pending_record_wins_over_a_listed_object(shop: Shop, far: MemoryStorage) -> None:
     shop.put(far, outline_of(1))
     shop.put(far, outline_of(2))
