@@ -25,6 +25,7 @@ from heroctl_core.errors import (
     Interrupted,
     Unreachable,
 )
+from heroctl_core.responses.backup_waits import is_copy_uploading
 from heroctl_core.snapshot.archive import outline
 
 from ..cluster import connection, local
@@ -232,7 +233,7 @@ def update_upload_progress(backup_run: BackupRunJson, bar: progress.ProgressCoun
     size = backup_run["size_bytes"]
     all_copies = backup_run["copies"].items()
     copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL_PREFIX)]
-    uploading = filter(procedures.is_copy_uploading, copies)
+    uploading = filter(is_copy_uploading, copies)
     if size is None or any(copy["sent_bytes"] is None for copy in uploading):
         return
     bar.set_total(size * len(copies))

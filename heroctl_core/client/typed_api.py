@@ -263,8 +263,10 @@ class TypedApi:
     def list_backup_runs(self) -> ListJson[BackupRunJson]:
         return self._get("/v1/backup/runs")
 
-    def get_backup_run(self, name: str) -> BackupRunJson:
-        return self._get(build_path("backup", "runs", name))
+    def get_backup_run(self, name: str, wait_s: float = 0.0) -> BackupRunJson:
+        path = build_path("backup", "runs", name)
+        run: BackupRunJson = self.client._get_awaited(path, name, wait_s).body
+        return run
 
     def get_backup_position(self) -> PositionJson:
         return self._get("/v1/backup/position")
@@ -305,8 +307,12 @@ class TypedApi:
     def record_backup_findings(self, dest: str, judgement: object) -> DestinationNameJson:
         return self._send("POST", build_path("backup", "findings", dest), judgement)
 
-    def list_backup_tests(self) -> RestoreTestListJson:
-        return self._get("/v1/backup/tests")
+    def list_backup_tests(
+        self, awaited: str | None = None, wait_s: float = 0.0
+    ) -> RestoreTestListJson:
+        path = "/v1/backup/tests"
+        tests: RestoreTestListJson = self.client._get_awaited(path, awaited, wait_s).body
+        return tests
 
     def examine_backups(self) -> ItemsJson[DiagnosisJson]:
         return self._send("POST", "/v1/backup/doctor", {})

@@ -410,7 +410,7 @@ class Replicator(Protocol):
         """
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Set the one listener to call after entries are applied or the state is replaced.
+        """Add a listener to call after entries are applied or the state is replaced.
 
         It runs on the engine thread and must return quickly.
         """

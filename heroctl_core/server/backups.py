@@ -21,6 +21,7 @@ from ..catalogue.records.backup_store import list_damage
 from ..catalogue.records.damage import DamageFinding, parse_finding
 from ..catalogue.records.declarations import RESTORE_TESTS, RUNS
 from ..errors import CommandRejected
+from ..responses.backup_waits import has_run_ended, has_test_ended
 from ..responses.backups import (
     ArchiveListJson,
     BackupRunJson,
@@ -47,6 +48,7 @@ from .node_interface import ApiNode
 from .query import DESTINATION, flag
 from .route import Retry
 from .schemas import Json, Schema, map_of
+from .wire import ApiCall, ApiReply
 
 _Destination = Annotated[str | None, DESTINATION]
 
@@ -64,10 +66,16 @@ def list_backup_runs(node: ApiNode, actor: Actor) -> ListJson[BackupRunJson]:
     return {"kind": "backup run", "items": items}
 
 
-@operation("GET /v1/backup/runs/{name}", permission="read on backup")
-def get_backup_run(node: ApiNode, actor: Actor, name: str) -> BackupRunJson:
+@operation(
+    "GET /v1/backup/runs/{name}",
+    permission="read on backup",
+    returns=BackupRunJson,
+    is_awaitable=True,
+)
+def get_backup_run(node: ApiNode, actor: Actor, name: str) -> ApiReply:
     """Return one backup run, or its latest attempt if it was restarted."""
-    return node._planned.progress(name, actor=actor).to_json()
+    run = node._planned.progress(name, actor=actor).to_json()
+    return ApiReply(run, is_pending=not has_run_ended(run))
 
 
 @operation(
@@ -290,15 +298,23 @@ def prune_backups(
     return node._stored.prune_segments(dest, changes, versions=versions, actor=actor).to_json()
 
 
-@operation("GET /v1/backup/tests", permission="list on backup")
-def list_backup_tests(node: ApiNode, actor: Actor) -> RestoreTestListJson:
+@operation(
+    "GET /v1/backup/tests",
+    permission="list on backup",
+    returns=RestoreTestListJson,
+    is_awaitable=True,
+)
+def list_backup_tests(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """List the recorded restore tests, newest first, and name the one running on this node."""
-    return build_restore_test_list(node, actor)
+    tests = build_restore_test_list(node, actor, call.awaited)
+    return ApiReply(tests, is_pending=not has_test_ended(tests))
 
 
-def build_restore_test_list(node: ApiNode, actor: Actor) -> RestoreTestListJson:
+def build_restore_test_list(node: ApiNode, actor: Actor, only: str | None) -> RestoreTestListJson:
+    """List all restore tests, or the one called `only`, because a long history is slow to send."""
     cluster = node.status().cluster
-    items = [serialize_restore_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
+    tests = node.restore_tests.list(actor=actor)
+    items = [serialize_restore_test(test, cluster) for test in tests if only in (None, test.name)]
     return {"kind": "restore test", "items": items, "running": node.restore_tests._running_name}
 
 

@@ -72,6 +72,7 @@ class Route:
         is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
         is_urgent: A lease or a machine depends on the request, so it waits behind no other route.
         is_long_lived: The request stays open while it waits for an event.
+        is_awaitable: A client may have a pending reply held back; see http/long_polls.py.
         is_conditional: The route supports If-Match and If-None-Match.
         is_bound: A client must not fail over, because the request concerns the node that receives
             it, or makes that node query its destinations, which is slow.
@@ -98,6 +99,7 @@ class Route:
     is_scrape: bool = False
     is_urgent: bool = False
     is_long_lived: bool = False
+    is_awaitable: bool = False
     is_conditional: bool = False
     is_bound: bool = False
     is_query: bool = False

@@ -45,6 +45,7 @@ class ApiCall(NamedTuple):
             raises a denial is called again after the node has caught up.
         has_passed_barrier: Whether the server has already waited for the read barrier.
         rows: The number of rows that the X-Heroctl-Rows header asks for.
+        awaited: The name of the backup run or restore test whose end the client waits for.
     """
 
     names: Mapping[str, str]
@@ -55,6 +56,7 @@ class ApiCall(NamedTuple):
     may_be_behind: bool = False
     has_passed_barrier: bool = False
     rows: int | None = None
+    awaited: str | None = None
 
     @property
     def consistency(self) -> Consistency:
@@ -113,7 +115,8 @@ class ApiReply(NamedTuple):
     """The response that a route handler returns.
 
     `stale` means that the body comes from this node's local state. `revision` is the revision of
-    the row that was read or written, and is sent as the ETag.
+    the row that was read or written, and is sent as the ETag. `is_pending` means that the body
+    describes unfinished work, so the server holds it back from a client that awaits the end.
     """
 
     body: Any = None
@@ -122,6 +125,7 @@ class ApiReply(NamedTuple):
     revision: int | None = None
     content_type: str = "application/json"
     headers: Mapping[str, str] = MappingProxyType({})
+    is_pending: bool = False
 
 
 class WriteBatch(NamedTuple):

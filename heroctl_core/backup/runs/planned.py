@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import islice
 from pathlib import Path
@@ -195,7 +195,7 @@ class Planned(Service):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> RunProgress:
-        """Request a backup run, which the leader starts within about a second.
+        """Request a backup run, which the leader starts immediately.
 
         Blocks until the request is committed, not until the run ends.
 
@@ -327,12 +327,11 @@ class Planned(Service):
         """
         check_permission(actor, "list", "backup", RUNS.prefix)
         self._backups._require_complete_state()
-        return self._list_runs()
+        return self._add_progress(self._backups.runs())
 
-    def _list_runs(self) -> list[RunProgress]:
+    def _add_progress(self, runs: Sequence[Run]) -> list[RunProgress]:
         # A snapshot is recorded before its run is done. Reading in the opposite order ensures that
         # a run which finishes between the two reads is not reported as done without its copies.
-        runs = self._backups.runs()
         archives_by_name = {archive.name: archive for archive in self._backups.archives()}
         status = self._replicator.status()
         return [
@@ -375,14 +374,10 @@ class Planned(Service):
 
     def _find_latest_run_attempt(self, name: str) -> RunProgress | None:
         prefix, _, _ = name.partition("-")
-        return next(
-            (
-                candidate
-                for candidate in self._list_runs()
-                if candidate.run.name.startswith(f"{prefix}-")
-            ),
-            None,
-        )
+        for run in self._backups.runs():
+            if run.name.startswith(f"{prefix}-"):
+                return self._add_progress([run])[0]
+        return None
 
 
 def _find_why_run_is_stalled(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:

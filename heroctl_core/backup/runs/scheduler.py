@@ -11,6 +11,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Container, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -26,6 +27,7 @@ from ...state.rows import BACKUPS
 from .run import BackupCounters, Runner
 from .scheduling import (
     choose_next_run,
+    find_requested_run,
     find_uploads_without_source_file,
     is_lost_with_member,
     iter_upcoming_times,
@@ -65,6 +67,7 @@ class RunPlanner:
         self._schedule = schedule
         self._jitter_s = jitter_s
         self._last_inputs: tuple[int, int] | None = None
+        self._noticed_run: str | None = None
         self._next_ms = 0  # When the next scheduled run is due.
         self._logged_error = ""  # The last logged reason why no run could start.
 
@@ -97,6 +100,22 @@ class RunPlanner:
     def records_fingerprint(self) -> int:
         """A fingerprint of the backup records, which changes whenever a record does."""
         return self._replicator.machine.fingerprint(BACKUPS)
+
+    def subscribe(self, notify: Callable[[], object]) -> AbstractContextManager[None]:
+        """Return a block in which `notify` is called after each change of a backup record."""
+        return self._backups._notifier.subscribe(notify)
+
+    def notice_new_run(self) -> Run | None:
+        """Return the next requested run, or else the newest one, unless it was already noticed."""
+        try:
+            runs = self._backups.runs()
+        except (HeroctlError, TimeoutError):  # The next regular round reports a lasting failure.
+            return None
+        run = find_requested_run(runs) or next(iter(runs), None)
+        if run is None or run.name == self._noticed_run:
+            return None
+        self._noticed_run = run.name
+        return run
 
     def _can_skip_schedule_check(self) -> bool:
         """Check whether nothing can have become due since the previous call.
@@ -276,22 +295,38 @@ class Scheduler:
             changed.set()
 
     def _run_planner(self) -> None:
-        """Run the planner every second, and wake the destination threads when a record changes.
+        """Run the planner in rounds, and wake the destination threads if a record has changed.
 
         Changes from any source count, because a starting node has no records until it replays its
         log.
         """
         seen = None
-        while self._wait_for_next_round():
-            _call_logging_errors(self._planner.run_due)
-            if seen != (fingerprint := self._planner.records_fingerprint):
-                seen = fingerprint
-                self._wake_destination_threads()
+        with self._planner.subscribe(self._planner_wakeup.set):
+            self._planner_wakeup.set()  # A run may have been requested before the subscription.
+            while self._wait_for_next_round():
+                _call_logging_errors(self._planner.run_due)
+                if seen != (fingerprint := self._planner.records_fingerprint):
+                    seen = fingerprint
+                    self._wake_destination_threads()
 
     def _wait_for_next_round(self) -> bool:
-        """Pause the planner, and return whether it should continue."""
-        self._planner_wakeup.wait(_HURRIED_INTERVAL_S if self._urgency.is_active() else _INTERVAL_S)
-        self._planner_wakeup.clear()
+        """Pause for a second or until a run is requested, and return whether to continue.
+
+        Other records do not end the pause. A destination's task that writes one whenever it fails
+        would otherwise wake itself in a tight loop.
+        """
+        paused_s = time.monotonic()
+        while not self._closing.is_set():
+            interval_s = _HURRIED_INTERVAL_S if self._urgency.is_active() else _INTERVAL_S
+            remaining_s = paused_s + interval_s - time.monotonic()
+            if remaining_s <= 0 or not self._planner_wakeup.wait(remaining_s):
+                break
+            self._planner_wakeup.clear()
+            if self._closing.is_set() or (run := self._planner.notice_new_run()) is None:
+                continue
+            if run.state is RunState.REQUESTED:
+                break
+            self._wake_destination_threads()  # `snapshot save` records a run that is already done.
         return not self._closing.is_set()
 
     def _run_destination_tasks(self, destination: DestinationTasks) -> None:

@@ -74,6 +74,12 @@ def iter_upcoming_times(
         yield time + jitter_ms(cluster_id, time, jitter_s)
 
 
+def find_requested_run(runs: Sequence[Run]) -> Run | None:
+    """Return the oldest run that waits for a leader to start it, or None."""
+    requested = (run for run in runs if run.state is RunState.REQUESTED)
+    return min(requested, key=lambda run: run.name, default=None)
+
+
 def choose_next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None:
     """Return the run to start now, in the requested state, or None. `runs` is newest first.
 
@@ -81,9 +87,8 @@ def choose_next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None
     is retried until the next one is due. A clock that was set back slightly repeats no run. After a
     clock that was far ahead is corrected, the schedule continues from the current time.
     """
-    requested = [run for run in runs if run.state is RunState.REQUESTED]
-    if requested:
-        return min(requested, key=lambda run: run.name)
+    if requested := find_requested_run(runs):
+        return requested
     newest = {run.scheduled_ms: run for run in sorted(runs, key=lambda run: run.name)}
     lost = [run for run in newest.values() if run.by_hand and run.state is RunState.ABANDONED]
     for run in lost:

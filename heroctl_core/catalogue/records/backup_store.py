@@ -41,6 +41,7 @@ from .declarations import (
     RUNS,
     RecordFamily,
 )
+from .notifications import RecordNotifier
 
 T = TypeVar("T")
 
@@ -59,6 +60,7 @@ class Backups(BackupActions):
     def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer
         self._reader = reader
+        self._notifier = RecordNotifier(reader._replicator)
         # The table's fingerprint and the parsed records, by prefix. Alerts and metrics poll every
         # few seconds, even while the engine hangs, so records are reloaded only after a change.
         self._cache: dict[str, tuple[int, dict[str, Any]]] = {}

@@ -135,11 +135,15 @@ class _RemoteBackupApi(RemoteService):
     async def list_backup_runs(self) -> ListJson[BackupRunJson]:
         return cast("ListJson[BackupRunJson]", await self._fetch_body("/v1/backup/runs"))
 
-    async def get_backup_run(self, name: str) -> BackupRunJson:
-        return cast("BackupRunJson", await self._fetch_body(build_path("backup", "runs", name)))
+    async def get_backup_run(self, name: str, wait_s: float = 0.0) -> BackupRunJson:
+        response = await self._client._get_awaited(build_path("backup", "runs", name), name, wait_s)
+        return cast("BackupRunJson", response.body)
 
-    async def list_backup_tests(self) -> RestoreTestListJson:
-        return cast("RestoreTestListJson", await self._fetch_body("/v1/backup/tests"))
+    async def list_backup_tests(
+        self, awaited: str | None = None, wait_s: float = 0.0
+    ) -> RestoreTestListJson:
+        response = await self._client._get_awaited("/v1/backup/tests", awaited, wait_s)
+        return cast("RestoreTestListJson", response.body)
 
     async def get_status(self) -> StatusJson:
         return cast("StatusJson", await self._fetch_body("/v1/status"))

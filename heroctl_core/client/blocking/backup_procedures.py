@@ -2,7 +2,7 @@
 """Wait for backup runs and restore tests, and turn their results into errors.
 
 The `heroctl backup` commands and the `backups` service of clients and nodes all use this module.
-Each brings its own `BackupApi`.
+Each brings its own `BackupApi`. The waits are long polls, which end together with the work.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from ...errors import (
     PartialCopy,
     Unreachable,
 )
+from ...responses.backup_waits import has_run_ended
 from ..wire import parse_problem
 from .backend import sleep
 
 if TYPE_CHECKING:
     from ...responses.backups import (
         BackupRunJson,
-        CopyJson,
         RestoreTestJson,
         RestoreTestListJson,
         UploadsJson,
@@ -43,7 +43,10 @@ TEST_LOST_HINT: Final = (
     "a restore test ends when its node stops: look for a result with heroctl backup test "
     "--history, or start another with heroctl backup test --run"
 )
-_POLL_S: Final = 0.25
+# No record announces the bytes sent, a lost leader or a closing node, so a long poll is brief.
+_LONG_POLL_S: Final = 0.25
+_LONG_POLL_SHARE: Final = 0.8  # The rest of the time before a deadline is left for the response.
+_POLL_S: Final = _LONG_POLL_S  # The shortest interval, because a node up to 0.10.0 does not wait.
 _START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
 _STALL_TIMEOUT_S: Final = 60.0  # After half of this time, the leader starts another backup.
 
@@ -57,14 +60,37 @@ class BackupApi(Protocol):
     def list_backup_runs(self) -> ListJson[BackupRunJson]:
         """List the backup runs."""
 
-    def get_backup_run(self, name: str) -> BackupRunJson:
-        """Return the latest attempt of a backup run."""
+    def get_backup_run(self, name: str, wait_s: float = 0.0) -> BackupRunJson:
+        """Return the latest attempt of a backup run, after waiting up to `wait_s` for its end."""
 
-    def list_backup_tests(self) -> RestoreTestListJson:
-        """List the finished restore tests, and name the one that the node is running."""
+    def list_backup_tests(
+        self, awaited: str | None = None, wait_s: float = 0.0
+    ) -> RestoreTestListJson:
+        """List the finished restore tests, and name the one that the node is running.
+
+        The node waits up to `wait_s` for the result of the test `awaited`, and may omit the others.
+        """
 
     def get_status(self) -> StatusJson:
         """Return the node's status."""
+
+
+class _Poll:
+    """The timing of one long poll that starts now. `until_s` is the caller's deadline."""
+
+    def __init__(self, until_s: float) -> None:
+        now_s = monotonic()
+        self._until_s = until_s
+        self._next_s = now_s + _POLL_S
+        self.wait_s = min(_LONG_POLL_S, _LONG_POLL_SHARE * max(0.0, until_s - now_s))
+
+    def is_last(self) -> bool:
+        """Check whether the next poll would have no time left to get its response."""
+        return max(monotonic(), self._next_s) + _POLL_S > self._until_s
+
+    def wait_for_next(self) -> None:
+        """Sleep for the part of the interval that the node has not waited."""
+        sleep(max(0.0, self._next_s - monotonic()))
 
 
 def request_backup_run(
@@ -81,7 +107,9 @@ def request_backup_run(
     """
     progressed_s = monotonic()
     is_announced = False
+    ended_runs: set[str] = set()  # Each allows one immediate retry, so that this loop cannot spin.
     while True:
+        poll = _Poll(until_s)
         try:
             return api.start_backup(accept_older=accept_older)
         except Busy as busy:
@@ -95,9 +123,21 @@ def request_backup_run(
                 if not is_announced:
                     notify(f"waiting for backup run {active[0]['name']} to finish")
                 is_announced = True
-            if monotonic() - progressed_s > _START_TIMEOUT_S or _is_last_poll(until_s):
+            newest = runs[0]["name"] if runs else None
+            if newest and newest not in ended_runs and _await_other_run(api, newest, poll):
+                ended_runs.add(newest)
+                continue
+            if monotonic() - progressed_s > _START_TIMEOUT_S or poll.is_last():
                 raise
-        sleep(_POLL_S)
+        poll.wait_for_next()
+
+
+def _await_other_run(api: BackupApi, name: str, poll: _Poll) -> bool:
+    """Return whether the run `name` ends during `poll`, and before the caller's deadline."""
+    try:
+        return poll.wait_s > 0 and has_run_ended(api.get_backup_run(name, poll.wait_s))
+    except CommandRejected:  # The caller may be allowed to list this run, but not to read it.
+        return False
 
 
 def wait_for_backup_run(
@@ -110,13 +150,14 @@ def wait_for_backup_run(
     """Poll a backup run until no more progress is expected soon, and return it."""
     last_active_s = monotonic()  # The last time at which the node reported that the run was active.
     while True:
-        run = api.get_backup_run(name)
+        poll = _Poll(until_s)
+        run = api.get_backup_run(name, poll.wait_s)
         state = run["state"]
         on_progress(run)
         if state == "failed":
             detail = f"the backup failed: {run['error']}"
             raise parse_problem({"reason": run["reason"], "detail": detail})
-        if state == "done" and not any(map(is_copy_uploading, run["copies"].values())):
+        if has_run_ended(run):
             return run
         has_started = state in ("running", "done")
         idle_limit_s = _STALL_TIMEOUT_S if has_started else _START_TIMEOUT_S
@@ -126,17 +167,12 @@ def wait_for_backup_run(
             if state == "done":
                 return run
             raise _build_stalled_run_error(run)
-        if _is_last_poll(until_s):
+        if poll.is_last():
             raise OutcomeUnknown(
                 f"backup run {name} has not finished within the timeout",
                 hint="it continues: see heroctl backup status",
             )
-        sleep(_POLL_S)
-
-
-def _is_last_poll(until_s: float) -> bool:
-    """Check whether the next poll would have no time left to get its response."""
-    return monotonic() + 2 * _POLL_S > until_s
+        poll.wait_for_next()
 
 
 def _build_stalled_run_error(run: BackupRunJson) -> NotApplied:
@@ -149,11 +185,6 @@ def _build_stalled_run_error(run: BackupRunJson) -> NotApplied:
         hint="backups do not start while the cluster is UNCONFIRMED or PAUSED (see heroctl "
         "status), or unless backup.enabled is true",
     )
-
-
-def is_copy_uploading(copy: CopyJson) -> bool:
-    """Check whether the first attempt to upload a copy is still in progress."""
-    return copy["state"] == "pending" and copy["error"] is None
 
 
 def check_all_copies_stored(run: UploadsJson) -> None:
@@ -206,8 +237,9 @@ def wait_for_restore_test(
     """
     last_seen_s = monotonic()
     while True:
+        poll = _Poll(until_s)
         try:
-            tests = api.list_backup_tests()
+            tests = api.list_backup_tests(name, poll.wait_s)
         except Unreachable as error:
             error.hint = TEST_LOST_HINT
             raise
@@ -220,12 +252,12 @@ def wait_for_restore_test(
             raise DrillNoVerdict(
                 f"the restore test has no result, and {node} is not running it", hint=TEST_LOST_HINT
             )
-        if _is_last_poll(until_s):
+        if poll.is_last():
             raise OutcomeUnknown(
                 "the restore test has not finished within the timeout",
                 hint="it continues: see its result later with heroctl backup test",
             )
-        sleep(_POLL_S)
+        poll.wait_for_next()
 
 
 def check_restore_test_passed(test: RestoreTestJson) -> None:

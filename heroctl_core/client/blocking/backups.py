@@ -136,11 +136,15 @@ class _RemoteBackupApi(RemoteService):
     def list_backup_runs(self) -> ListJson[BackupRunJson]:
         return cast("ListJson[BackupRunJson]", self._fetch_body("/v1/backup/runs"))
 
-    def get_backup_run(self, name: str) -> BackupRunJson:
-        return cast("BackupRunJson", self._fetch_body(build_path("backup", "runs", name)))
+    def get_backup_run(self, name: str, wait_s: float = 0.0) -> BackupRunJson:
+        response = self._client._get_awaited(build_path("backup", "runs", name), name, wait_s)
+        return cast("BackupRunJson", response.body)
 
-    def list_backup_tests(self) -> RestoreTestListJson:
-        return cast("RestoreTestListJson", self._fetch_body("/v1/backup/tests"))
+    def list_backup_tests(
+        self, awaited: str | None = None, wait_s: float = 0.0
+    ) -> RestoreTestListJson:
+        response = self._client._get_awaited("/v1/backup/tests", awaited, wait_s)
+        return cast("RestoreTestListJson", response.body)
 
     def get_status(self) -> StatusJson:
         return cast("StatusJson", self._fetch_body("/v1/status"))

@@ -15,6 +15,7 @@ from ...base.files import wrap_os_errors
 from ...base.formatting import format_repr_digest
 from ...errors import Compacted, Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
 from ...limits import MIB, TRANSFER_TIMEOUT_S
+from ...responses.backup_waits import build_await_headers
 from ..intermediaries import parse_media_type
 from ..response_parser import ResponseHead
 from ..retry import ResponseOverdue
@@ -134,6 +135,11 @@ class EndpointMixin:
         """Request a whole list, or `rows` of its rows. A node before 0.8.0 sends only one page."""
         headers = {"X-Heroctl-Rows": str(min(rows or _ALL_ROWS, _ALL_ROWS))}
         return self._read_list(build_call("GET", path, query=query, headers=headers))
+
+    def _get_awaited(self, path: str, name: str | None, wait_s: float) -> Answer:
+        """Send a GET that the node may hold until the backup run or restore test `name` ends."""
+        call = build_call("GET", path, headers=build_await_headers(name, wait_s))
+        return self._calls.request(call, self._timeout_s)
 
     def _read_list(self, call: ClientRequest) -> Answer:
         """Send a request that only reads rows, so that even a POST has no unknown outcome."""

@@ -13,6 +13,7 @@ from ...catalogue.records.backup_results import (
     parse_test_result,
 )
 from ...client.blocking import backup_procedures as procedures
+from ...responses.backup_waits import has_run_ended, has_test_ended
 from ...server.backups import build_backup_status, build_restore_test_list
 
 if TYPE_CHECKING:
@@ -76,13 +77,21 @@ class LocalBackupCommands:
         runs = self._node._planned.runs(actor=self._actor)
         return {"kind": "backup run", "items": [run.to_json() for run in runs]}
 
-    def get_backup_run(self, name: str) -> BackupRunJson:
-        self._check_running()
-        return self._node._planned.progress(name, actor=self._actor).to_json()
+    def get_backup_run(self, name: str, wait_s: float = 0.0) -> BackupRunJson:
+        def read() -> BackupRunJson:
+            self._check_running()
+            return self._node._planned.progress(name, actor=self._actor).to_json()
 
-    def list_backup_tests(self) -> RestoreTestListJson:
-        self._check_running()
-        return build_restore_test_list(self._node, self._actor)
+        return self._node.backups._notifier.read_until(read, has_run_ended, wait_s)
+
+    def list_backup_tests(
+        self, awaited: str | None = None, wait_s: float = 0.0
+    ) -> RestoreTestListJson:
+        def read() -> RestoreTestListJson:
+            self._check_running()
+            return build_restore_test_list(self._node, self._actor, awaited)
+
+        return self._node.backups._notifier.read_until(read, has_test_ended, wait_s)
 
     def get_status(self) -> StatusJson:
         return self._node.status().to_json(self._actor)

@@ -100,6 +100,7 @@ class RestoreTests(Service):
             Denied: The caller does not have permission.
         """
         check_permission(actor, "write", "backup", RESTORE_TESTS.prefix)
+        self._join_finished_test()
         now_ms = self._replicator.clock_ms()
         self._start_test_thread(now_ms, by=actor.name)
         return RestoreTest.name_of(now_ms)
@@ -144,6 +145,14 @@ class RestoreTests(Service):
     @property
     def _running_name(self) -> str | None:
         return self._last_name if self._is_busy else None
+
+    def _join_finished_test(self) -> None:
+        """Let the last test's thread exit, because a caller that has seen its result is faster."""
+        with self._lock:
+            thread = self._thread
+            name = self._running_name
+        if thread and name and RESTORE_TESTS[name].read(self._backups) is not None:
+            thread.join(limit_wait(_CLOSE_TIMEOUT_S))
 
     def _start_test_thread(
         self, started_ms: int, *, scheduled_ms: int | None = None, by: str | None = None

@@ -19,6 +19,7 @@ from ...catalogue.access_control.revocation import convert_to_write_error
 from ...catalogue.writes import unwrap_outcome
 from ...config.model import Limits
 from ...errors import HeroctlError, Interrupted, NoLeader, NotApplied, Overloaded, UsageError
+from ...responses.backup_waits import AWAIT_HEADER, parse_await_header
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire
@@ -36,6 +37,7 @@ from .batches import BatchExecution, BatchServices, explain_uncertain_denial
 from .exchange import HttpExchange, NodeStateHeaders
 from .listeners import UnauthenticatedApiConnections
 from .lists import ListStreams
+from .long_polls import hold_pending_reply
 from .pool import BoundedThreadPool, EventLoopInbox
 from .request import IncomingRequest
 from .transfers import ArchiveTransfers
@@ -300,6 +302,9 @@ class RequestDispatcher:
             call = exchange.build_call(names)._replace(rows=rows)
             self._continue_request_in_task(exchange, self._lists.send(exchange, route, call))
             return None
+        if route.is_awaitable and AWAIT_HEADER in request.headers:
+            self._start_long_poll(exchange, route, names)
+            return None
         if route.method == "GET":
             return self._call_route_handler(exchange, route, names, None)
         if not route.takes_body:
@@ -312,6 +317,14 @@ class RequestDispatcher:
             max_body_bytes, partial(self._run_request_step, exchange, handle_body)
         )
         return None
+
+    def _start_long_poll(self, exchange: HttpExchange, route: Route, names: dict[str, str]) -> None:
+        awaited, wait_s = parse_await_header(exchange.request.headers[AWAIT_HEADER])
+        call = exchange.build_call(names)._replace(awaited=awaited)
+        handler = partial(route.run, self._node, exchange.actor, call)
+        run_handler = partial(self._pool.run, exchange.actor.name, handler)
+        work = hold_pending_reply(run_handler, self._node.backups._notifier, self._inbox, wait_s)
+        self._continue_request_in_task(exchange, work)
 
     def _handle_complete_request(
         self, exchange: HttpExchange, route: Route, names: dict[str, str]

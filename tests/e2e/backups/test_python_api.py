@@ -16,6 +16,7 @@ import heroctl_core
 from heroctl_core import AsyncClient, Client, ControlPlane, generate_key_file
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.errors import DrillNoVerdict, NodeFault, PartialCopy, UsageError
+from tests.harness.backups.timers import disable_backup_timers
 from tests.harness.blocking_adapter import BlockingAdapter
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
@@ -77,6 +78,13 @@ def test_backup_is_taken_flushed_tested_and_reported(cp: Any, tmp_path: Path) ->
     assert not status.meets_3_2_1 and status.shortfalls
     assert list(status.lag_s) == [destination]
     assert status.recovery_point_s is not None and status.next_run_ms > status.last_run_ms
+
+
+@pytest.mark.parametrize("cp", ["node", "async"], indirect=True)
+def test_requested_backups_need_no_timer(cp: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    disable_backup_timers(monkeypatch)
+    archives = {cp.within(DEADLINE_S).backups.run().archive for _ in range(3)}
+    assert len(archives) == 3
 
 
 def test_lost_destination_raises_partial_copy(tmp_path: Path) -> None:

@@ -76,7 +76,7 @@ class InMemoryReplicator:
             None  # The cluster's state, while this node is behind.
         )
         self._fault: HeroctlError | None = None
-        self._listener: Callable[[], None] = lambda: None
+        self._listeners: list[Callable[[], None]] = []
         self._heartbeat_at_s: dict[str, float] = {}
         self._listens_since_s = self._clock.monotonic_s()
         self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
@@ -125,11 +125,11 @@ class InMemoryReplicator:
         return future
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Set the listener that runs on the caller's thread after each write and `call`.
+        """Add a listener that runs on the caller's thread after each write and `call`.
 
         It runs after `call` because the function may have loaded a new state.
         """
-        self._listener = listener
+        self._listeners.append(listener)
 
     def call(self, function: Callable[[], T]) -> Future[T]:
         """Run `function` between two entries and return a future with its result."""
@@ -139,7 +139,7 @@ class InMemoryReplicator:
                 future.set_result(function())
             except Exception as error:  # noqa: BLE001 – the future passes it on
                 future.set_exception(error)
-            self._listener()
+            self._notify_listeners()
         return future
 
     def get_age_s(self) -> float:
@@ -324,7 +324,11 @@ class InMemoryReplicator:
             future.set_exception(OutcomeUnknown("the answer got lost"))
         else:
             future.set_result(outcome)
-        self._listener()
+        self._notify_listeners()
+
+    def _notify_listeners(self) -> None:
+        for listener in self._listeners:
+            listener()
 
     def _replace_payload(self, command: bytes) -> list[bytes]:
         """Return the commands that a leader appends for a proposal."""

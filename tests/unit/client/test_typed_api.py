@@ -50,6 +50,9 @@ class RecordingClient:
     def get(self, path: str, query: Mapping[str, object] | None = None) -> Answer:
         return self.request("GET", path, query=query)
 
+    def _get_awaited(self, path: str, *_: object) -> Answer:
+        return self.get(path)
+
 
 def call_with_examples(method: Callable[..., object]) -> None:
     parameters = inspect.signature(method).parameters.values()

@@ -7,15 +7,17 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
+from threading import Event, Thread
 from typing import Any
 
 import pytest
 
 from heroctl_core import AsyncClient, Client
-from heroctl_core.catalogue.records.backup_records import RestoreTest, RunState, Verdict
+from heroctl_core.catalogue.records.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.catalogue.time_limits import limit_calls
 from heroctl_core.client.blocking import backup_procedures
+from heroctl_core.client.wire import build_call
 from heroctl_core.errors import (
     Denied,
     DrillFailed,
@@ -27,8 +29,12 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
+from heroctl_core.responses.backup_waits import AWAIT_HEADER
+from heroctl_core.server.http import dispatcher
+from tests.harness.backups.timers import disable_backup_timers
 from tests.harness.blocking_adapter import BlockingAdapter
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.polling import DEADLINE_S
 
 
 @pytest.fixture
@@ -119,6 +125,93 @@ def test_within_limits_the_whole_wait(
                 getattr(view.backups, method)()
             for run in served.node.backups.runs():
                 served.node.backups.put_run(replace(run, state=RunState.ABANDONED), run)
+
+
+def finish_runs_once_read(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fail each run just after a caller has seen it unfinished."""
+    read_progress = served.node.planned.progress
+
+    def read_and_finish(name: str, **options: Any) -> Any:
+        progress = read_progress(name, **options)
+        if progress.run.state is RunState.REQUESTED:
+            failed = replace(progress.run, state=RunState.FAILED, reason=NoKey.reason)
+            served.node.backups.put_run(failed, progress.run)
+        return progress
+
+    monkeypatch.setattr(served.node.planned, "progress", read_and_finish)
+
+
+def test_caller_is_notified_of_the_end_of_an_earlier_run_and_of_its_own(
+    cp: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disable_backup_timers(monkeypatch)
+    finish_runs_once_read(served, monkeypatch)
+    served.node.backups.put_run(Run(1, 1, "", "", by_hand=True, state=RunState.REQUESTED))
+    with pytest.raises(NoKey):
+        cp.backups.run()
+    assert len(cp.backups.runs()) == 2
+
+
+def test_caller_is_notified_of_the_result_of_its_own_test(
+    cp: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = RestoreTest(2000, 2000, Verdict.PASSED)
+    unrecorded = [own, RestoreTest(1000, 1000, Verdict.FAILED)]
+    list_tests = RestoreTests.list
+
+    def list_and_record_next(service: RestoreTests, **options: Any) -> list[RestoreTest]:
+        tests = list_tests(service, **options)
+        if unrecorded:
+            test = unrecorded.pop()
+            RESTORE_TESTS[test.name].write(served.node.backups, test)
+        return tests
+
+    disable_backup_timers(monkeypatch)
+    monkeypatch.setattr(RestoreTests, "start", lambda *_, **__: own.name)
+    monkeypatch.setattr(RestoreTests, "list", list_and_record_next)
+    assert cp.backups.test().name == own.name
+
+
+def test_next_test_can_start_as_soon_as_a_result_is_recorded(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    joined = Event()
+    join = Thread.join
+
+    def record_and_linger(_runner: RestoreTestRunner, started_ms: int, *_: object) -> None:
+        test = RestoreTest(started_ms, started_ms, Verdict.PASSED)
+        RESTORE_TESTS[test.name].write(served.node.backups, test)
+        joined.wait(DEADLINE_S)
+
+    def release_and_join(thread: Thread, timeout: float | None = None) -> None:
+        joined.set()
+        join(thread, timeout)
+
+    monkeypatch.setattr(RestoreTestRunner, "run", record_and_linger)
+    monkeypatch.setattr(Thread, "join", release_and_join)
+    for _ in range(2):
+        assert served.node.backups.test().verdict is Verdict.PASSED
+
+
+def test_client_pauses_if_the_node_does_not_wait(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses_s: list[float] = []
+    monkeypatch.setattr(dispatcher, "AWAIT_HEADER", "unknown-to-older-nodes")
+    monkeypatch.setattr(backup_procedures, "monotonic", lambda: 0.0)
+    monkeypatch.setattr(backup_procedures, "sleep", pauses_s.append)
+    finish_runs_once_read(served, monkeypatch)
+    with Client(f"unix:{served.socket}") as client, pytest.raises(NoKey):
+        client.backups.run()
+    assert pauses_s == [backup_procedures._POLL_S]
+
+
+def test_malformed_wait_is_refused(served: ServedNode) -> None:
+    with Client(f"unix:{served.socket}") as client:
+        for header in ("name", "name nan", "name -1.0"):
+            call = build_call("GET", "/v1/backup/tests", headers={AWAIT_HEADER: header})
+            with pytest.raises(UsageError, match=AWAIT_HEADER):
+                client._calls.request(call, DEADLINE_S)
 
 
 def test_client_stays_with_the_node_that_runs_the_test(
