@@ -84,7 +84,9 @@ def _measure(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], list
     with ControlPlane.open(config, socket=True) as plane:
 
         def save() -> float:
-            return plane.snapshot.save(target, overwrite=True).duration_s
+            started_s = time.monotonic()
+            plane.snapshot.save(target, overwrite=True)
+            return time.monotonic() - started_s
 
         wait_until_ready(plane)
         freeze_gc()

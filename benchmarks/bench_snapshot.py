@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import statistics
 import tempfile
+import time
 from pathlib import Path
 from typing import Final
 
@@ -84,7 +85,9 @@ def _measure_saves(folder: Path, key: Path) -> tuple[list[float], float, float, 
         idle = resident_mb()
         reset_peak()
         for _ in range(SAVES):
-            times.append(plane.snapshot.save(target, overwrite=True).duration_s)
+            started_s = time.monotonic()
+            plane.snapshot.save(target, overwrite=True)
+            times.append(time.monotonic() - started_s)
         return times, peak_mb() - idle, idle, target.stat().st_size / 1e6
 
 

@@ -51,7 +51,6 @@ _REWRITTEN_MB_MIN: Final = 300  # A small state is compacted only after much mor
 class _StoredBackup(NamedTuple):
     """A backup run, with the Unix times that the node has recorded, which no polling blurs."""
 
-    archive: str
     started_s: float
     ended_s: float
 
@@ -83,18 +82,25 @@ def forget_archives(cluster: SizedCluster) -> None:
 
 
 def measure_snapshot(cluster: SizedCluster) -> Figures:
-    """Let the leader take a snapshot, until its copy in a local destination is verified."""
+    """Time `backups.run()`, which returns once the copy in a local destination is confirmed.
+
+    The cluster's first backup has no caller, so it counts only for the peak memory.
+    """
     with (
         _keep_leader(cluster) as leader,
         cluster.connect(leader) as client,
         cluster.sample_peak() as sampler,
         cluster.enable_backups(),
     ):
-        backup = _wait_for_backup(cluster, client, after_s=0)
+        _wait_for_backup(cluster, client, after_s=0)
+        cluster.wait_until_quiet()
+        started_s = time.monotonic()
+        backup = client.within(cluster.timeout_s).backups.run()
+        duration_s = time.monotonic() - started_s
     cluster.archive.hardlink_to(cluster.nodes.folder / DESTINATION / backup.archive)
     if (count := outline(cluster.archive).manifest.records("jobs")) != cluster.state.rows:
         raise OperationFailed(f"the snapshot has {count} jobs instead of {cluster.state.rows}")
-    return {"s": backup.ended_s - backup.started_s, "mb": sampler.peak_mb}
+    return {"s": duration_s, "mb": sampler.peak_mb}
 
 
 def _wait_for_backup(cluster: SizedCluster, client: Client, *, after_s: float) -> _StoredBackup:
@@ -110,7 +116,7 @@ def _wait_for_backup(cluster: SizedCluster, client: Client, *, after_s: float) -
             archives = {archive.name: archive for archive in client.backups.archives()}
             copy = archives[run.archive].copies[DESTINATION]
             if copy.state is CopyState.OK and (ended_ms := copy.opened_ms or copy.verified_ms):
-                stored.append(_StoredBackup(run.archive, run.started_ms / 1000, ended_ms / 1000))
+                stored.append(_StoredBackup(run.started_ms / 1000, ended_ms / 1000))
         return bool(stored)
 
     cluster.wait("the backup", is_stored, _RECORD_POLL_S)
@@ -147,14 +153,15 @@ def _time_writes_during_backup(cluster: SizedCluster, client: Client) -> list[fl
 
 
 def measure_restore_test(cluster: SizedCluster) -> Figures:
-    """Run a restore test, which compares every restored row with the snapshot.
-
-    The time is the node's own, because the command polls only four times a second.
-    """
-    figures = _measure_command(cluster, "backup", "test", "--run")
-    with cluster.connect(cluster.find_leader()) as client:
-        test = max(client.backups.restore_tests(), key=lambda each: each.started_ms)
-    return figures | {"s": (test.ended_ms - test.started_ms) / 1000}
+    """Time `backups.test()`, which compares every restored row with the snapshot."""
+    figures: Figures = {}
+    with (
+        _keep_leader(cluster) as leader,
+        cluster.connect(leader) as client,
+        _measure(cluster, figures),
+    ):
+        client.within(cluster.timeout_s).backups.test()
+    return figures
 
 
 def _measure_command(cluster: SizedCluster, *words: str | Path) -> Figures:

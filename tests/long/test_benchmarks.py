@@ -58,6 +58,7 @@ RUNS: Final = {
     "python": SmallRun(),
     "redeploy": SmallRun("--deploys 2"),
     "repository": SmallRun(),
+    "requested": SmallRun(),
     "restore": SmallRun(f"--rounds 1 --baseline {BASELINE}"),
     "scheduler": SmallRun(),
     # The other parts of `sizes` have their own tests.
