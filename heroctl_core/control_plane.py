@@ -298,9 +298,7 @@ class ControlPlane(NodeCoordination):
             from .base.periodic import INTERVAL_S, PeriodicRunner
             from .node.hooks import ExtensionHooks
             from .node.monitoring.new_members import NewMemberRecorder
-            from .node.recorded_aws_defaults import AwsDefaultsRecorder
 
-        self._aws_recorder = AwsDefaultsRecorder(self._data_dir.path)
         catalogue = self._catalogue
         self._periodic_tasks = self._build_periodic_tasks()
         member_ids = list(self._runtime.node.configuration.members) if self._runtime.node else []
@@ -343,11 +341,12 @@ class ControlPlane(NodeCoordination):
 
     def _start(self) -> None:
         from .node.recorded_arguments import record_arguments
+        from .node.recorded_aws_defaults import record_aws_defaults
 
         self._runtime.start(self._keyring.get_stored_keyring, self._key_follower)
         # Alerts are loaded only now, so that the node contacts its peers in the meantime.
         self.alerts = attach_service(self._build_alerts(), self)
-        aws = self._aws_recorder.record(self.config.backup)
+        aws = record_aws_defaults(self.config.backup, self._data_dir.path)
         record_arguments(self.local_config, self._data_dir.path, self._keys.wrapping, aws)
         self._periodic_tasks.start()
         self._reseal_task.start()
@@ -811,12 +810,14 @@ class ControlPlane(NodeCoordination):
         )
 
     def _apply_config(self, config: Config) -> None:
+        from .node.recorded_aws_defaults import record_aws_defaults
+
         self._serving.apply_limits(config.limits)
         self._catalogue.writer.max_state_bytes = config.limits.state_bytes
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
         self._file_reporter.examine()
-        self._aws_recorder.record(config.backup)
+        record_aws_defaults(config.backup, self._data_dir.path)
         self.__dict__.pop("_stored", None)  # The next access rebuilds it with the new destinations.
         if have_channels_changed:
             self.alerts._close()
@@ -917,7 +918,6 @@ class ControlPlane(NodeCoordination):
             self._reseal_task.close()
             if self._handover is not None:
                 self._handover.close()
-        self._aws_recorder.close()
         self._data_dir.close()
 
     def _stop_recovery(self, since_s: float) -> None:

@@ -57,11 +57,11 @@ def _may_name_stored_object(file: str) -> bool:
     return "/" in file and not os.path.lexists(file)
 
 
-def _resolve_owner(given: local.LocalMachine | None) -> local.LocalMachine:
+def _resolve_node_with_destinations(given: local.LocalMachine | None) -> local.LocalMachine:
     """Return the local node with its destinations, which the name of an archive may refer to."""
     if given is None:
         key_files = click.get_current_context().params.get("key_files", ())
-        return _resolve_owner(local.resolve_local_machine(None, key_files))
+        return _resolve_node_with_destinations(local.resolve_local_machine(None, key_files))
     if given.is_embedded:
         return local.resolve_local_machine(given.data_dir, given.key_files, for_restore=True)
     # --data-dir and --key-file may be for another node than that of server.yaml.
@@ -78,13 +78,16 @@ def _find_stored_object(file: str, given: local.LocalMachine | None) -> ObjectLo
     from ..setup.destination import BucketOptions
     from ..setup.keys import list_known_destinations
 
-    machine = _resolve_owner(given)
+    machine = _resolve_node_with_destinations(given)
     with complete_recover_hint(format_recover_flags()):
         url = sources.resolve_location(file, ())
     if url is not None:
         probe = methodcaller("head", url.name)
         known = list_known_destinations(machine)
-        storage = buckets.find_bucket(url.storage, BucketOptions(), known, probe)
+        is_fixed = _has_configured_endpoint(machine, url.storage.bucket)
+        storage = buckets.find_bucket(
+            url.storage, BucketOptions(), known, probe, may_change_endpoint=not is_fixed
+        )
         return replace(url, storage=storage)
     if machine.config is None:
         return None
@@ -93,6 +96,16 @@ def _find_stored_object(file: str, given: local.LocalMachine | None) -> ObjectLo
         storage = buckets.find_node_bucket(location.storage, machine.data_dir)
         return replace(location, storage=storage)
     return None
+
+
+def _has_configured_endpoint(machine: local.LocalMachine, bucket: str | None) -> bool:
+    """Check whether server.yaml or the shared configuration says where `bucket` is."""
+    from heroctl_core.config.destinations import identify_endpoint  # This import is slow.
+
+    if machine.config is None or machine.is_embedded:
+        return False
+    storages = machine.config.backup.storage
+    return any(each.bucket == bucket and identify_endpoint(each) for each in storages)
 
 
 def _is_configured_destination(name: str) -> bool:

@@ -51,7 +51,7 @@ class UrlSource:
 
         storage = self.storage
         if storage.type == "s3":
-            probe = buckets.find_any_snapshot if only_lists else buckets.check_readable
+            probe = buckets.check_listable if only_lists else buckets.check_readable
             known = list_known_destinations(_resolve_machine(key_files))
             found = buckets.find_bucket(storage, self.options, known, probe)
             storage = replace(found, name=storage.name)

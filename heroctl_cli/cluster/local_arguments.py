@@ -56,10 +56,9 @@ def list_embedded_destinations(data_dir: Path, key: BackupKey) -> tuple[Storage,
     """Return the destinations that a node has recorded, or warn if its record cannot be used."""
     from heroctl_core.node.recorded_arguments import read_recorded_arguments  # This import is slow.
 
-    aws = load_aws_defaults(data_dir)
     try:
         record = read_recorded_arguments(data_dir)
-        return record.list_destinations([key], aws) if record and record.key_file else ()
+        return record.list_destinations([key]) if record and record.key_file else ()
     except HeroctlError as error:
         output.warn(f"the destinations of the node in {data_dir} are unknown: {error.message}")
         return ()

@@ -3,7 +3,7 @@
 A route is a `Storage` with one set of connection settings. The first route takes them from the
 options, then from the node or the kit, and leaves the rest to boto3. There are further routes,
 because what was recorded before an outage may be useless now: the proxy may be lost with the site,
-the node's key may be write-only, and the store may have a new address.
+and the node's key may be write-only. No route leads to a provider that nobody has named.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ def list_url_routes(
     options: BucketOptions,
     sources: Iterable[Sequence[Storage]],
     shell: AwsDefaults,
+    *,
+    may_change_endpoint: bool = False,
 ) -> list[Storage]:
     """Return the routes to the bucket of a URL, best first.
 
@@ -33,21 +35,21 @@ def list_url_routes(
         options: The command's options.
         sources: The destinations of the local node, and then those of each kit.
         shell: What boto3 finds in this process.
+        may_change_endpoint: Whether the shell's endpoint may follow another, recorded one.
     """
-    matches = _find_matches(named, sources)
-    routes = []
-    for known in matches:
-        route = _apply_options(known, named, options)
-        routes += [route, copy_credentials(named, route)]
-        if options.region in (None, known.region):  # The kit's command repeats its region.
-            routes += _list_fallback_region(route)
-    if _may_ignore_matches(named, options, matches, shell):
-        routes.append(named)
-        if named.endpoint_url and named.region is None and shell.region:
-            routes.append(replace(named, region=shell.region))
-    if options.addressing_style is None and (style := shell.addressing_style):
-        unset = [route for route in routes if route.addressing_style == "auto"]
-        routes += [replace(route, addressing_style=style) for route in unset]
+    from_options = [named]
+    if named.endpoint_url and named.region is None and shell.region:
+        from_options.append(replace(named, region=shell.region))
+    known = _find_best_match(named, sources)
+    if known is None:
+        return _remove_duplicates(from_options, shell)
+    route = _apply_options(known, named, options)
+    routes = [route, copy_credentials(named, route)]
+    if options.region in (None, known.region):  # The kit's command repeats its region.
+        routes += list_fallback_region_routes(route)
+    is_same_store = get_endpoint(named, shell) == get_endpoint(route, shell)
+    if is_same_store or (may_change_endpoint and shell.endpoint_url):
+        routes += from_options
     return _remove_duplicates(routes, shell)
 
 
@@ -59,10 +61,11 @@ def list_node_routes(configured: Storage, node: AwsDefaults, shell: AwsDefaults)
     if route == shell.apply(configured):
         return [configured]
     routes = [route]
+    if node.is_region_guessed and route.region != configured.region:
+        routes += list_fallback_region_routes(route)
+    # The node may know the store by a name that resolves only in its container.
     if get_endpoint(configured, shell) or not get_endpoint(route):
         routes.append(configured)
-    if route.region != configured.region:
-        routes += _list_fallback_region(route)
     return _remove_duplicates(routes, shell)
 
 
@@ -80,8 +83,8 @@ def identify_connection(route: Storage, shell: AwsDefaults) -> tuple[object, ...
     return get_endpoint(route), route.proxy_url, route.ca_file, route.addressing_style
 
 
-def _find_matches(named: Storage, sources: Iterable[Sequence[Storage]]) -> list[Storage]:
-    """Return the known destinations in the named bucket, best first, and all at one provider."""
+def _find_best_match(named: Storage, sources: Iterable[Sequence[Storage]]) -> Storage | None:
+    """Return the first known destination in the named bucket, preferably with the named prefix."""
     matches = [
         known
         for source in sources
@@ -89,17 +92,7 @@ def _find_matches(named: Storage, sources: Iterable[Sequence[Storage]]) -> list[
         for known in sorted(source, key=lambda each: bool(get_endpoint(each)))
         if known.bucket == named.bucket and get_endpoint(named) in ("", get_endpoint(known))
     ]
-    matches.sort(key=lambda known: known.prefix != named.prefix)
-    return [known for known in matches if get_endpoint(known) == get_endpoint(matches[0])]
-
-
-def _may_ignore_matches(
-    named: Storage, options: BucketOptions, matches: Sequence[Storage], shell: AwsDefaults
-) -> bool:
-    """Check that the options alone would not address AWS for backups that are elsewhere."""
-    if not matches or get_endpoint(named, shell) or not get_endpoint(matches[0]):
-        return True
-    return options.has_credentials and matches[0].prefix != named.prefix
+    return min(matches, key=lambda known: known.prefix != named.prefix, default=None)
 
 
 def _apply_options(known: Storage, named: Storage, options: BucketOptions) -> Storage:
@@ -123,8 +116,8 @@ def _drop_missing_ca_file(route: Storage) -> Storage:
     return replace(route, ca_file=None)
 
 
-def _list_fallback_region(route: Storage) -> list[Storage]:
-    """Allow for a node that recorded AWS_REGION before it saw the store reject that region."""
+def list_fallback_region_routes(route: Storage) -> list[Storage]:
+    """Return the route that a node uses if its store rejects AWS_REGION. AWS itself has none."""
     from heroctl_core.backup.storage.s3_client import FALLBACK_REGION  # This import is slow.
 
     return [replace(route, region=FALLBACK_REGION)] if route.endpoint_url and route.region else []

@@ -6,7 +6,6 @@ If none do, it returns the best ones, so that the command's own request reports 
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -20,17 +19,23 @@ from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.redaction import redact
-from heroctl_core.config.aws_defaults import AwsDefaults
+from heroctl_core.config.aws_defaults import AwsDefaults, read_aws_variables
 from heroctl_core.config.destinations import format_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageError
 
 from ..cluster.local_arguments import load_aws_defaults
 from ..terminal import output
-from .bucket_routes import get_endpoint, identify_connection, list_node_routes, list_url_routes
+from .bucket_routes import (
+    get_endpoint,
+    identify_connection,
+    list_fallback_region_routes,
+    list_node_routes,
+    list_url_routes,
+)
 from .destination import BucketOptions, ask_for_access_key, hide_personal_aws_settings
 
-# It makes a small request of the kind that the command needs, and raises StorageError.
+# A probe makes a small request of the kind that the command needs, and raises StorageError.
 Probe = Callable[[BackupStorage], object]
 
 
@@ -39,8 +44,12 @@ class _Attempt(NamedTuple):
     error: StorageError | None
 
 
-def find_any_snapshot(storage: BackupStorage) -> str:
-    """Return the name of one snapshot. This is the probe of a command that only lists."""
+def check_listable(storage: BackupStorage) -> None:
+    """Raise StorageError unless the key may list the destination, which may be empty."""
+    next(iter(storage.list()), None)
+
+
+def _find_any_snapshot(storage: BackupStorage) -> str:
     for listed in storage.list():
         if parse_archive_name(listed.name):
             return listed.name
@@ -49,7 +58,7 @@ def find_any_snapshot(storage: BackupStorage) -> str:
 
 def check_readable(storage: BackupStorage) -> None:
     """Raise StorageError unless there is a snapshot, and the key may read it."""
-    storage.head(find_any_snapshot(storage))
+    storage.head(_find_any_snapshot(storage))
 
 
 def find_bucket(
@@ -57,25 +66,33 @@ def find_bucket(
     options: BucketOptions,
     sources: Sequence[Sequence[Storage]],
     probe: Probe = check_readable,
+    *,
+    may_change_endpoint: bool = False,
 ) -> Storage:
     """Complete a URL and its options from `sources`, the destinations of the node and the kits.
 
     On a terminal, ask for an access key if no option gives one and none that works is found.
+    With `may_change_endpoint`, try the shell's endpoint if a recorded one fails. A command that
+    reports on a whole destination must not, because a copy elsewhere would hide its loss.
     """
     if named.type != "s3":
         return named
     found = _find_shell_defaults()
-    shell = found or AwsDefaults()
-    routes = list_url_routes(named, options, sources, shell)
+    shell = found or read_aws_variables()
+    routes = list_url_routes(
+        named, options, sources, shell, may_change_endpoint=may_change_endpoint
+    )
     has_key = named.access_key_id is not None
     may_ask = not (has_key or options.uses_role) and sys.stdin.isatty()
-    may_hide = has_key and found != AwsDefaults() and _is_independent_of_shell(routes[0], shell)
+    needs_shell = get_endpoint(routes[0]) != get_endpoint(routes[0], shell)
+    may_hide = has_key and found != AwsDefaults() and not needs_shell
     if len(routes) == 1 and not (may_ask or may_hide):
         return routes[0]
     route, error = _try_routes(routes, shell, probe)
     if may_ask and isinstance(error, StorageDenied):
         output.print_notice(error.message)
-        return find_bucket(ask_for_access_key(named), options, sources, probe)
+        named = ask_for_access_key(named)
+        return find_bucket(named, options, sources, probe, may_change_endpoint=may_change_endpoint)
     if may_hide and error is not None:
         _hide_shell_if_that_helps(route, probe)
     return route
@@ -87,13 +104,21 @@ def find_node_bucket(storage: Storage, data_dir: Path) -> Storage:
         return storage
     shell = _find_shell_defaults() or AwsDefaults()
     routes = list_node_routes(storage, node, shell)
-    return routes[0] if len(routes) == 1 else _try_routes(routes, shell, find_any_snapshot).route
+    return routes[0] if len(routes) == 1 else _try_routes(routes, shell, check_listable).route
 
 
 def find_node_buckets(config: Config, data_dir: Path) -> Config:
     """Return `config` with each destination completed as in `find_node_bucket`."""
     storages = tuple(find_node_bucket(storage, data_dir) for storage in config.backup.storage)
     return replace(config, backup=replace(config.backup, storage=storages))
+
+
+def replace_rejected_region(storage: Storage, node: AwsDefaults) -> Storage:
+    """Return `storage` with the fallback region if its store is seen to accept only that."""
+    fallbacks = list_fallback_region_routes(storage)
+    if storage.region != node.region or fallbacks in ([], [storage]):
+        return storage
+    return _try_routes([storage, *fallbacks], AwsDefaults(), check_listable).route
 
 
 def list_overridden_buckets(named: Storage, chosen: Storage) -> list[Storage]:
@@ -105,7 +130,7 @@ def list_overridden_buckets(named: Storage, chosen: Storage) -> list[Storage]:
     if shell is None or get_endpoint(named, shell) in ("", get_endpoint(chosen, shell)):
         return []
     route = replace(shell.apply(named), region=named.region)
-    return [] if _try_route(route, find_any_snapshot).error else [route]
+    return [] if _try_route(route, _find_any_snapshot).error else [route]
 
 
 def _find_shell_defaults() -> AwsDefaults | None:
@@ -115,7 +140,7 @@ def _find_shell_defaults() -> AwsDefaults | None:
 
 
 def _try_routes(routes: Sequence[Storage], shell: AwsDefaults, probe: Probe) -> _Attempt:
-    """Return the first attempt that works, or else the most telling one."""
+    """Return the first attempt that works, or else the one whose error is to be reported."""
     endpoint = get_endpoint(routes[0], shell)
     failures: list[_Attempt] = []
     for route in routes:
@@ -151,13 +176,6 @@ def _rules_out(failure: _Attempt, route: Storage, shell: AwsDefaults) -> bool:
     """Check whether `route` would fail too. Another key or region helps only after a refusal."""
     is_same = identify_connection(failure.route, shell) == identify_connection(route, shell)
     return is_same and not isinstance(failure.error, StorageDenied)
-
-
-def _is_independent_of_shell(route: Storage, shell: AwsDefaults) -> bool:
-    """Check whether `route` leads to the same provider without the personal AWS settings."""
-    # With a broken profile, boto3 does not report the endpoint of a variable either.
-    has_variable = any(name.startswith("AWS_ENDPOINT_URL") for name in os.environ)
-    return bool(get_endpoint(route)) or not (shell.endpoint_url or has_variable)
 
 
 def _hide_shell_if_that_helps(route: Storage, probe: Probe) -> None:

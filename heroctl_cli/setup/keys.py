@@ -239,10 +239,15 @@ def write_kit(file: str, key: BackupKey, config: Config) -> None:
     """Write the local node's recovery kit to a new file, or to stdout if `file` is `-`."""
     data_dir = find_embedded_data_dir()
     storage = config.backup.storage
+    aws = load_aws_defaults(data_dir or config.node.data_dir)
     if data_dir is not None:
         storage = list_embedded_destinations(data_dir, key)
-    elif aws := load_aws_defaults(config.node.data_dir):
+    elif aws is not None:
         storage = tuple(map(aws.apply, storage))
+    if aws is not None and aws.is_region_guessed:
+        from .buckets import replace_rejected_region  # This import is slow.
+
+        storage = tuple(replace_rejected_region(each, aws) for each in storage)
     config = replace(config, backup=replace(config.backup, storage=storage))
     kit = format_kit(key, config, is_embedded=data_dir is not None)
     if file != "-":

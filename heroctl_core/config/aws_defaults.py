@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -16,7 +18,7 @@ class AwsDefaults:
     endpoint_url: str | None = None
     region: str | None = None
     ca_file: str | None = None
-    addressing_style: str | None = None  # The S3 client always overrides the profile's style.
+    is_region_guessed: bool = False  # Only AWS_REGION names it, so the store may reject it.
 
     def apply(self, storage: Storage) -> Storage:
         """Return `storage` with the settings that the S3 client would take from these defaults."""
@@ -33,3 +35,25 @@ class AwsDefaults:
                 storage, endpoint_url=self.endpoint_url, provider="aws", _has_default_endpoint=True
             )
         return storage
+
+
+def build_aws_defaults(
+    endpoint_url: str | None, region: str | None, ca_file: str | None
+) -> AwsDefaults:
+    """Return boto3's settings for another process: with AWS_REGION, and without a password."""
+    guessed_region = None if region else os.environ.get("AWS_REGION")
+    return AwsDefaults(
+        endpoint_url=re.sub("//[^/]*@", "//", endpoint_url) if endpoint_url else None,
+        region=region or guessed_region or None,
+        ca_file=str(Path(ca_file).absolute()) if ca_file else None,
+        is_region_guessed=bool(guessed_region),
+    )
+
+
+def read_aws_variables() -> AwsDefaults:
+    """Return what boto3 finds if no profile adds anything, without loading boto3."""
+    endpoint_url = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")
+    if os.environ.get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "").lower() == "true":
+        endpoint_url = None
+    region = os.environ.get("AWS_DEFAULT_REGION")
+    return build_aws_defaults(endpoint_url, region, os.environ.get("AWS_CA_BUNDLE"))

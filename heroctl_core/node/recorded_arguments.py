@@ -62,20 +62,16 @@ class RecordedArguments(NamedTuple):
         raft = Raft(content["listen"], content["advertise"], content["peers"])
         return replace(config, raft=raft, tls=Tls(auto=True))
 
-    def list_destinations(
-        self, keys: Sequence[BackupKey], current: AwsDefaults | None
-    ) -> tuple[Storage, ...]:
+    def list_destinations(self, keys: Sequence[BackupKey]) -> tuple[Storage, ...]:
         """Return the destinations for a recovery kit, with what the node's variables add to them.
-
-        `current` is the content of aws.json, which release 0.10.0 does not write.
 
         Raises:
             ArchiveError: None of `keys` has sealed the record.
             ConfigError: A newer release has written settings that this one does not accept.
         """
         content = self._unseal(keys)
-        at_start = AwsDefaults(region=content.get("aws_region"), ca_file=content.get("aws_ca_file"))
-        return tuple(map((current or at_start).apply, _parse_backup(content).storage))
+        aws = AwsDefaults(region=content.get("aws_region"), ca_file=content.get("aws_ca_file"))
+        return tuple(map(aws.apply, _parse_backup(content).storage))
 
     def _unseal(self, keys: Sequence[BackupKey]) -> Any:
         context = os.fsencode(self.key_file or "")

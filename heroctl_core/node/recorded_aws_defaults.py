@@ -8,81 +8,65 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
-from dataclasses import asdict, replace
+import re
+from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
-from ..config.aws_defaults import AwsDefaults
+from ..config.aws_defaults import AwsDefaults, read_aws_variables
 from ..config.model import Backup
 from ..errors import Damaged, HeroctlError
 from ..raft.datadir.checks import AWS_DEFAULTS_FILE
 from ..raft.datadir.identity import read_json, write_json
 
 _REWRITE_HINT: Final = "the node writes it again when it starts"
-_CREDENTIAL_VARIABLES: Final = ("AWS_ACCESS_", "AWS_SECRET_", "AWS_SESSION_", "AWS_EC2_METADATA_")
+_PROFILE_FILES: Final = {
+    "AWS_CONFIG_FILE": "~/.aws/config",
+    "AWS_SHARED_CREDENTIALS_FILE": "~/.aws/credentials",
+}
+_PROFILE_SETTING: Final = re.compile(rb"endpoint_url|region|ca_bundle", re.IGNORECASE)
 
 log = logging.getLogger("heroctl.config")
 
 
-class AwsDefaultsRecorder:
-    """Keep the file of one node up to date. Thread-safe."""
-
-    def __init__(self, data_dir: Path) -> None:
-        self._data_dir = data_dir
-        self._lock = threading.Lock()
-        self._defaults = AwsDefaults()
-        self._subscription = ExitStack()
-        self._is_closed = False
-
-    def record(self, backup: Backup) -> AwsDefaults:
-        """Record the defaults if `backup` has a bucket, and return them. A failure is logged."""
-        with self._lock:
-            self._subscription.close()
-            if self._is_closed:
-                return self._defaults
-            self._defaults = AwsDefaults()
-            if any(each.type == "s3" for each in backup.storage) and _may_have_aws_settings():
-                self._defaults = self._ask_boto3(on_change=lambda: self.record(backup))
-            self._write()
-            return self._defaults
-
-    def close(self) -> None:
-        """Stop writing, because another node may use the data directory next."""
-        with self._lock:
-            self._is_closed = True
-            self._subscription.close()
-
-    def _ask_boto3(self, on_change: Callable[[], object]) -> AwsDefaults:
-        from ..backup.storage import s3_client  # This import loads boto3.
-
-        self._subscription.enter_context(s3_client.observe_rejected_regions(on_change))
-        defaults = s3_client.find_aws_defaults()
-        # With a broken profile, the backups are still where the node last stored them.
-        with suppress(HeroctlError):
-            defaults = defaults or read_aws_defaults(self._data_dir)
-        return replace(defaults or AwsDefaults(), addressing_style=None)
-
-    def _write(self) -> None:
-        path = self._data_dir / AWS_DEFAULTS_FILE
-        if self._defaults != AwsDefaults():
-            try:
-                write_json(path, asdict(self._defaults))
-                return
-            except (HeroctlError, UnicodeError) as error:
-                log.warning("commands will need the node's AWS variables: %s: %s", path, error)
-        # An outdated file would lead commands to a former provider.
-        with suppress(OSError):
-            path.unlink()
+def record_aws_defaults(backup: Backup, data_dir: Path) -> AwsDefaults:
+    """Record the defaults if `backup` has a bucket, and return them. A failure is only logged."""
+    has_bucket = any(storage.type == "s3" for storage in backup.storage)
+    defaults = _find_defaults() if has_bucket else AwsDefaults()
+    with suppress(HeroctlError):  # A damaged file is replaced.
+        if read_aws_defaults(data_dir) == defaults:
+            return defaults
+    path = data_dir / AWS_DEFAULTS_FILE
+    if defaults != AwsDefaults():
+        try:
+            write_json(path, asdict(defaults))
+            return defaults
+        except (HeroctlError, UnicodeError) as error:
+            log.warning("commands will need the node's AWS variables: %s: %s", path, error)
+    # An outdated file would lead commands to a former provider.
+    with suppress(OSError):
+        path.unlink()
+    return defaults
 
 
-def _may_have_aws_settings() -> bool:
-    """Check whether boto3 has anything to find, because loading it delays the node's start."""
-    names = (name for name in list(os.environ) if not name.startswith(_CREDENTIAL_VARIABLES))
-    has_directory = os.access(os.path.expanduser("~/.aws"), os.F_OK)  # noqa: PTH111
-    return has_directory or any(name.startswith("AWS_") for name in names)
+def _find_defaults() -> AwsDefaults:
+    """Ask boto3 only about profiles, because loading it delays the node's start."""
+    if not _may_have_profile_settings():
+        return read_aws_variables()
+    from ..backup.storage.s3_client import find_aws_defaults
+
+    return find_aws_defaults() or read_aws_variables()
+
+
+def _may_have_profile_settings() -> bool:
+    for variable, default in _PROFILE_FILES.items():
+        name = os.path.expandvars(os.environ.get(variable, default))
+        with suppress(OSError, RuntimeError):  # The latter means that the user has no home.
+            path = Path(name).expanduser()
+            if path.is_file() and _PROFILE_SETTING.search(path.read_bytes()):
+                return True
+    return False
 
 
 def read_aws_defaults(data_dir: Path) -> AwsDefaults | None:
@@ -92,7 +76,7 @@ def read_aws_defaults(data_dir: Path) -> AwsDefaults | None:
     if not os.access(path, os.F_OK):
         return None
     content = read_json(path, hint=_REWRITE_HINT)
-    values = [content.get(name) for name in asdict(AwsDefaults())]
-    if not all(isinstance(value, str | None) for value in values):
+    endpoint_url, region, ca_file, is_guessed = map(content.get, asdict(AwsDefaults()))
+    if not all(isinstance(value, str | None) for value in (endpoint_url, region, ca_file)):
         raise Damaged(f"{path} is not a record of AWS settings", hint=_REWRITE_HINT)
-    return AwsDefaults(*values)
+    return AwsDefaults(endpoint_url, region, ca_file, bool(is_guessed))

@@ -23,8 +23,8 @@ import random
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from email.utils import parsedate_to_datetime
@@ -44,7 +44,7 @@ from botocore.utils import parse_timestamp
 from ...base.clock import add_clock_hint, is_certificate_date_error
 from ...base.hidden_values import HiddenText
 from ...base.secret_files import read_secret
-from ...config.aws_defaults import AwsDefaults
+from ...config.aws_defaults import AwsDefaults, build_aws_defaults
 from ...config.model import Storage
 from ...config.s3_providers import ends_with_bucket, get_provider, resolve_endpoint
 from ...config.unset_variables import advise_setting_variable, find_unset_variable_error
@@ -278,7 +278,6 @@ class S3Client:
         with self._lock:
             if self._cached_client is client:
                 self._cached_client = fallback
-        _report_rejected_region(client)
         return result
 
     def _should_try_fallback_region(self, client: Any, response: S3ErrorResponse) -> bool:
@@ -509,51 +508,18 @@ def find_aws_defaults() -> AwsDefaults | None:
         session = _create_session()
         client = _create_unsigned_client(session)
         at_aws = _create_unsigned_client(session, ignore_configured_endpoint_urls=True)
-        region = _find_region(session)
         ca_file = botocore.session.get_session().get_config_variable("ca_bundle")
     except (boto.BotoCoreError, ValueError, OSError):  # The first request reports the cause.
         return None
     endpoint = client.meta.endpoint_url
-    is_rejected = not session.region_name and (endpoint, region) in _rejected_regions
-    return AwsDefaults(
-        endpoint_url=None if endpoint == at_aws.meta.endpoint_url else _remove_user(endpoint),
-        region=FALLBACK_REGION if is_rejected else region,
-        ca_file=str(Path(ca_file).absolute()) if ca_file else None,
-        addressing_style=(client.meta.config.s3 or {}).get("addressing_style"),
-    )
+    configured = None if endpoint == at_aws.meta.endpoint_url else endpoint
+    return build_aws_defaults(configured, session.region_name, ca_file)
 
 
 def _create_unsigned_client(session: Any, **settings: object) -> Any:
     # With `defaults_mode = auto` in the profile, boto3 would wait for the instance metadata.
     config = Config(signature_version=botocore.UNSIGNED, defaults_mode="legacy", **settings)
     return session.client("s3", region_name=_find_region(session), config=config)
-
-
-def _remove_user(url: str) -> str:
-    parts = urlsplit(url)
-    return parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
-
-
-_rejected_regions: Final = set[tuple[str, str]]()  # Pairs of an endpoint and AWS_REGION.
-_region_observers: Final = set[Callable[[], object]]()
-
-
-@contextmanager
-def observe_rejected_regions(observer: Callable[[], object]) -> Iterator[None]:
-    """Call `observer` when a store first rejects AWS_REGION, which changes `find_aws_defaults`."""
-    _region_observers.add(observer)
-    try:
-        yield
-    finally:
-        _region_observers.discard(observer)
-
-
-def _report_rejected_region(client: Any) -> None:
-    rejected = client.meta.endpoint_url, client.meta.region_name
-    if rejected not in _rejected_regions:
-        _rejected_regions.add(rejected)
-        for observer in _region_observers.copy():
-            observer()
 
 
 def _find_region(session: Any) -> str | None:

@@ -21,8 +21,15 @@ SHELL = AwsDefaults("https://shell.test")
 
 
 def test_kit_comes_before_the_shell_and_never_leads_to_aws() -> None:
-    assert list_url_routes(URL, NO_OPTIONS, [[KIT]], SHELL) == [KIT, URL]
-    assert list_url_routes(URL, NO_OPTIONS, [[KIT]], BARE_SHELL) == [KIT]
+    assert list_url_routes(URL, NO_OPTIONS, [[KIT]], SHELL) == [KIT]
+    assert list_url_routes(URL, NO_OPTIONS, [[KIT]], SHELL, may_change_endpoint=True) == [KIT, URL]
+    assert list_url_routes(URL, NO_OPTIONS, [[KIT]], BARE_SHELL, may_change_endpoint=True) == [KIT]
+
+
+def test_mistyped_prefix_does_not_send_the_key_to_aws() -> None:
+    options = BucketOptions(credentials_file=Path("s3"))
+    routes = list_url_routes(replace(URL, prefix="prdo/"), options, [[KIT]], BARE_SHELL)
+    assert routes == [replace(KIT, prefix="prdo/")]
 
 
 def test_other_endpoint_or_bucket_gets_nothing_from_the_node() -> None:

@@ -123,6 +123,11 @@ def test_servers_profile_reaches_its_kit_and_commands(cli: Cli, store: S3Faults)
     assert f"--endpoint {store.server.endpoint_url}" in succeed(cli, "key kit -")
     succeed(cli, "backup verify")
     succeed(cli, f"backup verify {URL}")
+    with s3_server(Path("other").absolute()) as other:
+        shutil.move(store.upstream.directory / "prod", other.directory / "prod")
+        os.environ.update(other.build_environment())
+        assert "instead of" not in cli("backup", "verify").err
+        assert cli("backup", "verify", URL).code != 0
 
 
 def test_kit_has_the_region_that_the_store_accepts(cli: Cli, store: S3Faults) -> None:
@@ -131,7 +136,7 @@ def test_kit_has_the_region_that_the_store_accepts(cli: Cli, store: S3Faults) ->
     run_program()
     kit = write_kit(cli)
     assert "--region us-east-1" in kit
-    # A follower may not have sent any request yet when its kit is written.
+    # A shell without an access key cannot ask the store when it writes the kit.
     write_atomic("early-kit", kit.replace("us-east-1", "eu-west-1").encode())
     succeed(cli, f"{RECOVER} --region eu-west-1 --key-file early-kit")
 
