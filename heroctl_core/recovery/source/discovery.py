@@ -16,7 +16,7 @@ from ...backup.inventory.catalog import Catalog, open_location, open_locations
 from ...backup.naming.timelines import StateQuery, filter_requested_points
 from ...backup.storage.s3_errors import adapt_hint_to_recovery, adapt_key_hint
 from ...backup.storage.watchdog import Watchdog
-from ...config.destinations import find_new_destinations
+from ...config.destinations import find_new_destinations, is_among
 from ...config.model import Config, Storage
 from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, ConfigError, HeroctlError
@@ -76,13 +76,18 @@ class DiscoveringRepository(BackupRepository):
     def _open_recovery_catalog(
         self, request: RecoveryRequest, search: DestinationSearch, downloader: Downloader
     ) -> Catalog:
+        suggested = self._suggested
         while True:
             catalog = search.open_catalog(self._cluster, self._keys)
             if self._uses_former_versions or not catalog.snapshot_points:
                 catalog.add_former_snapshots(partial(may_precede_target, request))
             shared = self._read_shared_destinations(catalog, request, downloader)
-            new = find_new_destinations(search.known, shared)
-            new += find_new_destinations([*search.known, *new], self._suggested)
+            implied = _list_at_default_endpoint(suggested, shared)
+            search.known = _mark_default_endpoints(search.known, implied)
+            suggested = _mark_default_endpoints(suggested, implied)
+            new = find_new_destinations(search.known, map(_mark_default_endpoint, implied))
+            new += find_new_destinations([*search.known, *new], shared)
+            new += find_new_destinations([*search.known, *new], suggested)
             if not new:
                 for storage in search.known:
                     if error := catalog.errors.get(storage.name):
@@ -117,6 +122,24 @@ class DiscoveringRepository(BackupRepository):
                     return () if shared is None else shared.backup.storage
                 break
         return ()
+
+
+def _list_at_default_endpoint(kit: Sequence[Storage], shared: Sequence[Storage]) -> list[Storage]:
+    """Return the kit's buckets that the shared configuration names only without an endpoint.
+
+    The nodes took that endpoint from their AWS settings, so there is no second bucket at AWS.
+    """
+    only_in_kit = [storage for storage in kit if not is_among(storage, shared)]
+    only_shared = [storage for storage in shared if not is_among(storage, kit)]
+    return [each for each in only_in_kit if is_among(_mark_default_endpoint(each), only_shared)]
+
+
+def _mark_default_endpoints(storages: Sequence[Storage], among: Sequence[Storage]) -> list[Storage]:
+    return [_mark_default_endpoint(each) if is_among(each, among) else each for each in storages]
+
+
+def _mark_default_endpoint(storage: Storage) -> Storage:
+    return replace(storage, _has_default_endpoint=True)
 
 
 def follow_moved_backups(config: Config, keys: Sequence[BackupKey]) -> Config:

@@ -130,6 +130,25 @@ def test_servers_profile_reaches_its_kit_and_commands(cli: Cli, store: S3Faults)
         assert cli("backup", "verify", URL).code != 0
 
 
+@pytest.mark.long
+def test_shared_bucket_without_an_endpoint_is_the_one_in_the_kit(cli: Cli) -> None:
+    address = f"127.0.0.1:{find_free_ports(1)[0]}"
+    Path("server.yaml").write_text(
+        f"cluster: {{bootstrap_expect: 1, shared: true}}\nnode: {{data_dir: {Path.cwd()}/state}}\n"
+        f"raft: {{listen: '{address}'}}\nbackup: {{encryption_key_file: {Path.cwd()}/key}}"
+    )
+    Path("shared.yaml").write_text(
+        "backup: {enabled: true, storage: {type: s3, bucket: backups, prefix: prod/}}"
+    )
+    os.environ["HEROCTL_CONFIG"] = "server.yaml"
+    with ControlPlane.open("server.yaml", bootstrap=True, socket=True) as node:
+        succeed(cli, "config share shared.yaml")
+        node.backups.run()
+    succeed(cli, "key kit kit")
+    options = f"--s3-credentials s3.env --config new/server.yaml --address {address} --dry-run"
+    assert "also reading" not in succeed(cli, f"recover {URL} --key-file kit {options}")
+
+
 def test_kit_has_the_region_that_the_store_accepts(cli: Cli, store: S3Faults) -> None:
     store.region_faults = {"eu-west-1": Fault(status=400, code="InvalidRegionName")}
     os.environ["AWS_REGION"] = "eu-west-1"
