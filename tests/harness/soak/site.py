@@ -87,7 +87,11 @@ class AgingSite(EmptySite):
         return result.stdout
 
     def start_python(
-        self, arguments: Sequence[object], log_file: Path, env: Mapping[str, str]
+        self,
+        arguments: Sequence[object],
+        log_file: Path,
+        env: Mapping[str, str],
+        cwd: Path | None = None,
     ) -> subprocess.Popen[bytes]:
         """Start Python on the simulated clock, with a pipe as its standard input."""
         # Without this process the clock stands still, so a clean shutdown would never end.
@@ -99,6 +103,7 @@ class AgingSite(EmptySite):
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
+                cwd=cwd,
                 env={**self._env, **env},
                 start_new_session=True,
             )
@@ -133,6 +138,8 @@ class AgingSite(EmptySite):
                 if any(status["applied_index"] != last_index for status in statuses):
                     return False
                 if not all(status["is_ready"] for status in statuses):
+                    return False
+                if not self._may_jump():
                     return False
                 self.clock.step(time_s - self.clock.now_s())
                 return True
@@ -171,6 +178,10 @@ class AgingSite(EmptySite):
                 process.kill()
         self.bucket.close()
         self.clock.close()
+
+    def _may_jump(self) -> bool:
+        """Let a subclass delay a jump. The clock stands still during the call."""
+        return True
 
     def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
         return self.start_python([*HEROCTL, *arguments], node.log_file, node.env)
