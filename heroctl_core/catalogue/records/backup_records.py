@@ -22,6 +22,9 @@ from ...values.value import build_dataclass
 LOCAL_PREFIX = "local@"
 # The requester of the run that follows the move of a destination.
 DESTINATION_CHANGE = "destination change"
+# A field with this key in its metadata is stored only if it is set. A record of an earlier release,
+# which lacks the field, is then written back unchanged.
+ADDED_LATER = "added later"
 
 
 class RunState(StrEnum):
@@ -328,7 +331,12 @@ def to_json(value: object) -> Any:
     if isinstance(value, str):  # An error may quote a path that is not UTF-8.
         return escape_surrogates(value)
     if is_dataclass(value):
-        return {spec.name: to_json(getattr(value, spec.name)) for spec in fields(value)}
+        return {
+            spec.name: to_json(item)
+            for spec in fields(value)
+            if (item := getattr(value, spec.name)) != spec.default
+            or ADDED_LATER not in spec.metadata
+        }
     if isinstance(value, Mapping):
         return {key: to_json(item) for key, item in value.items()}
     if isinstance(value, tuple):

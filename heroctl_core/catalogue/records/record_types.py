@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NotRequired, TypedDict
 
+from .backup_records import ADDED_LATER
+
 EXPECTED_FOR_MS: Final = 7 * 24 * 3600 * 1000
 _USUAL_SIZE: Final = 3  # Assumed if neither the backup nor `raft.peers` gives the former size.
 
@@ -107,9 +109,9 @@ class PassProgress:
     wait_s: int = 0
     revision: int | None = None
     name: str = ""
-    newest_revision: int = 0
-    newest_snapshot: str = ""
-    unreadable: str = ""
+    newest_revision: int = field(default=0, metadata={ADDED_LATER: True})
+    newest_snapshot: str = field(default="", metadata={ADDED_LATER: True})
+    unreadable: str = field(default="", metadata={ADDED_LATER: True})
 
 
 @dataclass(frozen=True, slots=True)
