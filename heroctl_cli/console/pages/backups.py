@@ -17,7 +17,7 @@ from heroctl_core.responses.backups import (
     RestoreTestJson,
     ScheduleJson,
 )
-from heroctl_core.responses.cluster import StatusJson
+from heroctl_core.responses.cluster import UNREADABLE_BACKUPS, StatusJson
 
 from .. import copies, recovery
 from ..cluster import ClusterApi, call_if_permitted
@@ -129,7 +129,7 @@ def _describe_backup_count(verified_count: int, total: int) -> str:
     if not total:
         return "No backup is recorded yet."
     if verified_count == total:
-        return "Every backup is verified."
+        return "Every backup has a verified copy."
     return f"{format_number(verified_count)} of {format_number(total)} backups are verified."
 
 
@@ -183,7 +183,12 @@ def _summarize_backup_lag(backup_status: BackupStatusJson) -> SummaryTile:
         note = "Enable backup.continuous to upload changes between backups."
         return SummaryTile("Changes since the last backup", "Not stored", note)
     destinations = lag["destinations"].items()
-    lag_text = ", ".join(f"{entry['lacks_s']:.0f} s ({name})" for name, entry in destinations)
+    lag_text = ", ".join(
+        f"unknown ({name})"
+        if entry["problem"] == UNREADABLE_BACKUPS
+        else f"{entry['lacks_s']:.0f} s ({name})"
+        for name, entry in destinations
+    )
     if problems := [
         f"{name}: {entry['problem']}" for name, entry in destinations if entry["problem"]
     ]:

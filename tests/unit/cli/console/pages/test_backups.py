@@ -32,7 +32,7 @@ def test_page_offers_restore_commands_for_the_selected_backup(
     seed_restore_tests(served.node)
     newest, yesterday, *_ = served.node.stored.overview().to_json()["snapshots"]
     page = browser.get("/backups")
-    assert "Every backup is verified." in page.text and "1–14 of 16" in page.text
+    assert "Every backup has a verified copy." in page.text and "1–14 of 16" in page.text
     assert f"heroctl snapshot restore --online --dry-run near/{newest['name']}" in page.text
     assert "Duration about 35 seconds" in page.text
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
