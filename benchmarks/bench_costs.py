@@ -93,7 +93,7 @@ def _measure(load: str) -> dict[str, float]:
         with site.machines[0].client(timeout_s=120) as client:
             _age_cluster(site, client, is_busy=load == "busy")
             site.bucket.take_usage()
-            _run_for(_DAY_S, site, client, is_busy=load == "busy")
+            _run_counted_day(site, client, is_busy=load == "busy")
         day = _count(site.bucket.take_usage())
         site.run("n1", "backup", "test", "--run")
         test = _count(site.bucket.take_usage())
@@ -182,6 +182,22 @@ def _run_for(seconds: int, site: AgingSite, client: Client, *, is_busy: bool) ->
         site.advance(0.2)
         with site.clock.stopped():
             site.clock.step(time_s + _STEP_S - site.clock.now_s())
+
+
+def _run_counted_day(site: AgingSite, client: Client, *, is_busy: bool) -> None:
+    """Pass a day from one check of the bucket to the next, because a jump could skip some."""
+    end_s = site.clock.now_s() + _DAY_S
+    while site.clock.now_s() < end_s:
+        if is_busy:
+            _write_and_await_upload(site, client)
+        _await_next_check(site)
+
+
+def _await_next_check(site: AgingSite) -> None:
+    with site.clock.stopped():
+        checked_s = site.bucket.checked_s
+        site.clock.step(max(0.0, checked_s + _STEP_S - site.clock.now_s()))
+    wait(lambda: site.bucket.checked_s > checked_s)
 
 
 def _write_and_await_upload(site: AgingSite, client: Client) -> None:

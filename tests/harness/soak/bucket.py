@@ -59,6 +59,7 @@ class MeteredBucket:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self.now_s = now_s
         self.is_down = False
+        self.checked_s = 0.0  # When a single byte was last read, as the periodic check does.
         self._objects: dict[str, _StoredObject] = {}
         self._requests = Counter[str]()
         self._downloaded_bytes = 0
@@ -127,6 +128,8 @@ class MeteredBucket:
     def _read(self, method: str, key: str, byte_range: str | None) -> _Response:
         if (stored := self._objects.get(key)) is None:
             return _build_error(404, "NoSuchKey")
+        if byte_range == "bytes=0-0":
+            self.checked_s = self.now_s()
         first, _, last = (byte_range or "0-").removeprefix("bytes=").partition("-")
         content = stored.content[int(first) : int(last) + 1 if last else None]
         if method == "GET":
