@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import shutil
 
 import pytest
 
@@ -87,6 +88,18 @@ def test_emptied_bucket_fails_the_doctor_and_alerts_for_an_hour_after_its_repair
     assert alert.name == "copy_failed" and "disappeared from far" in alert.text
     advance(100)
     assert list_alerts(machine) == []
+
+
+def test_deleted_backup_directory_of_a_node_is_created_again(site):
+    machine = start_cluster(site)
+    directory = machine.node.config.node.data_dir / "backups"
+    shutil.rmtree(directory)
+    advance(CHECK_INTERVAL_S)
+    assert (directory / machine.node.backups.archives()[0].name).exists()
+    for command in ("backup flush", "backup run"):
+        shutil.rmtree(directory)
+        machine.node.settings.put("command", command)
+        machine.require(command)
 
 
 def test_verification_confirms_only_the_intact_copies_that_a_restore_has_found(site):

@@ -56,7 +56,8 @@ class Spool:
         needs it.
         """
         with wrap_os_errors(self._directory):
-            # An operator may have deleted it to free up space.
+            # An operator may have deleted it, or the whole backup directory, to free up space.
+            self._directory.parent.mkdir(mode=0o700, exist_ok=True)
             self._directory.mkdir(mode=0o700, exist_ok=True)
             budget_bytes = min(limits.SPOOL_BYTES, disk_usage(self._directory).free) - size_bytes
         sizes = accumulate(spooled.size_bytes for spooled in reversed(self.segments))

@@ -80,7 +80,9 @@ def open_timeline_surveyor(
 
 def open_local_storage(config: Config, data_dir: DataDirectory) -> BackupStorage:
     """Return the storage for the archives that this node keeps in its data directory."""
-    return DirectoryStorage(LOCAL_PREFIX + config.node.name, data_dir.backups)
+    # As a subdirectory, it is created again if an operator deletes it to free the disk.
+    directory = data_dir.backups
+    return DirectoryStorage(LOCAL_PREFIX + config.node.name, directory.parent, directory.name)
 
 
 def open_stored_backups(

@@ -261,6 +261,16 @@ def test_older_snapshot_does_not_stand_in_for_an_emptied_destination(node, refus
     assert list_states(node)[0] == "ok" and not any(map(Path.exists, expired))
 
 
+def test_one_round_finds_all_that_an_emptied_destination_has_lost(node):
+    node.take_snapshot()
+    node.write("b")
+    files = [*node.list_segment_files(), *(node.root / "near").glob("*.tar.gz")]
+    for file in files:
+        file.unlink()
+    node.repair(CHECK_INTERVAL_S)
+    assert all(map(Path.exists, files))
+
+
 @pytest.mark.parametrize("leader", ["memory", "other"])
 def test_leader_reports_a_loss_whichever_node_repairs_it(node, leader):
     for destination in node.stores:
