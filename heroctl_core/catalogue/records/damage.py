@@ -90,7 +90,7 @@ class Damage:
         """
         findings = list(self.findings)
         for finding in found:
-            if not any(known.includes(finding) for known in self.findings):
+            if not self._includes(finding):
                 findings.append(finding)
         findings.sort(key=lambda finding: (finding.generation, finding.revision))
         oldest = findings[:-FINDINGS_MAX]
@@ -98,6 +98,20 @@ class Damage:
         kinds = dict.fromkeys(finding.kind for finding in oldest)
         merged = (_merge([old for old in oldest if old.kind == kind]) for kind in kinds)
         return Damage((*merged, *newest))
+
+    def _includes(self, finding: DamageFinding) -> bool:
+        """Check whether one finding includes `finding`, or several adjacent ranges do.
+
+        Self-repair reports a gap in parts, between snapshots, and `backup verify` as a whole. As a
+        new finding, the whole would raise the alert again after the parts have been answered.
+        """
+        rest = finding
+        for known in sorted(self.findings, key=lambda each: each.after):
+            if known.includes(rest):
+                return True
+            if known.includes(replace(rest, revision=rest.after + 1)):
+                rest = replace(rest, after=known.revision)
+        return False
 
     def remove(self, is_over: Callable[[DamageFinding], bool]) -> Damage:
         """Return the record without the findings that were repaired, disproved or have expired."""

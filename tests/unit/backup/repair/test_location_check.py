@@ -271,6 +271,18 @@ def test_one_round_finds_all_that_an_emptied_destination_has_lost(node):
     assert all(map(Path.exists, files))
 
 
+def test_gap_that_was_found_in_parts_is_not_new_as_a_whole(node):
+    node.take_snapshot()
+    node.write("b")
+    for file in (*node.list_segment_files(), *node.list_segment_files("far")):
+        file.unlink()
+    node.repair(CHECK_INTERVAL_S)
+    first, last = node.list_findings()
+    known = damage.Damage((first, last))
+    assert known.add([replace(first, revision=last.revision)]) == known
+    assert known.add([replace(first, revision=last.revision + 1)]) != known
+
+
 @pytest.mark.parametrize("leader", ["memory", "other"])
 def test_leader_reports_a_loss_whichever_node_repairs_it(node, leader):
     for destination in node.stores:
