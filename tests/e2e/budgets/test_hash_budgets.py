@@ -22,7 +22,7 @@ SAVE_ARCHIVE = ARCHIVE + LOAD_ARCHIVE  # The members, and the read-back.
 LOAD_DUMP = 1
 SAVE_DUMP = 1 + LOAD_DUMP
 BUDGETS = {
-    "backup run": SAVE_ARCHIVE,
+    "two backup runs": 2 * SAVE_ARCHIVE,  # The cluster's first, and a requested one.
     # The last pass checks the rows of the started node.
     "restore test": LOAD_ARCHIVE + SAVE_DUMP + LOAD_DUMP + ROWS,
     "start": LOAD_DUMP,
@@ -41,7 +41,7 @@ def test_bulk_operations_hash_exactly_their_budgets(tmp_path, monkeypatch):
         cluster.nodes.environment = counter.environment
         operations.measure_start(cluster)
         for name, run in {
-            "backup run": operations.measure_snapshot,
+            "two backup runs": operations.measure_snapshot,
             "restore test": operations.measure_restore_test,
             "offline restore and start": operations.measure_offline_restore,
             "start": operations.measure_start,
