@@ -17,7 +17,13 @@ from heroctl_core.backup.runs.run import rewrap_object
 from heroctl_core.catalogue.records import damage
 from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import ObjectMissing, PermissionMissing, StorageDenied, StorageUnavailable
+from heroctl_core.errors import (
+    NoLeader,
+    ObjectMissing,
+    PermissionMissing,
+    StorageDenied,
+    StorageUnavailable,
+)
 from heroctl_core.raft.interface import Member
 from heroctl_core.version import __version__
 from tests.harness.backups.repairing_node import (
@@ -92,6 +98,15 @@ def test_brief_outage_is_reported_briefly(node, refuse, monkeypatch):
     monkeypatch.undo()
     node.repair(30)
     assert not get_failures(node)
+
+
+def test_check_whose_result_was_not_recorded_is_repeated_soon(node, refuse, monkeypatch):
+    refuse(StorageDenied("no such bucket"), "list")
+    with monkeypatch.context() as patch, pytest.raises(NoLeader):
+        patch.setattr(node.backups, "_change_archive", fail_with(NoLeader("no response")))
+        node.repair(CHECK_INTERVAL_S)
+    node.repair(60)
+    assert get_failures(node)
 
 
 def test_mark_causes_no_snapshot_and_does_not_reach_retention(node, refuse):
