@@ -93,7 +93,7 @@ def _measure(load: str) -> dict[str, float]:
         with site.machines[0].client(timeout_s=120) as client:
             _age_cluster(site, client, is_busy=load == "busy")
             site.bucket.take_usage()
-            _run_counted_day(site, client, is_busy=load == "busy")
+            _run_with_every_check(_DAY_S, site, client, is_busy=load == "busy")
         day = _count(site.bucket.take_usage())
         site.run("n1", "backup", "test", "--run")
         test = _count(site.bucket.take_usage())
@@ -165,12 +165,14 @@ def _age_cluster(site: AgingSite, client: Client, *, is_busy: bool) -> None:
     # A skipped day takes its snapshot late, so none expires on the first day that runs in full.
     full_days = _WINDOW_DAYS if is_busy else 1
     for days_left in range(_AGE_DAYS, 0, -1):
-        if days_left <= full_days:
+        if days_left == 1:  # A verification that jumps have delayed would reach the counted day.
+            _run_with_every_check(_DAY_S, site, client, is_busy=is_busy)
+        elif days_left <= full_days:
             _run_for(_DAY_S, site, client, is_busy=is_busy)
         else:
             site.advance(5)
             site.clock.step(_DAY_S - 5)
-    _run_for(8 * _HOUR_S, site, client, is_busy=is_busy)
+    _run_with_every_check(8 * _HOUR_S, site, client, is_busy=is_busy)
 
 
 def _run_for(seconds: int, site: AgingSite, client: Client, *, is_busy: bool) -> None:
@@ -184,9 +186,9 @@ def _run_for(seconds: int, site: AgingSite, client: Client, *, is_busy: bool) ->
             site.clock.step(time_s + _STEP_S - site.clock.now_s())
 
 
-def _run_counted_day(site: AgingSite, client: Client, *, is_busy: bool) -> None:
-    """Pass a day from one check of the bucket to the next, because a jump could skip some."""
-    end_s = site.clock.now_s() + _DAY_S
+def _run_with_every_check(seconds: int, site: AgingSite, client: Client, *, is_busy: bool) -> None:
+    """Pass time from one check of the bucket to the next, because a jump could skip some."""
+    end_s = site.clock.now_s() + seconds
     while site.clock.now_s() < end_s:
         if is_busy:
             _write_and_await_upload(site, client)
