@@ -95,7 +95,7 @@ class ProtectedSite(AgingSite):
         return names - _UNRELATED_ALERTS
 
     def list_senders(self, alert: str, *, is_resolved: bool = False) -> set[str]:
-        """Return the nodes that have told the webhook that an alert has begun, or has ended."""
+        """Return the nodes that have notified the webhook that an alert has begun or ended."""
         line = rf"(?m)^{alert}, since \S+{' until ' if is_resolved else '$'}"
         texts = (each["text"] for each in self.pager.payloads if re.search(line, each["text"]))
         return {re.findall(r"Sent by (\S+)", text)[0] for text in texts}
