@@ -1,11 +1,11 @@
-"""A cached property for objects that several threads use."""
+"""Properties that cache their value for several threads, or keep it in another object."""
 
 from __future__ import annotations
 
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-__all__ = ["atomic_cached_property"]
+__all__ = ["ForwardedAttribute", "atomic_cached_property"]
 
 if TYPE_CHECKING:  # Static tools know only the standard decorators, and jedi only this one.
     from builtins import property as atomic_cached_property
@@ -23,3 +23,25 @@ else:
             if instance is None:
                 return self
             return vars(instance).setdefault(self.attrname, self.func(instance))
+
+
+class ForwardedAttribute:
+    """An attribute that is stored under the same name in the object at the attribute `holder`."""
+
+    def __init__(self, holder: str) -> None:
+        self._holder = holder
+        self.__doc__ = None  # Otherwise `help` would describe this class.
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type | None = None) -> object:
+        if instance is None:
+            return self
+        return getattr(getattr(instance, self._holder), self._name)
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(getattr(instance, self._holder), self._name, value)
+
+    def __delete__(self, instance: object) -> None:  # `mock.patch.object` needs this.
+        delattr(getattr(instance, self._holder), self._name)

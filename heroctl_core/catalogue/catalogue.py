@@ -37,6 +37,7 @@ from .members import Members
 from .metrics import Metrics, SeriesShares
 from .payloads import build_transaction
 from .reads import Consistency, StateReader, document_read
+from .records.backup_actions import BackupCommands, refuse_backup_commands
 from .records.backup_store import Backups
 from .records.declarations import RESTORED, UPGRADED
 from .records.milestones import read_milestone
@@ -86,6 +87,7 @@ class Catalogue(ResourceServices):
         deadline_s: float = WRITE_TIMEOUT_S,
         extensions: Iterable[Extension] = (),
         trusts_derived_ca: Callable[[], bool] = lambda: False,
+        open_backup_commands: Callable[[Actor], BackupCommands] = refuse_backup_commands,
     ) -> None:
         self.writer = CommandWriter(replicator, entropy, deadline_s)
         self.reader = StateReader(replicator, deadline_s)
@@ -110,7 +112,7 @@ class Catalogue(ResourceServices):
         self.metrics = Metrics(self.writer, self.reader, self._series_shares)
         self.tasks = Tasks(self.writer, self.reader, replicator)
         self.members = Members(replicator, self.writer, trusts_derived_ca)
-        self.backups = Backups(self.writer, self.reader)
+        self.backups = Backups(self.writer, self.reader, open_backup_commands)
         self.restores = Restores(replicator, self.writer)
         self.audit = AuditLog(self.reader)
         extensions = tuple(extensions)

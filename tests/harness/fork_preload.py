@@ -7,8 +7,8 @@ import importlib
 from typing import Final
 
 from heroctl_cli.main import COMMANDS
-from heroctl_core import control_plane
 from heroctl_core.backup.continuous import service as continuous_service
+from heroctl_core.node import runner
 
 _MODULES: Final = (
     "tests.harness.forked",
@@ -29,6 +29,7 @@ _MODULES: Final = (
     "heroctl_core.node.periodic_tasks",
     "heroctl_core.node.serving",
     "heroctl_core.node.shared_config",
+    "heroctl_core.node.wiring",
     "heroctl_core.raft.runtime",
     "heroctl_core.server.http.api_server",
 )
@@ -38,5 +39,5 @@ for _name in _MODULES:
 # Tests rely on the last upload of a stopping node, which can take seconds on a busy machine.
 vars(continuous_service)["_CLOSE_TIMEOUT_S"] *= 10
 for _name in ("_UPLOAD_ENDS_S", "_TRANSFER_ENDS_S", "_THREADS_END_S"):
-    vars(control_plane)[_name] += 18
+    vars(runner)[_name] += 18
 gc.freeze()  # A collection in a forked process would copy every page that holds an object.

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
 from ...base.service import Service
+from ...errors import UsageError
 from ..access_control.authorization import OPERATOR, Actor
 from ..reads import check_type
 
@@ -24,10 +25,16 @@ class BackupCommands(Protocol):
     def test(self) -> RestoreTest: ...
 
 
+def refuse_backup_commands(_actor: Actor) -> BackupCommands:
+    """Raise UsageError, for a catalog that is not part of a node."""
+    raise UsageError("backup commands need a running node")
+
+
 class BackupActions(Service):
     """The part of `Backups` that needs the node's destinations, which a catalogue does not have."""
 
-    _open_commands: Callable[[Actor], BackupCommands]  # Set by the node.
+    def __init__(self, open_commands: Callable[[Actor], BackupCommands]) -> None:
+        self._open_commands = open_commands
 
     def run(self, *, accept_older: bool = False, actor: Actor = OPERATOR) -> BackupResult:
         """Take a snapshot now, and block until every destination has stored it or has failed.

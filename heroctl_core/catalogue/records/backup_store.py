@@ -18,7 +18,7 @@ from ...values.alerts import Acknowledgement
 from ..access_control.authorization import LEADER, Actor
 from ..reads import LOCAL, StateReader
 from ..writes import CommandWriter
-from .backup_actions import BackupActions
+from .backup_actions import BackupActions, BackupCommands, refuse_backup_commands
 from .backup_records import (
     Archive,
     Pruned,
@@ -57,7 +57,13 @@ class Backups(BackupActions):
 
     _hidden_names = "change change_archive put_run record records run_created_at unreadable"
 
-    def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
+    def __init__(
+        self,
+        writer: CommandWriter,
+        reader: StateReader,
+        _open_commands: Callable[[Actor], BackupCommands] = refuse_backup_commands,
+    ) -> None:
+        super().__init__(_open_commands)
         self._writer = writer
         self._reader = reader
         self._notifier = RecordNotifier(reader._replicator)

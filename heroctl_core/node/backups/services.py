@@ -80,6 +80,7 @@ class NodeBackups:
         data_dir: DataDirectory,
         clock: Clock,
         advance: Advance,
+        check_not_replaced: Callable[[str], None],
     ) -> None:
         """Set up the node's backup services. Call this before the Raft engine thread starts.
 
@@ -95,7 +96,7 @@ class NodeBackups:
         self._clock = clock
         self._advance = advance
         # With `recover`, this raises before an upload to the named destination if that is unsafe.
-        self.check_not_replaced: Callable[[str], None] = lambda _: None
+        self._check_not_replaced = check_not_replaced
         self._scheduler: Scheduler | None = None
         self._continuous: ContinuousBackupService | None = None
         self._restore_tests: RestoreTests | None = None
@@ -136,7 +137,7 @@ class NodeBackups:
             self._data_dir,
             self._clock,
             self._advance,
-            self.check_not_replaced,
+            self._check_not_replaced,
         )
         self._scheduler.start()
         if self._is_continuous_enabled:
@@ -148,7 +149,7 @@ class NodeBackups:
                 self._keys,
                 self._data_dir,
                 self._clock,
-                self.check_not_replaced,
+                self._check_not_replaced,
             )
             self._continuous.start()
 

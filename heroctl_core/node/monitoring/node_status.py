@@ -27,26 +27,22 @@ from ...state.sizing import estimate_needed_bytes
 from ..keys.loading import get_tls_status
 
 if TYPE_CHECKING:
-    from ...alerts.alerts import Alerts
     from ...backup.health.lag import LagSummary
-    from ...base.periodic import PeriodicRunner
     from ...config.model import Config
     from ...raft.interface import Member
     from ..parts import NodeParts
-    from ..shared_config import SharedConfigReplica
+    from ..wiring import NodeWiring
 
 
-def gather_status(
-    node: NodeParts,
-    config: Config,
-    alerts: Alerts,
-    *,
-    runners: Sequence[PeriodicRunner],
-    shared_config: SharedConfigReplica | None,
-    sign_warnings: Sequence[str] = (),
-    readiness_obstacle: str | None = None,
-) -> Status:
+def gather_status(wiring: NodeWiring) -> Status:
     """Return the node's latest knowledge of itself and the cluster."""
+    node = wiring.parts
+    config = wiring.config
+    alerts = wiring.alerts
+    runners = (wiring.periodic_tasks, wiring.reseal_task)
+    shared_config = wiring.shared_replica if config.cluster.shared else None
+    sign_warnings = () if wiring.sign_writer is None else wiring.sign_writer.warnings
+    readiness_obstacle = None if wiring.handover is None else wiring.handover.obstacle
     machine = node.runtime.machine
     tables = {kind: kind for kind in KINDS}
     tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}

@@ -1,6 +1,6 @@
 """Operations on the data directory of a stopped node: save, restore, join and bootstrap.
 
-This is the offline counterpart of control_plane.py: it selects the adapters and passes them down.
+This is the offline counterpart of node/wiring.py: it selects the adapters and passes them down.
 The directory is locked during each operation. If another process holds the lock, Busy names it.
 """
 

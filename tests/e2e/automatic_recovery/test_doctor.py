@@ -161,7 +161,7 @@ def test_holding_node_names_its_own_obstacle(site: RecoveringSite) -> None:
 
 def test_peer_that_is_not_a_member_is_named(node: ControlPlane, site: RecoveringSite) -> None:
     raft = replace(node.config.raft, peers={"gone": site.addresses[0]})
-    context = recovery_doctor.observe_recovery(node._parts, None)
+    context = recovery_doctor.observe_recovery(node._wiring.parts, None)
     findings = examine_backup_setup(
         replace(node.config, raft=raft), observe_recovery=lambda: context
     )

@@ -16,12 +16,13 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, control_plane, generate_key_file
+from heroctl_core import Client, ControlPlane, generate_key_file
 from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import HeroctlError, StorageUnavailable
+from heroctl_core.node import runner
 from heroctl_core.node.opening import resolve_config
 from heroctl_core.node.restores import automatic_recovery, confirmation
 from heroctl_core.recovery.automatic import rules
@@ -86,7 +87,7 @@ class Service:
         """Return three members whose state is stored, with the leader last."""
         peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
         nodes = [self.open(listen=address, peers=peers, wait_s=0) for address in peers]
-        assert all(wait(node._node_backups.request_first_snapshot) for node in nodes)
+        assert all(wait(node._wiring.backups.request_first_snapshot) for node in nodes)
         self.store_first_write(nodes[0])
         return sorted(nodes, key=lambda node: node.status().raft.role == "leader")
 
@@ -144,15 +145,15 @@ def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Service
 def test_sole_node_under_writes_knows_where_its_backups_end(service: Service) -> None:
     for has_writers in (True, False, True):
         node = service.open()
-        assert node._sign_writer is not None
-        node._sign_writer.store_if_due()
+        assert node._wiring.sign_writer is not None
+        node._wiring.sign_writer.store_if_due()
         with Client(f"unix:{node.config.socket_path()}") as client:
             if has_writers:
                 service.keep_writing(node)
                 service.keep_writing(client.within(1))
             node.close()
             assert not service.list_lost()
-        assert node._node_backups.find_final_revision() == service.read_latest()[0]
+        assert node._wiring.backups.find_final_revision() == service.read_latest()[0]
 
 
 def test_members_that_stop_at_the_same_time_store_every_write(service: Service) -> None:
@@ -196,9 +197,9 @@ def test_close_retries_the_first_snapshot_and_the_changes(
     wait(lambda: service.write(node))
     hidden = far.rename(service.directory / "unmounted")
     closer = threading.Thread(target=node.close)
-    monkeypatch.setattr(control_plane, "_RECOVER_UPLOAD_ENDS_S", 50.0)  # The backoff is 60 s.
+    monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 50.0)  # The backoff is 60 s.
     closer.start()
-    wait(lambda: not closer.is_alive() or any(node._node_backups.failures.values()))
+    wait(lambda: not closer.is_alive() or any(node._wiring.backups.failures.values()))
     hidden.rename(far)
     closer.join()
     assert not service.list_lost()
@@ -219,12 +220,12 @@ def test_hanging_destination_is_logged_and_does_not_delay_the_other(
         put_bytes(storage, name, data)
 
     monkeypatch.setattr(DirectoryStorage, "put_bytes", hang_if_far)
-    monkeypatch.setattr(control_plane, "_RECOVER_UPLOAD_ENDS_S", 4.0)
+    monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 4.0)
     service.write(node)
     node.close()
     closed.set()
     assert "its last writes are not confirmed at far;" in caplog.text
-    assert node._node_backups.find_final_revision() is None
+    assert node._wiring.backups.find_final_revision() is None
     assert not service.read_latest("near")[1]
 
 

@@ -108,10 +108,10 @@ def test_deploys_lose_nothing_and_grant_locks_immediately(site, caplog):
 def test_confirmed_copy_of_the_key_outlasts_deploys(site):
     run_release(site, "first")
     with deploy(site, "second") as node:
-        assert node._node_backups.uncopied_key is not None
+        assert node._wiring.backups.uncopied_key is not None
         copy = shutil.copy(site.key, site.directory / "vault.key")
         assert main.run(["key", "confirm", str(copy), "--addr", node.address]) == 0
-    assert deploy(site, "third")._node_backups.uncopied_key is None
+    assert deploy(site, "third")._wiring.backups.uncopied_key is None
 
 
 def test_open_returns_only_with_a_sign_and_a_snapshot(site, monkeypatch):
@@ -154,7 +154,7 @@ def test_open_warns_and_returns_if_the_sign_cannot_be_stored(site, refused, capl
     node = site.open("node", wait_s=0)
     wait_for_warning(node, "the sign of life cannot be stored")
     assert not node.status().is_ready
-    node._handover.wait_until_recoverable(time.monotonic())
+    node._wiring.handover.wait_until_recoverable(time.monotonic())
     assert "could not recover it yet" in caplog.text
     assert node.status().is_ready
 
@@ -192,7 +192,7 @@ def test_recovery_that_cannot_confirm_does_not_become_ready(site, refused):
     refused.add(".claim")
     node = site.open("second", wait_s=0)
     wait_for_warning(node, "Not confirmed")
-    node._handover.wait_until_recoverable(time.monotonic())
+    node._wiring.handover.wait_until_recoverable(time.monotonic())
     assert not node.status().is_ready
 
 
@@ -317,7 +317,7 @@ def test_old_disk_grants_no_lock_while_its_final_sign_remains(site, refused, mon
     with pytest.raises(NotApplied, match="grants no locks"):
         node.lock("migration", wait_s=0)
     assert "heroctl cluster resume" in wait_for_warning(node, "final sign")
-    assert "final sign" in node._sign_writer.obstacle.reason
+    assert "final sign" in node._wiring.sign_writer.obstacle.reason
     if remedy == "repair":
         refused.clear()
     else:
@@ -367,7 +367,7 @@ def test_node_that_wakes_up_reads_the_sign_before_it_uploads(site, monkeypatch, 
                 with pytest.raises(HeroctlError):
                     old.backups.run()
             else:
-                old._node_backups.start_upload()
+                old._wiring.backups.start_upload()
             wait_for_warning(old, "CONTESTED: another node has recovered this cluster")
             old.close()
     assert list_backups(site) == backups

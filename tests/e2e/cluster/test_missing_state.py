@@ -195,7 +195,7 @@ def test_services_of_the_emptied_node_keep_working(
     node.tasks.list_local()
     node.jobs.list_managed_statuses()
     assert node.backups.archives() == []
-    node._periodic_tasks.run_all()
+    node._wiring.periodic_tasks.run_all()
     node.alerts.evaluate()
     assert [r for r in caplog.records if r.levelno >= logging.ERROR] == []
     assert REFUSAL not in caplog.text

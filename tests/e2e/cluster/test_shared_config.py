@@ -62,7 +62,7 @@ def test_verify_interval_is_shared_once_all_members_know_it(tmp_path: Path) -> N
     site = SharedConfigNode(tmp_path / "site")
     blocks = site.back_up_to("near", enabled=False)
     with site.open() as plane:
-        replicator = plane._shared_replica._replicator
+        replicator = plane._wiring.shared_replica._replicator
         read_status = replicator.status
         with pytest.MonkeyPatch.context() as patch:
             older = (("n2", 10),)
@@ -480,7 +480,11 @@ def test_secrets_stay_hidden_and_survive_a_key_change(
     site.write(backup={"encryption_key_file": [str(new_key), str(site.key_file)]})
     with site.open() as plane:
         plane.rotation.begin()
-        wait(lambda: plane._shared_replica._stored.row[1:9].hex() == load_key_file(new_key).key_id)
+        wait(
+            lambda: (
+                plane._wiring.shared_replica._stored.row[1:9].hex() == load_key_file(new_key).key_id
+            )
+        )
     config = site.write(backup={"encryption_key_file": str(new_key)})
     (storage,) = apply_stored_shared_config(config).backup.storage
     assert storage.secret_access_key.value == bucket.server.secret_access_key

@@ -19,12 +19,13 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, control_plane, generate_key_file
+from heroctl_core import Client, ControlPlane, generate_key_file
 from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.base.threads import is_library_thread, join_threads
 from heroctl_core.client.threads import start_in_thread
 from heroctl_core.locks import shutdown
+from heroctl_core.node import runner
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
@@ -75,7 +76,7 @@ def deadlines(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
     if request.param == "short":
         monkeypatch.setattr(shutdown, "RELEASE_LIMIT_S", 0.5)
         for name in STEP_DEADLINES:
-            monkeypatch.setattr(control_plane, name, 0.5)
+            monkeypatch.setattr(runner, name, 0.5)
         for name in OWN_TIMEOUTS:
             monkeypatch.setattr(f"heroctl_core.{name}", FOREVER_S)
 
@@ -118,7 +119,7 @@ def close_and_print_time(cp: ControlPlane | Client) -> None:
 
 
 def test_deadlines_are_within_the_documented_eight_seconds() -> None:
-    steps = [getattr(control_plane, name) for name in STEP_DEADLINES]
+    steps = [getattr(runner, name) for name in STEP_DEADLINES]
     assert max(shutdown.RELEASE_LIMIT_S, *steps) < 8
 
 
@@ -164,7 +165,7 @@ def test_asyncio_program_of_the_manual_lets_the_run_finish(tmp_path: Path) -> No
 def test_changes_are_uploaded_when_the_grace_period_ends_and_again_afterwards(
     cp: ControlPlane, bucket: S3Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(control_plane, "_UPLOAD_ENDS_S", DEADLINE_S)
+    monkeypatch.setattr(runner, "_UPLOAD_ENDS_S", DEADLINE_S)
     revisions = []
 
     @cp.task("export", at=PAST, grace_s=0)

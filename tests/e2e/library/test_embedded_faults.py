@@ -71,9 +71,9 @@ def test_failed_backup_start_leaves_node_usable(
         with monkeypatch.context() as broken, pytest.raises(FileFault):
             broken.setattr(NodeBackups, "start", fail)
             plane.reload(config)
-        assert plane._periodic_tasks._thread.is_alive()
+        assert plane._wiring.periodic_tasks._thread.is_alive()
         plane.reload(config)
-        assert plane._node_backups._scheduler is not None
+        assert plane._wiring.backups._scheduler is not None
         assert list(plane.alerts.deliveries) == ["ops"]
     with monkeypatch.context() as broken, pytest.raises(FileFault):
         broken.setattr(NodeBackups, "start", fail)

@@ -110,8 +110,8 @@ def test_closed_backup_services_start_no_test(
 ) -> None:
     with open_node() as node:
         wait(lambda: children)
-        node._node_backups.close()  # A shutdown stops the periodic tasks only later.
-        node._node_backups.begin_restore_test()
+        node._wiring.backups.close()  # A shutdown stops the periodic tasks only later.
+        node._wiring.backups.begin_restore_test()
         assert STARTED_TEST.read(node.backups) is None
 
 

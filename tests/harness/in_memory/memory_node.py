@@ -140,7 +140,12 @@ class MemoryNode(CatalogueParts):
         self.replicator = self._runtime = InMemoryReplicator(clock)
         clock = clock or SystemClock()
         self.replicator.machine.register(extensions)
-        catalogue = Catalogue(self.replicator, self._get_keyring, extensions=extensions)
+        catalogue = Catalogue(
+            self.replicator,
+            self._get_keyring,
+            extensions=extensions,
+            open_backup_commands=lambda actor: LocalBackupCommands(self, actor, lambda: None),
+        )
         super().__init__(catalogue)
         self._keyring = KeyringSource(self.replicator, catalogue.writer, lambda: [KEY])
         self.rotation = Rotation(self.replicator, catalogue.writer, catalogue.reader, self._keyring)
@@ -216,7 +221,6 @@ class MemoryNode(CatalogueParts):
         self.continuous_backup = ContinuousBackup(
             self.replicator, self.backups, lambda: None, clock
         )
-        self.backups._open_commands = lambda actor: LocalBackupCommands(self, actor, lambda: None)
         self.repository = BackupRepository(
             [Location(self.far, self.changes)],
             CLUSTER,

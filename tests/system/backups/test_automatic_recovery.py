@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from heroctl_core import control_plane
 from heroctl_core.backup.storage import s3_client
+from heroctl_core.node import runner
 from tests.harness.injectors.s3_faults import Fault, s3_faults
 from tests.harness.polling import wait
 from tests.harness.servers.minio_server import run_minio
@@ -39,7 +39,7 @@ def proxy(minio, monkeypatch):
 @pytest.fixture
 def site(proxy, tmp_path, monkeypatch):
     # This is enough for a slow machine, and less than the timeout of a request.
-    monkeypatch.setattr(control_plane, "_RECOVER_UPLOAD_ENDS_S", 50.0)
+    monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 50.0)
     with open_site(tmp_path, monkeypatch) as opened:
         yield opened
 

@@ -115,7 +115,7 @@ class Instance:
         with patch.object(logging.Logger, "handle"):  # The unwinding threads report errors.
             end_process(self.name)
         if self.node is not None:
-            self.node._data_dir.close()
+            self.node._wiring.data_dir.close()
         shutil.rmtree(self.disk)
         image.rename(self.disk)
 

@@ -20,6 +20,7 @@ from heroctl_core.config.model import Storage
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node.restores import sign_destination
 from heroctl_core.node.restores.lifecycle import Lifecycle
+from heroctl_core.node.runner import NodeRunner
 from heroctl_core.node.serving import ApiListeners
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, seal_sign
 
@@ -61,7 +62,7 @@ class Platform:
             patch.object(sign_destination, "seal_sign", self._seal_sign),
             patch.object(ApiListeners, "listen", lambda *_, **__: None),
             self._observe(os, "fsync", lambda instance, _: instance.pass_step("at a sync")),
-            self._observe(ControlPlane, "_start", _attach_node),
+            self._observe(NodeRunner, "start", _attach_node),
             self._observe(Lifecycle, "_restore_empty_node", self._check_silence),
             imitate_old_release(lambda: self.instances[get_process()].is_old_release),
         ):
@@ -184,5 +185,6 @@ class Platform:
         let_time_pass(self._rng.uniform(0.5, 6))
 
 
-def _attach_node(instance: Instance, node: ControlPlane) -> None:
-    instance.node = node
+def _attach_node(instance: Instance, runner: NodeRunner) -> None:
+    assert isinstance(runner._owner, ControlPlane)
+    instance.node = runner._owner

@@ -111,7 +111,7 @@ def test_confirmed_plan_is_executed_or_rejected_as_changed(
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=name))
             assert _generation(plane) == 1
         assert (
-            plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
+            plane._runtime.call(lambda: plane._wiring.data_dir.read_marker("frozen")).result(WAIT_S)
             is None
         )
         serving = ProbedPeer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
@@ -120,7 +120,7 @@ def test_confirmed_plan_is_executed_or_rejected_as_changed(
             patch.setattr(probing, "probe_peers", lambda *_, **__: [serving])
             plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan="now"))
         done = plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=restore_id)).to_json()
-        header = plane._data_dir.header
+        header = plane._wiring.data_dir.header
         assert header is not None
         assert header.restore_id == done["restore_id"] == restore_id
 
@@ -139,7 +139,7 @@ def test_busy_engine_leaves_the_node_unfrozen(
         finally:
             proceed.set()
         assert (
-            plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
+            plane._runtime.call(lambda: plane._wiring.data_dir.read_marker("frozen")).result(WAIT_S)
             is None
         )
         assert _generation(plane) == 1
@@ -172,7 +172,7 @@ def test_timed_out_freeze_is_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPa
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
             proceed.set()
         assert (
-            plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
+            plane._runtime.call(lambda: plane._wiring.data_dir.read_marker("frozen")).result(WAIT_S)
             is None
         )
         assert _generation(plane) == 1
@@ -227,7 +227,7 @@ def test_freeze_on_a_full_disk_can_be_retried(
 
 def _generation(plane: ControlPlane) -> int:
     """Return the generation in CURRENT, which may be ahead of the published status."""
-    header = plane._data_dir.header
+    header = plane._wiring.data_dir.header
     assert header is not None
     return header.generation
 

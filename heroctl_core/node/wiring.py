@@ -1,0 +1,383 @@
+"""Build the parts of a node, and choose their adapters. `runner.py` starts and stops them.
+
+Each step imports what it builds, so that a node loads only the features that it uses.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING
+
+from ..base.properties import atomic_cached_property
+from ..interpreter import suspend_gc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from ..alerts.alerts import Alerts
+    from ..alerts.message import AlertMessage
+    from ..backup.runs.save import SnapshotSaver
+    from ..backup.stored_archives import StoredBackups
+    from ..base.clock import Clock
+    from ..base.periodic import PeriodicRunner
+    from ..catalogue.access_control.authorization import Actor
+    from ..catalogue.records.backup_actions import BackupCommands
+    from ..config.model import Config
+    from ..crypto.sealed import Keyring
+    from ..state.extensions import Extension
+    from .restores.automatic_recovery import AutomaticRecovery
+    from .restores.handover import Handover
+    from .restores.restore_test_host import DrillHost
+    from .restores.sign_writer import SignWriter
+    from .shared_config import SharedConfigReplica
+
+
+class NodeWiring:
+    """The parts of one node. They remain in use when the node moves to another generation.
+
+    Any thread may read the attributes. Only `NodeRunner` replaces the following ones.
+
+    Attributes:
+        config: The configuration in effect, including the shared configuration.
+        local_config: The node's own configuration.
+        alerts: The alert service. It is missing until the node starts.
+    """
+
+    alerts: Alerts
+
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        extensions: Sequence[Extension],
+        *,
+        alone: bool,
+        bootstrap: bool,
+        alert_functions: Sequence[Callable[[AlertMessage], object]],
+        open_backup_commands: Callable[[Actor], BackupCommands],
+        on_shared_config_change: Callable[[], None],
+    ) -> None:
+        """Lock the data directory and build the parts. A failure leaves nothing open."""
+        self.config = self.local_config = config
+        self._alert_functions = alert_functions
+        self._open_backup_commands = open_backup_commands
+        self._on_shared_config_change = on_shared_config_change
+        # These exist only with `recover`.
+        self.recovery: AutomaticRecovery | None = None
+        self.sign_writer: SignWriter | None = None
+        self.handover: Handover | None = None
+
+        # Storage comes first, because it locks the data directory against other processes. The
+        # engine needs the keys to authenticate its peers, the services read and write through the
+        # engine, and the background work calls the services.
+        with self._open_storage(config), ExitStack() as on_failure:
+            old_backups = self._load_keys(config, clock, alone=alone, bootstrap=bootstrap)
+            self._build_engine(config, clock, extensions, alone=alone, old_backups=old_backups)
+            on_failure.callback(self.runtime.close)
+            self.runtime.check_not_copied()
+            self._build_catalogue(config, extensions)
+            # The shared configuration needs the catalog, and the later steps need its settings.
+            self.config = self.add_shared_config(config)
+            self._build_services(self.config, clock)
+            self._build_background_work(self.config, clock, extensions)
+            on_failure.pop_all()
+
+    @contextmanager
+    def _open_storage(self, config: Config) -> Iterator[None]:
+        """Open the data directory, which stays open unless the block fails.
+
+        After a failure, a key that the block has generated is discarded too.
+        """
+        with suspend_gc():
+            from ..base.group_access import reset_data_directory_modes
+            from ..raft.datadir.directory import DataDirectory
+            from .keys.loading import CLUSTER_KEY, discard_unused_key
+
+        reset_data_directory_modes(config.node.data_dir)
+        self.data_dir = DataDirectory.open(
+            config.node.data_dir, node_name=config.node.name, cluster_name=config.cluster.name
+        )
+        had_key = os.path.lexists(self.data_dir.path / CLUSTER_KEY)
+        try:
+            yield
+        except BaseException:
+            if not had_key:
+                discard_unused_key(self.data_dir)
+            self.data_dir.close()
+            raise
+
+    def _load_keys(self, config: Config, clock: Clock, *, alone: bool, bootstrap: bool) -> str:
+        """Load the keys and certificates, and check that an empty node may create a cluster.
+
+        Return the warning that backups of an earlier cluster exist, or "" if there are none.
+        """
+        with suspend_gc():
+            from .first_start import check_first_start
+            from .keys.follower import KeyFollower
+            from .keys.loading import read_node_keys
+
+        self.keys = read_node_keys(config, self.data_dir)
+        old_backups = check_first_start(config, self.data_dir, alone=alone, bootstrap=bootstrap)
+        listener_config = None if alone else config
+        self.key_follower = KeyFollower(self.keys, self.data_dir, listener_config, clock)
+        self.credentials = self.key_follower.credentials
+        return old_backups
+
+    def _build_engine(
+        self,
+        config: Config,
+        clock: Clock,
+        extensions: Sequence[Extension],
+        *,
+        alone: bool,
+        old_backups: str,
+    ) -> None:
+        with suspend_gc():
+            from ..raft.network.credentials import PeerCredentials
+            from ..raft.runtime import Runtime
+            from .keys.loading import derive_proof_key
+            from .opening import build_raft_settings
+
+        key = self.keys.wrapping
+        settings = build_raft_settings(
+            config,
+            key.key_id,
+            len(self.keys.chain),
+            extensions,
+            alone=alone,
+            old_backups=old_backups,
+        )
+        trust = PeerCredentials(derive_proof_key(key), self.credentials)
+        self.runtime = Runtime(self.data_dir, settings, clock, trust)
+        self.key_follower.attach(self.runtime)
+
+    def _build_catalogue(self, config: Config, extensions: Sequence[Extension]) -> None:
+        """Build the services for stored rows, and the keyring that encrypts their secrets."""
+        with suspend_gc():
+            from ..catalogue.catalogue import Catalogue
+            from ..catalogue.rotation import KeyringSource, Rotation
+            from ..catalogue.write_gate import WriteGate
+
+        catalogue = Catalogue(
+            self.runtime,
+            self._get_or_create_keyring,
+            extensions=extensions,
+            trusts_derived_ca=lambda: bool(self.credentials and self.credentials.trusts_derived_ca),
+            open_backup_commands=self._open_backup_commands,
+        )
+        catalogue.writer.max_state_bytes = config.limits.state_bytes
+        if config.cluster.recover:
+            catalogue.writer.gate = WriteGate(self.runtime)
+        self.catalogue = catalogue
+        self.keyring = KeyringSource(self.runtime, catalogue.writer, lambda: self.keys.all_keys)
+        self.rotation = Rotation(
+            self.runtime,
+            catalogue.writer,
+            catalogue.reader,
+            self.keyring,
+            self._reseal_shared_config,
+        )
+
+    def _build_services(self, config: Config, clock: Clock) -> None:
+        """Build the services for restores, backups and key changes."""
+        with suspend_gc():
+            from .backups.services import NodeBackups
+            from .keys.change import KeyChange
+            from .keys.files import KeyFileMonitor
+            from .monitoring.unreadable_files import UnreadableFileReporter
+            from .parts import NodeParts
+            from .restores.lifecycle import Lifecycle
+
+        catalogue = self.catalogue
+        self.lifecycle = Lifecycle(
+            self.runtime, catalogue, self.data_dir, self.keys, config, clock, lambda: self.config
+        )
+        self.backups = NodeBackups(
+            config,
+            replicator=self.runtime,
+            backups=catalogue.backups,
+            snapshots=lambda: self.snapshot_saver,
+            keyring=self.keyring,
+            keys=self.keys,
+            data_dir=self.data_dir,
+            clock=clock,
+            advance=self.lifecycle.advance_epoch,
+            check_not_replaced=self._check_not_replaced,
+        )
+        self.file_reporter = UnreadableFileReporter(
+            self.runtime,
+            catalogue.backups,
+            lambda: self.add_shared_config(self.local_config),
+            self._get_shared_files_digest,
+        )
+        self.parts = NodeParts(
+            self.runtime,
+            catalogue,
+            self.backups,
+            self.data_dir,
+            self.credentials,
+            clock,
+            KeyFileMonitor(config, self.keys.find_backup_key_id),
+            self.file_reporter,
+        )
+        self.key_change = KeyChange(
+            self.runtime,
+            catalogue,
+            self.keys,
+            self.rotation,
+            lambda: self.config,
+            lambda: self.runtime.call(self.runtime.generations.list_connected_peers),
+        )
+
+    def _build_background_work(
+        self, config: Config, clock: Clock, extensions: Sequence[Extension]
+    ) -> None:
+        """Build the periodic tasks, the hooks of extensions and the automatic recovery."""
+        with suspend_gc():
+            from ..base.periodic import INTERVAL_S, PeriodicRunner
+            from .hooks import ExtensionHooks
+            from .monitoring.new_members import NewMemberRecorder
+
+        catalogue = self.catalogue
+        self.periodic_tasks = self.build_periodic_tasks()
+        member_ids = list(self.runtime.node.configuration.members) if self.runtime.node else []
+        # Re-encrypting every secret is slow, so it must not share a thread with other periodic
+        # tasks.
+        self.reseal_task = PeriodicRunner(
+            NewMemberRecorder(self.runtime, catalogue, member_ids, config.raft.peers).record,
+            *self.key_change.list_periodic_tasks(),
+            self.rotation._advance,
+            every_s=INTERVAL_S / 5,
+        )
+        self.hooks = ExtensionHooks(self.runtime, extensions, catalogue, self.data_dir.path)
+        if config.cluster.recover:
+            self._build_recovery_services(clock)
+
+    def _build_recovery_services(self, clock: Clock) -> None:
+        # These imports load the storage code.
+        from .restores.handover import Handover, is_recovery_pending
+        from .restores.sign_writer import SignWriter
+        from .restores.signing_member import SigningMember
+
+        member = SigningMember(self.runtime, self.lifecycle._conflicts, self.keys, clock)
+        self.sign_writer = SignWriter(member, lambda: self.config, clock)
+        self.handover = Handover(self.runtime, member, self.sign_writer, self.backups)
+        if is_recovery_pending(self.runtime):
+            from .restores.automatic_recovery import AutomaticRecovery
+
+            self.recovery = AutomaticRecovery(
+                self.runtime,
+                self.lifecycle,
+                self.data_dir,
+                self.keys,
+                lambda: self.config,
+                clock,
+            )
+
+    def build_periodic_tasks(self) -> PeriodicRunner:
+        from .periodic_tasks import build_periodic_tasks
+
+        own_tasks = (self._clean_up_interrupted_restore_test, self._close_watches_on_fault)
+        return build_periodic_tasks(self.parts, self.config, own_tasks)
+
+    def build_alerts(self) -> Alerts:
+        """Build an alert service for the current channels, without starting it."""
+        from .monitoring.alert_service import open_alerts
+
+        signs = self.sign_writer
+        return open_alerts(
+            self.parts,
+            lambda: self.config,
+            self._alert_functions,
+            lambda: None if signs is None else signs.obstacle,
+        )
+
+    # -- The parts that are built on first use
+
+    @atomic_cached_property
+    def shared_replica(self) -> SharedConfigReplica:
+        """This node's view of the shared configuration."""
+        from .shared_config import SharedConfigReplica
+
+        return SharedConfigReplica(
+            self.runtime,
+            self.catalogue,
+            self.keys,
+            self.data_dir.path,
+            lambda: self.local_config,
+            self._on_shared_config_change,
+        )
+
+    @atomic_cached_property
+    def snapshot_saver(self) -> SnapshotSaver:
+        """The writer of snapshots, for manual saves and scheduled backups."""
+        from ..backup.runs.save import SnapshotSaver
+
+        return SnapshotSaver(
+            self.runtime,
+            self.catalogue.writer,
+            self.keyring.get_from_view,
+            self.keys.list_wrappers,
+            self.data_dir.spool,
+            cluster=self.config.cluster.name,
+            node=self.config.node.name,
+            extensions=self.runtime.machine.extensions,
+            retention=self.backups.get_retention_policy,
+        )
+
+    @atomic_cached_property
+    def stored(self) -> StoredBackups:
+        """The backups stored at the destinations and in this node's data directory."""
+        # This import loads the archive and storage code.
+        from .backups.destinations import open_stored_backups
+
+        backups = self.catalogue.backups
+        keys = self.keys.all_keys
+        return open_stored_backups(self.config, self.runtime, backups, self.data_dir, keys)
+
+    @atomic_cached_property
+    def drill_host(self) -> DrillHost:
+        """The service that runs other clusters' restore tests, if this cluster may be wiped."""
+        from .restores.restore_test_host import DrillHost
+
+        return DrillHost(
+            lambda: self.config,
+            self.runtime,
+            self.lifecycle,
+            self.catalogue,
+            self.keys.all_keys,
+        )
+
+    # -- The functions that connect the parts
+
+    def add_shared_config(self, local: Config) -> Config:
+        """Return the effective configuration of a node whose own configuration is `local`."""
+        return self.shared_replica.apply_to(local) if local.cluster.shared else local
+
+    def _get_shared_files_digest(self) -> str:
+        is_shared = self.local_config.cluster.shared
+        return self.shared_replica.get_digest_if_files_are_named() if is_shared else ""
+
+    def _reseal_shared_config(self) -> None:
+        if len(self.keys.all_keys) > 1:  # Otherwise there is no older key to replace.
+            self.shared_replica.reseal()
+
+    def _get_or_create_keyring(self) -> Keyring:
+        return self.keyring.get_or_create()
+
+    def _clean_up_interrupted_restore_test(self) -> None:
+        from ..catalogue.records.declarations import TEST_HOST
+
+        # Reading the record first avoids importing the restore test code on other clusters.
+        if TEST_HOST.read(self.catalogue.backups):
+            self.drill_host.finish()
+
+    def _close_watches_on_fault(self) -> None:
+        """Close all watches if the node has stopped itself, so that watchers do not hang."""
+        if self.runtime.fault is not None:
+            self.catalogue.watches.close(self.runtime.fault)
+
+    def _check_not_replaced(self, destination: str) -> None:
+        if self.sign_writer is not None:
+            self.sign_writer.check_not_replaced(destination)
