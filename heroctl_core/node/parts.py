@@ -9,6 +9,8 @@ from ..catalogue.catalogue import Catalogue
 from ..raft.datadir.directory import DataDirectory
 from ..raft.network.credentials import TlsCredentials
 from ..raft.runtime import Runtime
+from .backups.config_comparison import BackupConfigCheck
+from .backups.health import BackupHealth
 from .backups.services import NodeBackups
 from .keys.files import KeyFileMonitor
 from .monitoring.unreadable_files import UnreadableFileReporter
@@ -20,6 +22,8 @@ class NodeParts(NamedTuple):
     runtime: Runtime
     catalogue: Catalogue
     backups: NodeBackups
+    backup_health: BackupHealth
+    backup_config: BackupConfigCheck
     data_dir: DataDirectory
     credentials: TlsCredentials | None
     clock: Clock

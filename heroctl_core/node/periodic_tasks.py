@@ -24,7 +24,7 @@ def build_periodic_tasks(
         node.data_dir.path,
         node.runtime,
         node.catalogue.metrics,
-        node.backups.get_lag_s,
+        node.backup_health.get_lag_s,
     )
     tasks: list[PeriodicTask] = [
         maintenance.record_metrics,
@@ -38,8 +38,8 @@ def build_periodic_tasks(
             node.backups.begin_restore_test,
             FullDiskHandover(node).hand_over_if_needed,
         ),
-        node.backups.refresh_cache,
-        node.backups.publish_config_digest,
+        node.backup_health.refresh_cache,
+        node.backup_config.publish_digest,
         node.file_reporter.publish,
         MemoryReleaser().release_if_due,
         *more_tasks,

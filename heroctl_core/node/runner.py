@@ -124,7 +124,7 @@ class NodeRunner:
                 # Otherwise the nodes would warn about each other's settings until their periodic
                 # task runs, which also repeats a failed attempt.
                 with suppress(HeroctlError):
-                    node.backups.publish_config_digest()
+                    node.parts.backup_config.publish_digest()
 
     def _apply_config(self, config: Config) -> None:
         node = self._wiring

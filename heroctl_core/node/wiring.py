@@ -182,6 +182,8 @@ class NodeWiring:
     def _build_services(self, config: Config, clock: Clock) -> None:
         """Build the services for restores, backups and key changes."""
         with suspend_gc():
+            from .backups.config_comparison import BackupConfigCheck
+            from .backups.health import BackupHealth
             from .backups.services import NodeBackups
             from .keys.change import KeyChange
             from .keys.files import KeyFileMonitor
@@ -215,6 +217,8 @@ class NodeWiring:
             self.runtime,
             catalogue,
             self.backups,
+            BackupHealth(self.runtime, catalogue.backups, self.keys, lambda: self.backups.services),
+            BackupConfigCheck(self.runtime, catalogue.backups, lambda: self.config),
             self.data_dir,
             self.credentials,
             clock,

@@ -60,7 +60,7 @@ class FullDiskHandover:
         now_s = node.clock.monotonic_s()
         if status.role != "leader" or now_s < self._next_attempt_s:
             return
-        if not node.backups.has_failed_local_write:
+        if not node.backup_health.has_failed_local_write:
             return
         with wrap_os_errors(node.data_dir.path):
             own_free_bytes = disk_usage(node.data_dir.path).free

@@ -63,7 +63,7 @@ def observe_recovery(node: NodeParts, signs: SignWriter | None) -> RecoveryConte
     status = node.runtime.status()
     sign = describe_cluster(node.runtime)
     members = sorted(status.members, key=lambda member: member.member_id != status.member_id)
-    lags = summary.exposures if (summary := node.backups.lag_summary) and sign else ()
+    lags = summary.exposures if (summary := node.backup_health.lag_summary) and sign else ()
     wait = find_recovery_wait(node.runtime)
     if contested := node.runtime.generations.contested:
         reason, _, hint = contested.partition("; ")

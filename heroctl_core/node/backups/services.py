@@ -4,38 +4,28 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import Clock
 from ...base.deadlines import limit_wait
 from ...catalogue.records.active_leader import is_active_leader
-from ...catalogue.records.backup_records import LOCAL_PREFIX, RunState
-from ...catalogue.records.backup_store import Backups, read_damage
+from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.declarations import (
-    CONFIG_DIGESTS,
-    HOLD,
-    KEY_COPIES,
-    ORIGIN,
-    REHEARSAL,
     STARTED_TEST,
 )
-from ...catalogue.records.failed_checks import has_upload_error
-from ...catalogue.records.record_types import ConfigDigest
 from ...catalogue.rotation import KeyringSource
 from ...catalogue.write_gate import WriteGate
-from ...config.flatten import compute_config_digest
-from ...config.model import Backup, Config
+from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
-from ...errors import HeroctlError, NotApplied
+from ...errors import HeroctlError
 from ...raft.datadir.directory import DataDirectory
-from ...raft.interface import Mode, Replicator
-from ...state.extensions import SHARED_CONFIG
-from ...state.rows import BACKUPS
+from ...raft.interface import Replicator
 from ..keys.loading import NodeKeys
-from ..keys.warnings import list_key_warnings
+from .config_comparison import has_moved_destinations, have_backup_settings_changed
 
 if TYPE_CHECKING:
     from ...backup.conflicts.timeline_monitor import Advance
@@ -43,29 +33,30 @@ if TYPE_CHECKING:
     from ...backup.continuous.flush import ContinuousBackup
     from ...backup.continuous.service import ContinuousBackupService
     from ...backup.health.damage_recorder import DamageRecorder
-    from ...backup.health.lag import DestinationLag, LagSummary
-    from ...backup.health.protection import Protection
-    from ...backup.health.recovery_point import RecoveryPoint
+    from ...backup.health.lag import DestinationLag
     from ...backup.runs.save import SnapshotSaver
     from ...backup.runs.scheduler import Scheduler
-    from ...catalogue.records.damage import DamageFinding
     from ...recovery.selftest.restore_tests import RestoreTests
     from ...values.backups import ClusterPosition
 
 _HURRY_S: Final = 1.0  # This bridges the pauses of a caller that polls.
-_SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"
-_ARGUMENT_ENABLE_HINT: Final = "to turn them on, pass backup= to open() or connect()"
-_LOCAL_ENABLE_HINT: Final = (
-    "to turn them on, set backup.enabled and backup.storage in server.yaml, and reload the node"
-)
 
 log: Final = logging.getLogger("heroctl.backup")
+
+
+@dataclass(frozen=True, slots=True)
+class BackupServices:
+    """The services of one configuration. Each is None if it is off, or could not be built."""
+
+    config: Config
+    scheduler: Scheduler | None = None
+    continuous: ContinuousBackupService | None = None
 
 
 class NodeBackups:
     """The backup services of one node, kept in line with the latest configuration.
 
-    Use it from one thread. Only `find_config_warnings`, `restore_tests` and
+    Use it from one thread. Only `services`, `restore_tests` and
     `request_first_snapshot` are thread-safe.
     """
 
@@ -105,14 +96,16 @@ class NodeBackups:
         self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
         self._test_start_lock = threading.Lock()  # `close` waits for a test that is starting.
         self._is_closed = False
-        self.tested_ms: int | None = None  # Cached by `refresh_cache` for the node status.
-        self._has_backup_failed = False  # This is cached in the same way.
         self._config = config
         # A program that embeds the node may change its working directory before a restore test.
         self._key_files = tuple(path.absolute() for path in config.backup.encryption_key_file)
-        self._config_check = self._create_backup_config_comparison()
         if self._is_continuous_enabled:
             replicator.machine.ensure_journal()
+
+    @property
+    def services(self) -> BackupServices:
+        """The current services."""
+        return BackupServices(self._config, self._scheduler, self._continuous)
 
     @property
     def _is_continuous_enabled(self) -> bool:
@@ -156,14 +149,13 @@ class NodeBackups:
     def apply_config(self, config: Config) -> None:
         """Apply a new configuration, restarting the backup services if it affects them."""
         failed_to_start = self._config.backup.enabled and self._scheduler is None
-        if failed_to_start or _get_backup_settings(config) != _get_backup_settings(self._config):
+        if failed_to_start or have_backup_settings_changed(self._config, config):
             self.close()
             if self._config.backup.enabled:
                 from .assembly import mark_former_destinations  # This import is slow.
 
                 mark_former_destinations(self._replicator, self._config, config.backup.storage)
             self._config = config
-            self._config_check = self._create_backup_config_comparison()
             if not self._is_continuous_enabled:
                 self._replicator.call(self._stop_change_journal)
             self.start()
@@ -239,7 +231,7 @@ class NodeBackups:
         block = self._config.backup
         if self._replicator.machine.is_rehearsal:  # A test would wipe the real staging cluster.
             return
-        if self._has_moved_destinations():
+        if has_moved_destinations(self._backups, self._config):
             # With backups enabled, the scheduler updates the records.
             if not block.enabled and self._replicator.status().role == "leader":
                 from ...backup.inventory.destination_records import update_destination_records
@@ -267,159 +259,6 @@ class NodeBackups:
         return get_policy_in_force(
             RetentionPolicy.from_config(block), self._backups.retention_hold(), destinations
         )
-
-    def publish_config_digest(self) -> None:
-        """Record a digest of this node's backup settings for other nodes to compare."""
-        self._config_check.publish_digest()
-
-    def find_config_warnings(self) -> tuple[str, ...]:
-        """Warn if other nodes have different backup settings, or a key change is unfinished."""
-        peers = self._replicator.status()._peer_keys
-        # A new member has default settings until it has applied the shared configuration.
-        is_default = replace(self._config.backup, encryption_key_file=()) == Backup()
-        is_waiting = self._config.cluster.shared and is_default
-        differences = () if is_waiting else self._config_check.find_warnings()
-        return (*differences, *list_key_warnings(self._keys, peers))
-
-    def find_key_problem(self) -> str | None:
-        """Return why this node would write no backups as the leader, or None."""
-        error = self._keys.find_backup_key_error()
-        return None if error is None else error.message
-
-    @property
-    def uncopied_key(self) -> str | None:
-        """The id of the backup key if no operator has confirmed a copy of it, else None."""
-        block = self._config.backup
-        key_id = self._keys.find_backup_key_id()
-        if not block.enabled or key_id is None or block.encryption_recipients:
-            return None
-        return key_id if KEY_COPIES[key_id].read(self._backups) is None else None
-
-    @property
-    def has_failed_local_write(self) -> bool:
-        """Whether this leader could not write its latest snapshot or change segment to its disk."""
-        services = (self._scheduler, self._continuous)
-        return any(service.has_failed_local_write for service in services if service is not None)
-
-    @property
-    def failures(self) -> Mapping[tuple[str, ...], int]:
-        """The number of failed runs and uploads since startup, by destination and reason."""
-        return {} if self._scheduler is None else {**self._scheduler.counters.failures}
-
-    @property
-    def phase_durations_s(self) -> Mapping[str, float]:
-        """The duration in seconds of each phase of this node's latest backup."""
-        return {} if self._scheduler is None else {**self._scheduler.counters.seconds}
-
-    @property
-    def uploaded_bytes(self) -> Mapping[str, int]:
-        """The bytes uploaded so far for each upload in progress, by destination."""
-        return {} if self._scheduler is None else {**self._scheduler.counters.sent}
-
-    def get_repaired_losses(self) -> Mapping[str, DamageFinding]:
-        """Return the latest loss that self-repair has replaced at each location."""
-        return {} if (scheduler := self._scheduler) is None else {**scheduler.counters.repaired}
-
-    def get_lag_s(self) -> Mapping[str, float]:
-        """Return the age in seconds of the oldest change that each destination is missing.
-
-        The result is empty without continuous backup.
-        """
-        return {} if (outlook := self.lag_summary) is None else outlook.seconds
-
-    def refresh_cache(self) -> None:
-        """Cache the backup records that `find_recovery_points` and `tested_ms` need.
-
-        Reading the records requires the engine, but a status request must return immediately even
-        if the engine hangs.
-        """
-        copies = (copy for archive in self._backups.archives() for copy in archive.copies.values())
-        has_run_failed = any(run.state is RunState.FAILED for run in self._backups.runs())
-        self._has_backup_failed = has_run_failed or any(map(has_upload_error, copies))
-        self.tested_ms = self._backups.tested_ms()
-
-    def find_recovery_points(self) -> tuple[RecoveryPoint | None, RecoveryPoint | None]:
-        """Return the data that a site loss would cost now, for the status and for the metric.
-
-        Each is None if it is unknown. They are available with or without continuous backup.
-        """
-        protection = self._derive_protection()
-        point = protection.recovery_point
-        is_off = not (self._config.backup.enabled or self._replicator.machine.is_rehearsal)
-        is_known = self._is_known(protection.safety.recovery_point)
-        if not (is_known or (is_off and self._has_no_destination())):
-            return None, None
-        if is_off and point is not None:
-            point = replace(point, enable_hint=self._get_enable_hint())
-        return point, protection.metric_point
-
-    def _get_enable_hint(self) -> str:
-        if self._config._is_from_arguments:
-            return _ARGUMENT_ENABLE_HINT
-        return _SHARED_ENABLE_HINT if self._config.cluster.shared else _LOCAL_ENABLE_HINT
-
-    def _has_no_destination(self) -> bool:
-        """Return whether no destination is set, and no shared configuration may add one."""
-        if self._config.backup.storage or self._replicator.status().mode is Mode.STARTING:
-            return False
-        return not (self._config.cluster.shared and self._replicator.machine.count(SHARED_CONFIG))
-
-    @property
-    def lag_summary(self) -> LagSummary | None:
-        """The continuous backup lag of all destinations, or None if no changes are uploaded."""
-        if self._continuous is None:
-            return None
-        protection = self._derive_protection()
-        if protection.lag is None or self._is_known(protection.safety.recovery_point):
-            return protection.lag
-        return replace(protection.lag, is_known=False)
-
-    def _is_known(self, point: RecoveryPoint) -> bool:
-        """Return whether the records from which `point` was derived describe the destinations."""
-        from ...backup.health.safety import may_have_unrecorded_backups
-
-        if self._backups._recall_history() is None or self._has_moved_destinations():
-            return False
-        if point.seconds is not None or point.is_lowered:
-            return True
-        return not may_have_unrecorded_backups(
-            self._replicator.status(),
-            self._replicator.machine.revision,
-            self._config.backup,
-            has_failed=self._has_backup_failed,
-        )
-
-    def _has_moved_destinations(self) -> bool:
-        if not (storages := self._config.backup.storage):
-            return False
-        # This import is slow.
-        from ...backup.inventory.destination_records import list_moved_destinations
-
-        return bool(list_moved_destinations(self._backups, storages))
-
-    def _derive_protection(self) -> Protection:
-        """Combine the uploads with the cached evidence and the current damage. Never blocks."""
-        from ...backup.health.lag import LagSummary
-        from ...backup.health.protection import derive_protection
-        from ...backup.health.safety import BackupEvidence
-
-        raft = self._replicator.status()
-        storages = self._config.backup.storage
-        uploads = None
-        if (continuous := self._continuous) is not None:
-            uploads = LagSummary(
-                continuous.lags,
-                frozenset(storage.name for storage in storages if storage.offsite),
-                self._replicator.time_ms(),
-                leads=raft.role == "leader",
-                has_leader=raft.leader_id is not None,
-            )
-        archives, tests = self._backups._recall_history() or ([], [])
-        damage = {entry.name: read_damage(self._backups, entry.name) for entry in storages}
-        evidence = BackupEvidence(
-            raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests
-        )
-        return derive_protection(evidence, storages, uploads, self._replicator.clock_ms())
 
     def warn_if_nothing_is_stored(self) -> None:
         """Warn if an embedded standalone node closes before any destination has a snapshot.
@@ -528,89 +367,3 @@ class NodeBackups:
         if self._final_upload is not None and is_active_leader(self._replicator):
             with suppress(HeroctlError, TimeoutError):  # The final revision then stays unknown.
                 self._final_progress = self._final_upload.read_progress()
-
-    def _create_backup_config_comparison(self) -> BackupConfigCheck:
-        block = self._config.backup
-        name = self._config.node.name
-        is_default = block == Backup()
-        if self._config.cluster.shared:  # Each node says where it keeps its copy of the key.
-            block = replace(block, encryption_key_file=())
-        return BackupConfigCheck(
-            self._replicator,
-            self._backups,
-            name,
-            compute_config_digest(block),
-            is_default=is_default,
-            is_shared=self._config.cluster.shared,
-            is_from_arguments=self._config._is_from_arguments,
-        )
-
-
-def _get_backup_settings(config: Config) -> tuple[object, ...]:
-    """Return the parts of the configuration that backups and restore tests depend on."""
-    return config.backup, config.clusters, config.tls, config.drill.may_be_wiped
-
-
-class BackupConfigCheck:
-    """A check that all nodes have the same `backup:` block in server.yaml.
-
-    Call `publish_digest` from one thread only. `find_warnings` is thread-safe.
-    """
-
-    def __init__(
-        self,
-        replicator: Replicator,
-        backups: Backups,
-        node: str,
-        digest: str,
-        *,
-        is_default: bool,
-        is_shared: bool = False,
-        is_from_arguments: bool = False,
-    ) -> None:
-        """Store `digest`, the hash of this node's `backup:` block.
-
-        The digest of a default block is published only if the cluster has backup records anyway.
-        """
-        self._replicator = replicator
-        self._backups = backups
-        self._node = node
-        self._block = ConfigDigest(digest=digest)
-        self._is_default = is_default
-        self._is_shared = is_shared
-        self._is_from_arguments = is_from_arguments
-
-    def publish_digest(self) -> None:
-        """Write this node's digest if the cluster has a different one on record, or none."""
-        machine = self._replicator.machine
-        left_by_restore = sum(
-            machine.get(BACKUPS, record.name) is not None for record in (HOLD, ORIGIN, REHEARSAL)
-        )
-        if self._is_default and machine.count(BACKUPS) <= left_by_restore:
-            return
-        record = CONFIG_DIGESTS[self._node]
-        if self._replicator.status().leader_id and record.read(self._backups) != self._block:
-            with suppress(NotApplied):  # The write fails while an older release is in the cluster.
-                record.write(self._backups, self._block)
-
-    def find_warnings(self) -> tuple[str, ...]:
-        """Return a warning if another node would run backups differently as leader."""
-        members = self._replicator.status().members
-        if self._is_shared:  # A member that is down gets the current settings when it returns.
-            members = tuple(member for member in members if member.connected)
-        names = sorted(member.name for member in members if member.name != self._node)
-        digests = {name: CONFIG_DIGESTS[name].read(self._backups) for name in names}
-        differing = [name for name, block in digests.items() if block and block != self._block]
-        if not differing:
-            return ()
-        if self._is_from_arguments:
-            warning = (
-                f"the backup settings of {', '.join(differing)} differ from those of {self._node}, "
-                "and the leader's apply: pass the same values and file paths on every machine"
-            )
-            return (warning,)
-        warning = (
-            f"the backup block in server.yaml of {', '.join(differing)} differs from that of "
-            f"{self._node}, and the leader's applies: make them identical, then reload the servers"
-        )
-        return (warning,)

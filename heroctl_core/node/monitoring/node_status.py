@@ -25,6 +25,7 @@ from ...server.status import Status
 from ...state.rows import KINDS, LOCKS
 from ...state.sizing import estimate_needed_bytes
 from ..keys.loading import get_tls_status
+from ..keys.warnings import list_key_warnings
 
 if TYPE_CHECKING:
     from ...backup.health.lag import LagSummary
@@ -48,8 +49,8 @@ def gather_status(wiring: NodeWiring) -> Status:
     tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
     tables[LOCKS] = LOCKS
     tables |= {service._table: service._table for service in node.catalogue.extensions.values()}
-    lag = node.backups.lag_summary
-    recovery_point, metric_point = node.backups.find_recovery_points()
+    lag = node.backup_health.lag_summary
+    recovery_point, metric_point = node.backup_health.find_recovery_points()
     active_alerts = alerts.current
     if any(alert.name in CONFLICT_ALERTS for alert in active_alerts):
         lag = lag and replace(lag, is_known=False)
@@ -85,20 +86,21 @@ def gather_status(wiring: NodeWiring) -> Status:
         is_rehearsal=machine.is_rehearsal,
         backup=(
             *((earlier.format_warning(), KEEP_NEW_CLUSTER) if earlier else ()),
-            *node.backups.find_config_warnings(),
+            *node.backup_config.find_warnings(),
+            *list_key_warnings(wiring.keys, raft._peer_keys),
             *node.file_reporter.list_warnings(),
             *_list_upload_failures(node, config, lag),
             *_list_failed_checks(node, config, raft.members),
             *sign_warnings,
             *(() if shared_config is None else shared_config.list_warnings()),
         ),
-        backup_failures=node.backups.failures,
-        backup_seconds=node.backups.phase_durations_s,
+        backup_failures=node.backup_health.failures,
+        backup_seconds=node.backup_health.phase_durations_s,
         destinations=tuple(storage.name for storage in config.backup.storage),
         outlook=lag,
         recovery_point=recovery_point,
         _metric_point=metric_point,
-        tested_ms=node.backups.tested_ms,
+        tested_ms=node.backup_health.tested_ms,
         has_unit=runs_in_systemd_unit(),
         _is_config_shared=config.cluster.shared,
         alerts=active_alerts,

@@ -199,7 +199,7 @@ def test_close_retries_the_first_snapshot_and_the_changes(
     closer = threading.Thread(target=node.close)
     monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 50.0)  # The backoff is 60 s.
     closer.start()
-    wait(lambda: not closer.is_alive() or any(node._wiring.backups.failures.values()))
+    wait(lambda: not closer.is_alive() or any(node._wiring.parts.backup_health.failures.values()))
     hidden.rename(far)
     closer.join()
     assert not service.list_lost()

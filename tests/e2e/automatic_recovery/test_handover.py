@@ -108,10 +108,10 @@ def test_deploys_lose_nothing_and_grant_locks_immediately(site, caplog):
 def test_confirmed_copy_of_the_key_outlasts_deploys(site):
     run_release(site, "first")
     with deploy(site, "second") as node:
-        assert node._wiring.backups.uncopied_key is not None
+        assert node._wiring.parts.backup_health.uncopied_key is not None
         copy = shutil.copy(site.key, site.directory / "vault.key")
         assert main.run(["key", "confirm", str(copy), "--addr", node.address]) == 0
-    assert deploy(site, "third")._wiring.backups.uncopied_key is None
+    assert deploy(site, "third")._wiring.parts.backup_health.uncopied_key is None
 
 
 def test_open_returns_only_with_a_sign_and_a_snapshot(site, monkeypatch):

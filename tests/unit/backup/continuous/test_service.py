@@ -273,7 +273,7 @@ def test_reload_starts_and_stops_continuous_backup(
         plane.jobs.put("web", {})
 
         def is_sent() -> bool:
-            summary = plane._wiring.backups.lag_summary
+            summary = plane._wiring.parts.backup_health.lag_summary
             return summary is not None and any(each.sent_revision for each in summary.exposures)
 
         wait(lambda: is_sent() and [*(near / "changes").glob("*.piece")])

@@ -4,8 +4,17 @@ from __future__ import annotations
 
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.records.declarations import CONFIG_DIGESTS
-from heroctl_core.node.backups.services import BackupConfigCheck
+from heroctl_core.config.flatten import compute_config_digest
+from heroctl_core.config.model import Backup, Config, Node
+from heroctl_core.node.backups.config_comparison import BackupConfigCheck
 from tests.harness.in_memory.replicator import InMemoryReplicator
+
+ENABLED = Backup(enabled=True)
+
+
+def build_check(replicator, catalogue, name, block):
+    config = Config(node=Node(name=name), backup=block)
+    return BackupConfigCheck(replicator, catalogue.backups, lambda: config)
 
 
 def test_differing_backup_config_produces_a_warning(
@@ -13,13 +22,13 @@ def test_differing_backup_config_produces_a_warning(
 ) -> None:
     """The warning names the other node. A node that has published nothing is ignored."""
     backups = catalogue.backups
-    here = BackupConfigCheck(replicator, backups, "n1", "aa", is_default=False)
+    here = build_check(replicator, catalogue, "n1", ENABLED)
     assert here.find_warnings() == ()
     here.publish_digest()
-    assert backups.record(CONFIG_DIGESTS.prefix + "n1") == {"digest": "aa"}
-    other = BackupConfigCheck(
-        replicator, backups, "memory", "bb", is_default=True
-    )  # This is the cluster's only member.
+    assert backups.record(CONFIG_DIGESTS.prefix + "n1") == {
+        "digest": compute_config_digest(ENABLED)
+    }
+    other = build_check(replicator, catalogue, "memory", Backup())  # This is the only member.
     other.publish_digest()
     assert "server.yaml of memory differs from that of n1" in here.find_warnings()[0]
     assert other.find_warnings() == ()
@@ -29,14 +38,14 @@ def test_default_backup_config_writes_no_record(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
     """Nodes of older releases can then still load the cluster's Raft snapshots."""
-    BackupConfigCheck(replicator, catalogue.backups, "n1", "aa", is_default=True).publish_digest()
+    build_check(replicator, catalogue, "n1", Backup()).publish_digest()
     assert replicator.machine.count("backups") == 0
 
 
 def test_unchanged_digest_is_not_written_again(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    here = BackupConfigCheck(replicator, catalogue.backups, "n1", "aa", is_default=False)
+    here = build_check(replicator, catalogue, "n1", ENABLED)
     here.publish_digest()
     revision = replicator.machine.revision
     here.publish_digest()

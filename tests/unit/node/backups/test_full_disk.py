@@ -57,7 +57,7 @@ def test_outdated_samples_cause_one_handover_in_two_minutes(
     parts = SimpleNamespace(
         runtime=node.replicator,
         clock=clock,
-        backups=SimpleNamespace(has_failed_local_write=True),
+        backup_health=SimpleNamespace(has_failed_local_write=True),
         data_dir=SimpleNamespace(path=tmp_path),
         catalogue=SimpleNamespace(metrics=node.metrics, members=members),
     )
