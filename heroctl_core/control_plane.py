@@ -414,6 +414,9 @@ class ControlPlane(NodeCoordination):
         If backups cannot be started with the new settings, all other settings still take effect,
         and the next reload tries to start backups again.
 
+        A signal handler may call this, even during another reload. Once `close` has begun, and in
+        a forked child, the call does nothing.
+
         Args:
             config: The new configuration. It must equal the current one in every setting that needs
                 a restart. With `cluster.shared`, derive it from `local_config`, because its
@@ -421,6 +424,7 @@ class ControlPlane(NodeCoordination):
 
         Raises:
             ConfigError: A file that the configuration names is unusable. Nothing was changed.
+            OutcomeUnknown: The reload has not finished within 30 seconds, and continues.
         """
         self._runner.reload(config)
 
@@ -456,6 +460,10 @@ class ControlPlane(NodeCoordination):
         writes to its own disk, such as a restore or a Raft snapshot. Pending calls fail.
         Acknowledged writes are durable even if this is never called. It is idempotent and does
         nothing in a forked child.
+
+        With `recover`, a call that Ctrl-C or `sys.exit` in a signal handler interrupts stops
+        waiting for running work. It still stores the last writes, which can take seven seconds,
+        and then raises that exception. A further signal ends the upload.
         """
         self._runner.close()
 

@@ -22,7 +22,7 @@ from heroctl_core.config.flatten import diff_configs, merge_reloadable
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Config
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.errors import HeroctlError, NodeFault, RecoveryError, UsageError
+from heroctl_core.errors import HeroctlError, NodeFault, OutcomeUnknown, RecoveryError, UsageError
 from heroctl_core.interpreter import dedicate_process, freeze_gc, suspend_gc
 from heroctl_core.limits import RESERVED_FILES
 from heroctl_core.node.keys.files import find_missing_key
@@ -184,6 +184,8 @@ def reload_config(path: Path, plane: ControlPlane) -> None:
     notify_systemd(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
     try:
         _apply_config_file(path, plane)
+    except OutcomeUnknown as error:
+        _log.error("%s: %s; %s", path, error.message, error.hint)
     except HeroctlError as error:
         for line in error.message.splitlines():
             _log.error("%s", line)

@@ -136,6 +136,10 @@ class Alerts(Service):
         )
         self._threads = [evaluation_thread, *delivery_threads]
 
+    def _inherit_alerts(self, previous: Alerts) -> None:
+        """Report the alerts of the service that this one replaces, until the first evaluation."""
+        self._last_evaluation = replace(self._last_evaluation, alerts=previous.current)
+
     def _start(self) -> None:
         """Start evaluating rules and sending notifications in the background.
 

@@ -29,11 +29,16 @@ def skip_while_paused(is_paused: Callable[[], bool], *tasks: PeriodicTask) -> li
 
 
 class PeriodicRunner:
-    """A background thread that calls each of its tasks every `every_s` seconds."""
+    """A background thread that calls each of its tasks every `every_s` seconds.
 
-    def __init__(self, *tasks: PeriodicTask, every_s: float = INTERVAL_S) -> None:
+    If the interval can change, pass a function that returns it.
+    """
+
+    def __init__(
+        self, *tasks: PeriodicTask, every_s: float | Callable[[], float] = INTERVAL_S
+    ) -> None:
         self._tasks = tasks
-        self._every_s = every_s
+        self._get_interval_s = every_s if callable(every_s) else lambda: every_s
         self._failures: dict[PeriodicTask, Exception] = {}  # the error of each task's last call
         self._stopped = threading.Event()
         self._thread = create_library_thread(self._run_until_stopped, name="heroctl-periodic")
@@ -77,5 +82,5 @@ class PeriodicRunner:
         return repr(previous) != repr(error)
 
     def _run_until_stopped(self) -> None:
-        while not self._stopped.wait(self._every_s):
+        while not self._stopped.wait(self._get_interval_s()):
             self.run_all()

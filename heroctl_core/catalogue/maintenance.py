@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from ..base.codec import unpack
@@ -40,15 +40,18 @@ class CatalogueMaintenance:
     """Periodic cleanup of metrics, tokens and silent machines. Not thread-safe.
 
     The methods write only on the leader, and only if something has to change. A machine is marked
-    as lost after `silence_s` seconds without a heartbeat.
+    as lost after `get_silence_s()` seconds without a heartbeat.
     """
 
     def __init__(
-        self, replicator: Replicator, catalogue: Catalogue, silence_s: float = math.inf
+        self,
+        replicator: Replicator,
+        catalogue: Catalogue,
+        get_silence_s: Callable[[], float] = lambda: math.inf,
     ) -> None:
         self._replicator = replicator
         self._catalogue = catalogue
-        self._silence_s = silence_s
+        self._get_silence_s = get_silence_s
         self._minute = 0
         self._expired_ms = 0
         self._tokens_due_ms = 0
@@ -85,7 +88,7 @@ class CatalogueMaintenance:
             return
         heartbeats = exchange_heartbeats(self._replicator)
         # The leader may have just been elected. Every machine then gets a full timeout again.
-        if heartbeats.listening_s >= self._silence_s:
+        if heartbeats.listening_s >= self._get_silence_s():
             for name, row in monitored.items():
                 self._mark_lost_or_delete_node(
                     name, row, heartbeats.ages.get(name, heartbeats.listening_s)
@@ -107,7 +110,7 @@ class CatalogueMaintenance:
         """
         state_s = (self._replicator.time_ms() - row["state_ms"]) / 1000
         command: PutNodeState | ExpireNode
-        if row["state"] == "ready" and min(silent_s, state_s) >= self._silence_s:
+        if row["state"] == "ready" and min(silent_s, state_s) >= self._get_silence_s():
             log.warning("node %s is lost: no heartbeat for %.0f s", name, silent_s)
             # Release 0.5.0 stored larger values than a command may carry.
             ttl_s = min(row["ttl_s"], INT_MAX) if "ttl_s" in row else None

@@ -47,7 +47,7 @@ class WriteGate:
             self._calls.add(call)
             if self._is_closed:
                 refused: Future[Outcome] = Future()
-                refused.set_exception(self._build_refusal())
+                refused.set_exception(build_closing_error(self._replicator))
                 return refused
             future = self._replicator.propose(command, request_id)
             self._futures.add(future)
@@ -62,12 +62,14 @@ class WriteGate:
         try:
             self._calls.add(call)
             if self._is_closed:
-                raise self._build_refusal()
+                raise build_closing_error(self._replicator)
             return self._replicator.write(command, request_id, timeout_s)
         finally:
             self._calls.discard(call)
 
-    def _build_refusal(self) -> NodeFault:
-        has_stopped = self._replicator.status().role == "stopped"
-        state = "closed: open it again" if has_stopped else "stopping"
-        return NodeFault(f"this node is {state}", hint="send the request to another node")
+
+def build_closing_error(replicator: Replicator) -> NodeFault:
+    """Return the error for a request that a closing or closed node no longer accepts."""
+    has_stopped = replicator.status().role == "stopped"
+    state = "closed: open it again" if has_stopped else "stopping"
+    return NodeFault(f"this node is {state}", hint="send the request to another node")

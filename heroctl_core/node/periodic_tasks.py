@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while_paused
 from ..catalogue.maintenance import CatalogueMaintenance
@@ -14,13 +14,16 @@ from .parts import NodeParts
 
 
 def build_periodic_tasks(
-    node: NodeParts, config: Config, more_tasks: Sequence[PeriodicTask]
+    node: NodeParts, get_config: Callable[[], Config], more_tasks: Sequence[PeriodicTask]
 ) -> PeriodicRunner:
     """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
-    silence_s = config.limits.node_silence_s
-    maintenance = CatalogueMaintenance(node.runtime, node.catalogue, silence_s)
+
+    def get_silence_s() -> float:
+        return get_config().limits.node_silence_s
+
+    maintenance = CatalogueMaintenance(node.runtime, node.catalogue, get_silence_s)
     self_metrics = NodeMetricsRecorder(
-        config.node.name,
+        get_config().node.name,
         node.data_dir.path,
         node.runtime,
         node.catalogue.metrics,
@@ -46,4 +49,4 @@ def build_periodic_tasks(
     ]
     if node.credentials is not None:
         tasks.append(node.credentials.refresh)
-    return PeriodicRunner(*tasks, every_s=min(INTERVAL_S, silence_s / 4))
+    return PeriodicRunner(*tasks, every_s=lambda: min(INTERVAL_S, get_silence_s() / 4))

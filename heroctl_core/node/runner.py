@@ -1,22 +1,39 @@
-"""Start, reload and close the parts of a node, which `wiring.py` builds."""
+"""Start, reload and close the parts of a node, which `wiring.py` builds.
+
+A reload stops services and then starts their successors. A `close` between those steps would find
+nothing that can upload the last writes. A shared lock cannot prevent that, because a signal handler
+runs on the thread that holds the lock. These rules do:
+
+1. Each reload runs on its own thread, where no signal handler can interrupt it.
+2. Once closing has begun, no further reload begins.
+3. `close` waits for a running reload before the last upload. A reload that outlasts this wait
+   starts nothing more.
+
+`open` and `close` run on their caller's thread. A signal must be able to end a long recovery, and
+tasks, hooks and the write gate must recognize a `close` from their own thread.
+"""
 
 from __future__ import annotations
 
+import itertools
 import os
+import queue
 import threading
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ..base.deadlines import limit_waits_until
+from ..base.deadlines import limit_wait, limit_waits_until
 from ..base.service import attach_service
-from ..base.threads import is_library_thread
-from ..errors import HeroctlError
+from ..base.threads import create_library_thread, is_library_thread
+from ..errors import HeroctlError, OutcomeUnknown
 from .opening import wait_for_quorum, wait_for_replay, wait_until_serving
 from .recorded_arguments import record_arguments
 from .recorded_aws_defaults import record_aws_defaults
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from ..config.model import Config
     from .coordination import NodeCoordination
     from .serving import ApiListeners
@@ -31,10 +48,16 @@ _TRANSFER_ENDS_S: Final = 7.0
 _THREADS_END_S: Final = 7.5
 # With `recover`, the disk may be discarded, so the upload gets more of the time.
 _RECOVER_UPLOAD_ENDS_S: Final = 7.0
+# A reload waits this long for all old services, so that it ends before `close` gives up on it.
+_OLD_SERVICES_END_S: Final = 3.0
+# A signal handler that reloads may have interrupted the holder of a lock that the reload needs.
+# The holder can release it only after the handler has stopped waiting.
+_RELOAD_TIMEOUT_S: Final = 30.0
+_RELOAD_POLL_S: Final = 0.01
 
 
 class NodeRunner:
-    """The owner of a node's threads."""
+    """The owner of a node's threads. Any thread or signal handler may reload or close it."""
 
     def __init__(self, wiring: NodeWiring, serving: ApiListeners, owner: NodeCoordination) -> None:
         """Prepare to run `wiring`. `owner` is the `ControlPlane`, which has the user's tasks."""
@@ -42,10 +65,19 @@ class NodeRunner:
         self._serving = serving
         self._owner = owner
         self._pid = os.getpid()
-        self._reload_lock = threading.Lock()
+        self._reload_lock = threading.Lock()  # Only reload threads acquire it.
+        self._reload_numbers = itertools.count(1)
+        self._applied_number = 0  # The number of the reload that has set `local_config`.
         self._close_lock = threading.RLock()
         self._closing_thread: threading.Thread | None = None
+        self._is_closing = False
+        self._has_abandoned_reloads = False
+        # The monotonic time from which the deadlines of `close` count, or None while it is waiting
+        # for the user's code.
+        self._deadlines_from_s: float | None = None
         self.is_closed = False
+
+    # -- Starting
 
     def start(self) -> None:
         """Start the engine and the background work. After a failure, call `close`."""
@@ -70,8 +102,7 @@ class NodeRunner:
     def open(self, *, alone: bool, socket: bool, has_api_address: bool, wait_s: float) -> None:
         """Start the node and its API, and wait as `ControlPlane.open` describes.
 
-        This runs on the caller's thread, so that a signal ends a long recovery. After any failure,
-        the node is closed.
+        After any failure, the node is closed.
         """
         node = self._wiring
         config = node.local_config
@@ -104,27 +135,67 @@ class NodeRunner:
                 break
         node.handover.wait_until_recoverable(until_s)
 
-    def reload(self, config: Config) -> None:
-        node = self._wiring
-        with self._reload_lock:
-            effective = node.add_shared_config(config)
-            node.key_follower.reload(config)
-            node.local_config = config
-            self._apply_config(effective)
-            if config.cluster.shared:
-                node.shared_replica.mark_applied()
+    # -- Reloading
+
+    def reload(self, local: Config) -> None:
+        """Replace the node's own configuration; see `ControlPlane.reload`."""
+        number = next(self._reload_numbers)
+        self._run_reload(lambda: self._reload_local_config(local, number))
 
     def apply_shared_config(self) -> None:
+        """Apply a change of the shared configuration, like `reload`."""
+        if self._is_closing:
+            return
         node = self._wiring
+        previous = node.config
         with suppress(HeroctlError):  # `config share` waits for this. A periodic task repeats it.
             node.file_reporter.publish()
-        with self._reload_lock:
-            if (config := node.add_shared_config(node.local_config)) != node.config:
-                self._apply_config(config)
-                # Otherwise the nodes would warn about each other's settings until their periodic
-                # task runs, which also repeats a failed attempt.
-                with suppress(HeroctlError):
-                    node.parts.backup_config.publish_digest()
+        self._run_reload(self._reload_shared_config)
+        if node.config is not previous and not self._is_closing:
+            # Otherwise the nodes would warn about each other's settings until their periodic task
+            # runs, which also repeats a failed attempt.
+            with suppress(HeroctlError):
+                node.parts.backup_config.publish_digest()
+
+    def _run_reload(self, reload: Callable[[], None]) -> None:
+        """Call `reload` on a new thread, wait for it, and raise its error."""
+        # This must not raise, because an error in a SIGHUP handler would abort the `close` that the
+        # signal has interrupted. A forked child inherits that handler, but not the node.
+        if self._is_closing or os.getpid() != self._pid:
+            return
+        # Unlike an Event, this queue has no lock that an interrupted caller could be holding.
+        results: queue.SimpleQueue[BaseException | None] = queue.SimpleQueue()
+
+        def run() -> None:
+            try:
+                with self._reload_lock:  # The lock comes first, so that `close` cannot miss it.
+                    if not self._is_closing:
+                        reload()
+            except BaseException as error:  # noqa: BLE001 - the caller raises it
+                results.put(error)
+            else:
+                results.put(None)
+
+        create_library_thread(run, name="heroctl-reload").start()
+        if (error := _wait_for_reload_result(results)) is not None:
+            raise error
+
+    def _reload_local_config(self, local: Config, number: int) -> None:
+        # Waiting threads get the lock in any order, but the latest configuration must win.
+        if number < self._applied_number:
+            return
+        node = self._wiring
+        config = node.add_shared_config(local)
+        node.key_follower.reload(local)
+        node.local_config = local
+        self._applied_number = number
+        self._apply_config(config)
+
+    def _reload_shared_config(self) -> None:
+        node = self._wiring
+        config = node.add_shared_config(node.local_config)
+        if config != node.config:
+            self._apply_config(config)
 
     def _apply_config(self, config: Config) -> None:
         node = self._wiring
@@ -132,46 +203,64 @@ class NodeRunner:
         node.catalogue.writer.max_state_bytes = config.limits.state_bytes
         have_channels_changed = config.alerts != node.config.alerts
         node.config = config
-        node.file_reporter.examine()
-        record_aws_defaults(config.backup, node.data_dir.path)
-        vars(node).pop("stored", None)  # The next access rebuilds it with the new destinations.
-        if have_channels_changed:
-            node.alerts._close()
-            node.alerts = node.build_alerts()
-            node.alerts._start()
-        node.periodic_tasks.close()
-        try:
-            node.backups.apply_config(config)
-        finally:
-            node.periodic_tasks = node.build_periodic_tasks()
-            node.periodic_tasks.start()
+        with limit_waits_until(time.monotonic() + _OLD_SERVICES_END_S):
+            try:
+                node.backups.restart_if_needed()  # This is first, because `close` may need it.
+            finally:  # The other settings apply even if backups cannot start.
+                if have_channels_changed:
+                    self._replace_alerts()
+                if not self._has_abandoned_reloads:  # Another process may own the directory then.
+                    record_aws_defaults(config.backup, node.data_dir.path)
+                node.file_reporter.examine()
+        if config.cluster.shared:
+            node.shared_replica.mark_applied()
+
+    def _replace_alerts(self) -> None:
+        node = self._wiring
+        previous = node.alerts
+        previous._close()  # The new service reads the delivery state that this one writes.
+        alerts = attach_service(node.build_alerts(), self._owner)
+        alerts._inherit_alerts(previous)
+        node.alerts = alerts
+        # If `close` gives up waiting after this check, it finds the new service and stops it.
+        if not self._has_abandoned_reloads:
+            alerts._start()
+
+    # -- Closing
 
     def close(self) -> None:
-        node = self._wiring
+        """Stop the node; see `ControlPlane.close`."""
         if os.getpid() != self._pid:
             return
-        node.runtime.check_not_engine_thread()
+        self._wiring.runtime.check_not_engine_thread()
         current_thread = threading.current_thread()
-        # One of our own threads may be running a hook that another thread's close() is waiting for.
-        is_own_thread = is_library_thread(current_thread)
-        if self._closing_thread is current_thread or not self._close_lock.acquire(
-            blocking=not is_own_thread
-        ):
+        if self._closing_thread is current_thread:  # A signal handler has interrupted `close`.
             return
+        has_lock = False
         try:
-            # A signal handler may re-enter close() on this thread.
-            self._closing_thread = current_thread
-            self._close()
+            # One of our own threads may be running a hook that another thread's `close` waits for.
+            has_lock = self._close_lock.acquire(blocking=not is_library_thread(current_thread))
+            if has_lock:
+                self._closing_thread = current_thread
+                self._close()
+        except BaseException:
+            # Usually, a signal handler has raised SystemExit or KeyboardInterrupt. The process is
+            # about to exit, and may lose its disk. A further signal ends this upload too.
+            self._store_writes_after_interruption()
+            raise
         finally:
-            self._closing_thread = None
-            self.is_closed = True
-            self._close_lock.release()
+            if has_lock:
+                self._closing_thread = None
+                self.is_closed = True
+                self._close_lock.release()
 
     def _close(self) -> None:
         node = self._wiring
-        node.backups.begin_closing()
+        self._deadlines_from_s = None
+        self._begin_closing()
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._owner._close_locks(on_overrun=node.backups.start_upload)
+        self._deadlines_from_s = since_s
         self._stop_recovery(since_s)
         with limit_waits_until(since_s + _REQUESTS_END_S):
             node.lifecycle._confirmer.close()
@@ -179,13 +268,9 @@ class NodeRunner:
                 node.handover.stop()
             self._serving.close()
             node.catalogue.calls.close()
-        # These wait for the user's callbacks and for the local disk, so their time does not count.
-        paused_s = time.monotonic()
-        node.catalogue.watches.close(node.runtime.fault)
-        node.hooks.close()
-        node.lifecycle._close()
-        since_s += time.monotonic() - paused_s
+        since_s = self._stop_callbacks(since_s)
         with limit_waits_until(since_s + _REQUESTS_END_S):
+            self._wait_for_reload()
             if node.config.cluster.shared:
                 node.shared_replica.close()
             if hasattr(node, "alerts"):  # The start may have failed before they were built.
@@ -206,6 +291,49 @@ class NodeRunner:
                 node.handover.close()
         node.data_dir.close()
 
+    def _begin_closing(self) -> None:
+        self._is_closing = True
+        self._wiring.backups.begin_closing()
+
+    def _stop_callbacks(self, since_s: float) -> float:
+        """Wait for the user's callbacks and the local disk, and return `since_s` plus that time."""
+        node = self._wiring
+        paused_s = time.monotonic()
+        try:
+            node.catalogue.watches.close(node.runtime.fault)
+            node.hooks.close()
+            node.lifecycle._close()
+        finally:
+            since_s += time.monotonic() - paused_s
+            self._deadlines_from_s = since_s
+        return since_s
+
+    def _wait_for_reload(self) -> None:
+        """Wait for a running reload until the current deadline, and then let it start nothing."""
+        # This polls, because a signal may interrupt it. That could leave the lock acquired, and
+        # before Python 3.13, an interrupted `join` marks a running thread as ended.
+        while self._reload_lock.locked() and (wait_s := limit_wait(_RELOAD_POLL_S)):
+            time.sleep(wait_s)
+        self._has_abandoned_reloads = True
+        self._wiring.backups.prevent_restarts()
+
+    def _store_writes_after_interruption(self) -> None:
+        """With `recover`, store the last writes without waiting for the user's code.
+
+        That code may still be running under a lock, so no final sign is stored, and a successor
+        waits as after a crash. Another `close` can stop the rest of the node.
+        """
+        node = self._wiring
+        if (gate := node.catalogue.writer.gate) is None:
+            return
+        self._begin_closing()
+        since_s = self._deadlines_from_s or time.monotonic()
+        self._stop_recovery(since_s)
+        with limit_waits_until(since_s + _REQUESTS_END_S):
+            self._wait_for_reload()
+        with limit_waits_until(since_s + _RECOVER_UPLOAD_ENDS_S):
+            node.backups.store_last_writes(gate, _RECOVER_UPLOAD_ENDS_S)
+
     def _stop_recovery(self, since_s: float) -> None:
         """Stop recovering, and withdraw a claim unless acknowledged writes need it.
 
@@ -224,3 +352,18 @@ class NodeRunner:
                     confirmer.wait()
         with limit_waits_until(since_s + _RECOVER_UPLOAD_ENDS_S):
             confirmer.close(_RECOVER_UPLOAD_ENDS_S)
+
+
+def _wait_for_reload_result(
+    results: queue.SimpleQueue[BaseException | None],
+) -> BaseException | None:
+    """Return the reload's error or None, or raise OutcomeUnknown after the timeout."""
+    until_s = time.monotonic() + _RELOAD_TIMEOUT_S
+    # A signal that reaches another thread does not end a wait, so its handler runs between them.
+    while time.monotonic() < until_s or not results.empty():
+        with suppress(queue.Empty):
+            return results.get(timeout=_RELOAD_POLL_S)
+    raise OutcomeUnknown(
+        f"the reload has not finished within {_RELOAD_TIMEOUT_S:g} s",
+        hint="it continues in the background; reload again to see its result",
+    )

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from ..backup.runs.save import SnapshotSaver
     from ..backup.stored_archives import StoredBackups
     from ..base.clock import Clock
-    from ..base.periodic import PeriodicRunner
     from ..catalogue.access_control.authorization import Actor
     from ..catalogue.records.backup_actions import BackupCommands
     from ..config.model import Config
@@ -63,6 +62,7 @@ class NodeWiring:
         self._alert_functions = alert_functions
         self._open_backup_commands = open_backup_commands
         self._on_shared_config_change = on_shared_config_change
+        self._cached_stored: tuple[Config, StoredBackups] | None = None
         # These exist only with `recover`.
         self.recovery: AutomaticRecovery | None = None
         self.sign_writer: SignWriter | None = None
@@ -196,7 +196,7 @@ class NodeWiring:
             self.runtime, catalogue, self.data_dir, self.keys, config, clock, lambda: self.config
         )
         self.backups = NodeBackups(
-            config,
+            lambda: self.config,
             replicator=self.runtime,
             backups=catalogue.backups,
             snapshots=lambda: self.snapshot_saver,
@@ -242,9 +242,11 @@ class NodeWiring:
             from ..base.periodic import INTERVAL_S, PeriodicRunner
             from .hooks import ExtensionHooks
             from .monitoring.new_members import NewMemberRecorder
+            from .periodic_tasks import build_periodic_tasks
 
         catalogue = self.catalogue
-        self.periodic_tasks = self.build_periodic_tasks()
+        own_tasks = (self._clean_up_interrupted_restore_test, self._close_watches_on_fault)
+        self.periodic_tasks = build_periodic_tasks(self.parts, lambda: self.config, own_tasks)
         member_ids = list(self.runtime.node.configuration.members) if self.runtime.node else []
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
         # tasks.
@@ -278,12 +280,6 @@ class NodeWiring:
                 lambda: self.config,
                 clock,
             )
-
-    def build_periodic_tasks(self) -> PeriodicRunner:
-        from .periodic_tasks import build_periodic_tasks
-
-        own_tasks = (self._clean_up_interrupted_restore_test, self._close_watches_on_fault)
-        return build_periodic_tasks(self.parts, self.config, own_tasks)
 
     def build_alerts(self) -> Alerts:
         """Build an alert service for the current channels, without starting it."""
@@ -330,15 +326,20 @@ class NodeWiring:
             retention=self.backups.get_retention_policy,
         )
 
-    @atomic_cached_property
+    @property
     def stored(self) -> StoredBackups:
         """The backups stored at the destinations and in this node's data directory."""
         # This import loads the archive and storage code.
         from .backups.destinations import open_stored_backups
 
-        backups = self.catalogue.backups
-        keys = self.keys.all_keys
-        return open_stored_backups(self.config, self.runtime, backups, self.data_dir, keys)
+        config = self.config
+        cached = self._cached_stored
+        if cached is None or cached[0] is not config:
+            stored = open_stored_backups(
+                config, self.runtime, self.catalogue.backups, self.data_dir, self.keys.all_keys
+            )
+            cached = self._cached_stored = config, stored
+        return cached[1]
 
     @atomic_cached_property
     def drill_host(self) -> DrillHost:

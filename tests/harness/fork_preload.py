@@ -38,6 +38,6 @@ for _name in _MODULES:
     importlib.import_module(_name)
 # Tests rely on the last upload of a stopping node, which can take seconds on a busy machine.
 vars(continuous_service)["_CLOSE_TIMEOUT_S"] *= 10
-for _name in ("_UPLOAD_ENDS_S", "_TRANSFER_ENDS_S", "_THREADS_END_S"):
+for _name in ("_UPLOAD_ENDS_S", "_TRANSFER_ENDS_S", "_THREADS_END_S", "_OLD_SERVICES_END_S"):
     vars(runner)[_name] += 18
 gc.freeze()  # A collection in a forked process would copy every page that holds an object.

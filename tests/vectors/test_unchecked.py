@@ -75,6 +75,6 @@ def test_snapshot_is_restored_online(directory: Path) -> None:
 
 def test_silent_node_with_a_huge_ttl_is_marked_lost(directory: Path) -> None:
     with open_plane(directory) as plane:
-        maintenance = CatalogueMaintenance(plane._runtime, plane._catalogue, silence_s=0.0)
+        maintenance = CatalogueMaintenance(plane._runtime, plane._catalogue, lambda: 0.0)
         maintenance.update_nodes()
         assert [node.state for node in plane.nodes.list()] == ["lost", "lost"]

@@ -76,12 +76,14 @@ class ContinuousBackup(Service):
         clock: Clock,
         *,
         _open_locations: Callable[[], Sequence[Location]] = tuple,
+        _check_not_closed: Callable[[], None] = lambda: None,
     ) -> None:
         self._replicator = replicator
         self._backups = backups
         self._threads = threads
         self._clock = clock
         self._open_locations = _open_locations
+        self._check_not_closed = _check_not_closed
 
     def flush(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Store all changes made so far, without waiting for the next interval.
@@ -100,6 +102,7 @@ class ContinuousBackup(Service):
             UsageError: Continuous backup is off.
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
+            NodeFault: The node was closed before the flush ended.
         """
         return self._flush(actor, needs_all=True)
 
@@ -107,15 +110,21 @@ class ContinuousBackup(Service):
         actor = self._backups._confirm_actor(actor)
         check_permission(actor, "write", "backup", "*")
         refuse_in_rehearsal(self._replicator)
+        self._require_threads()
+        position = self._read_cluster_position(self._request_flush_and_wait(needs_all))
+        threads = self._require_threads()
+        if not position.stored:  # No destination would count as behind.
+            raise NotApplied("continuous backup is still starting on this node", hint="try again")
+        return self._check_destinations(position, threads.lags) if needs_all else position
+
+    def _require_threads(self) -> SegmentThreads:
         if (threads := self._threads()) is None:
+            self._check_not_closed()
             raise UsageError(
                 "continuous backup is off on this node",
                 hint="turn on backup.continuous in the node's settings, or run heroctl backup run",
             )
-        position = self._read_cluster_position(self._request_flush_and_wait(threads, needs_all))
-        if not position.stored:  # No destination would count as behind.
-            raise NotApplied("continuous backup is still starting on this node", hint="try again")
-        return self._check_destinations(position, threads.lags) if needs_all else position
+        return threads
 
     def _check_destinations(
         self, position: ClusterPosition, lags: Sequence[DestinationLag]
@@ -217,12 +226,12 @@ class ContinuousBackup(Service):
             ReadOnly: This node has not joined a cluster.
         """
         revision = None
-        if flush and (threads := self._threads()) is not None:
+        if flush and self._threads() is not None:
             with suppress(NotApplied, OutcomeUnknown):
-                revision = self._request_flush_and_wait(threads, _needs_all)
+                revision = self._request_flush_and_wait(_needs_all)
         return self._read_cluster_position(revision)
 
-    def _request_flush_and_wait(self, threads: SegmentThreads, needs_all: bool) -> int | None:
+    def _request_flush_and_wait(self, needs_all: bool) -> int | None:
         """Return the revision up to which the leader flushed, or None if it did not respond.
 
         Without `needs_all`, the wait ends shortly after one destination has that revision. A
@@ -237,16 +246,19 @@ class ContinuousBackup(Service):
         revision = None
         progress: list[int] = []
         while self._clock.monotonic_s() < deadline_s:
+            # A reload may have replaced the threads, or the node may have closed.
+            if (threads := self._threads()) is None:
+                break
             threads.wake()
             record = FLUSH.read(self._backups)
             if revision is None and record is not None and record["requested"] >= requested:
                 revision = record["revision"]
-            if revision is not None and threads.lags:
-                is_stored = [lag.sent_revision >= revision for lag in threads.lags]
-                names = [lag.destination for lag in threads.lags]
+            if revision is not None and (lags := threads.lags):
+                is_stored = [lag.sent_revision >= revision for lag in lags]
+                names = [lag.destination for lag in lags]
                 if all(is_stored) or read_collision(self._replicator, self._backups, names):
                     break
-                uploaded = [min(lag.acknowledged_revision, revision) for lag in threads.lags]
+                uploaded = [min(lag.acknowledged_revision, revision) for lag in lags]
                 listed = record.get("progress", 0) if record else 0
                 previous = progress
                 progress = [*uploaded, listed]

@@ -85,6 +85,13 @@ class ContinuousBackupService:
         """Return the revision that each destination can restore now, or 0 without a snapshot."""
         return self._writer.find_stored_revisions()
 
+    def inherit_lags(self, previous: ContinuousBackupService) -> None:
+        """Report the lags of the service that this one replaces, until it has computed its own.
+
+        Call this before `start`, and only if both have the same destinations.
+        """
+        self._writer.lags = previous.lags
+
     def begin_closing(self) -> None:
         """With `recover`, upload now and then every second, even if this node does not lead."""
         if self._member_uploads is not None and not self._member_uploads.is_closing:

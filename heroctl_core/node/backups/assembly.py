@@ -339,17 +339,20 @@ def mark_former_destinations(
 
 
 def open_restore_tests(
-    config: Config,
+    get_config: Callable[[], Config],
     replicator: Replicator,
     backups: Backups,
     data_dir: DataDirectory,
     clock: Clock,
     lags: Callable[[], Iterable[DestinationLag]],
+    check_not_closed: Callable[[], None],
 ) -> RestoreTests:
-    """Build the restore test service that `config` describes."""
-    block = config.backup
+    """Build the restore test service, which reads the configuration for each test."""
 
     def open_test_runner() -> RestoreTestRunner:
+        check_not_closed()
+        config = get_config()
+        block = config.backup
         offsite_first = sorted(block.storage, key=lambda entry: not entry.offsite)
         storages = [open_storage(entry) for entry in offsite_first]
         keys = block.encryption_key_file
@@ -370,10 +373,10 @@ def open_restore_tests(
         )
 
     def store_test_report(test: RestoreTest) -> Path:
-        evidence = build_test_report(test, config.cluster.name)
+        evidence = build_test_report(test, get_config().cluster.name)
         return store_report(data_dir.reports / "restore-tests", rfc3339(test.started_ms), evidence)
 
-    return RestoreTests(replicator, backups, block, open_test_runner)
+    return RestoreTests(replicator, backups, lambda: get_config().backup, open_test_runner)
 
 
 def _build_restore_test_target(config: Config, data_dir: DataDirectory) -> RestoreTestTarget:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...base.clock import Clock
 from ...base.deadlines import limit_wait
+from ...base.properties import atomic_cached_property
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import LOCAL_PREFIX
 from ...catalogue.records.backup_store import Backups
@@ -18,7 +19,7 @@ from ...catalogue.records.declarations import (
     STARTED_TEST,
 )
 from ...catalogue.rotation import KeyringSource
-from ...catalogue.write_gate import WriteGate
+from ...catalogue.write_gate import WriteGate, build_closing_error
 from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
 from ...errors import HeroctlError
@@ -56,13 +57,17 @@ class BackupServices:
 class NodeBackups:
     """The backup services of one node, kept in line with the latest configuration.
 
-    Use it from one thread. Only `services`, `restore_tests` and
-    `request_first_snapshot` are thread-safe.
+    Only `NodeRunner` calls the methods that start, restart and close them. It restarts on one
+    thread at a time, but may close on another thread meanwhile. Any thread may call the rest.
+
+    Attributes:
+        services: The current services. A restart leaves the stopped ones here until their
+            successors exist, so that backups never appear to be off. Read it once per call.
     """
 
     def __init__(
         self,
-        config: Config,
+        get_config: Callable[[], Config],
         replicator: Replicator,
         backups: Backups,
         snapshots: Callable[[], SnapshotSaver],
@@ -78,6 +83,9 @@ class NodeBackups:
         Changes must be captured from the start, because log entries that the engine replays at
         startup may not have been backed up yet.
         """
+        config = get_config()
+        self.services = BackupServices(config)
+        self._get_config = get_config
         self._replicator = replicator
         self._backups = backups
         self._snapshots = snapshots
@@ -88,41 +96,69 @@ class NodeBackups:
         self._advance = advance
         # With `recover`, this raises before an upload to the named destination if that is unsafe.
         self._check_not_replaced = check_not_replaced
-        self._scheduler: Scheduler | None = None
-        self._continuous: ContinuousBackupService | None = None
-        self._restore_tests: RestoreTests | None = None
         self._final_upload: FinalUpload | None = None
         self._final_progress: FinalProgress | None = None
-        self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
         self._test_start_lock = threading.Lock()  # `close` waits for a test that is starting.
+        self._restart_lock = threading.Lock()  # It guards the next two, and is held only briefly.
+        self._may_restart = True
+        self._is_restart_unfinished = False  # It stays set after a failure, until the next restart.
+        self._is_closing = False
         self._is_closed = False
-        self._config = config
         # A program that embeds the node may change its working directory before a restore test.
         self._key_files = tuple(path.absolute() for path in config.backup.encryption_key_file)
-        if self._is_continuous_enabled:
+        if self._has_continuous_backup(config):
             replicator.machine.ensure_journal()
 
-    @property
-    def services(self) -> BackupServices:
-        """The current services."""
-        return BackupServices(self._config, self._scheduler, self._continuous)
-
-    @property
-    def _is_continuous_enabled(self) -> bool:
-        block = self._config.backup
+    def _has_continuous_backup(self, config: Config) -> bool:
+        block = config.backup
         has_key = self._keys.backup or self._keys.recipients
         return bool(block.enabled and block.continuous and block.storage and has_key)
 
+    # -- Starting and restarting, for the runner only
+
     def start(self) -> None:
         """Start scheduled and continuous backup, if they are enabled."""
-        self._is_closed = False
-        if not self._config.backup.enabled:
-            return
-        # Import the archive code and croniter only when backups are enabled.
-        from .assembly import open_continuous_backup_service, open_scheduler
+        config = self._get_config()
+        scheduler = continuous = None
+        is_complete = False
+        try:
+            scheduler = self._build_scheduler(config)
+            continuous = self._build_continuous_backup(config)
+            is_complete = True
+        finally:  # Snapshots are still taken if only continuous backup has failed.
+            with self._restart_lock:
+                if self._may_restart:
+                    self._switch_to(BackupServices(config, scheduler, continuous))
+                    self._is_restart_unfinished = not is_complete
 
-        self._scheduler = open_scheduler(
-            self._config,
+    def restart_if_needed(self) -> None:
+        """Replace the services if their settings have changed, or the last restart has failed."""
+        previous = self.services.config
+        config = self._get_config()
+        is_needed = self._is_restart_unfinished or have_backup_settings_changed(previous, config)
+        with self._restart_lock:
+            if not (is_needed and self._may_restart):
+                return
+            self._is_restart_unfinished = True
+        # The old uploader must stop first, because a new `Spool` lists and cleans its directory.
+        self._stop_services()
+        if not self._may_restart:
+            return
+        if previous.backup.enabled:
+            from .assembly import mark_former_destinations  # This import is slow.
+
+            mark_former_destinations(self._replicator, previous, config.backup.storage)
+        if not self._has_continuous_backup(config):
+            self._replicator.call(self._stop_change_journal)
+        self.start()
+
+    def _build_scheduler(self, config: Config) -> Scheduler | None:
+        if not config.backup.enabled:
+            return None
+        from .assembly import open_scheduler  # This import loads the archive code and croniter.
+
+        return open_scheduler(
+            config,
             self._replicator,
             self._backups,
             self._snapshots(),
@@ -132,57 +168,169 @@ class NodeBackups:
             self._advance,
             self._check_not_replaced,
         )
-        self._scheduler.start()
-        if self._is_continuous_enabled:
-            self._continuous = open_continuous_backup_service(
-                self._config,
-                self._replicator,
-                self._backups,
-                self._keyring,
-                self._keys,
-                self._data_dir,
-                self._clock,
-                self._check_not_replaced,
-            )
-            self._continuous.start()
 
-    def apply_config(self, config: Config) -> None:
-        """Apply a new configuration, restarting the backup services if it affects them."""
-        failed_to_start = self._config.backup.enabled and self._scheduler is None
-        if failed_to_start or have_backup_settings_changed(self._config, config):
-            self.close()
-            if self._config.backup.enabled:
-                from .assembly import mark_former_destinations  # This import is slow.
+    def _build_continuous_backup(self, config: Config) -> ContinuousBackupService | None:
+        if not (self._has_continuous_backup(config) and self._may_restart):
+            return None
+        from .assembly import open_continuous_backup_service
 
-                mark_former_destinations(self._replicator, self._config, config.backup.storage)
-            self._config = config
-            if not self._is_continuous_enabled:
-                self._replicator.call(self._stop_change_journal)
-            self.start()
+        return open_continuous_backup_service(
+            config,
+            self._replicator,
+            self._backups,
+            self._keyring,
+            self._keys,
+            self._data_dir,
+            self._clock,
+            self._check_not_replaced,
+        )
+
+    def _switch_to(self, services: BackupServices) -> None:
+        previous = self.services
+        has_same_destinations = services.config.backup.storage == previous.config.backup.storage
+        if services.continuous and previous.continuous and has_same_destinations:
+            services.continuous.inherit_lags(previous.continuous)
+        self.services = services
+        if self._is_closing:  # `close` began during this restart, and may wait long for a task.
+            self.begin_closing()
+        for service in (services.scheduler, services.continuous):
+            if service is not None:
+                service.start()
+
+    def _stop_services(self, extra_upload_s: float = 0.0) -> None:
+        """Stop scheduled backups, continuous backup and a restore test together, and wait."""
+        services = self.services
+        for service in (services.continuous, services.scheduler):
+            if service is not None:
+                service.stop()
+        if self._test_start_lock.acquire(timeout=limit_wait(threading.TIMEOUT_MAX)):
+            self._test_start_lock.release()
+        if "restore_tests" in vars(self):
+            self.restore_tests.close()
+        if services.continuous is not None:
+            services.continuous.close(extra_upload_s)
+        if services.scheduler is not None:
+            services.scheduler.close()
 
     def _stop_change_journal(self) -> None:
         self._replicator.machine.journal = self._replicator.machine.restored = None
 
-    @property
+    # -- Closing, for the runner only, in this order
+
+    def begin_closing(self) -> None:
+        """With `recover`, upload changes now and then every second. This does not block."""
+        self._is_closing = True
+        if (continuous := self.services.continuous) is not None:
+            continuous.begin_closing()
+
+    def prevent_restarts(self) -> None:
+        """Keep the current services for the last upload, and log an error if they are stopped."""
+        with self._restart_lock:
+            is_first_call = self._may_restart
+            self._may_restart = False
+        is_upload_due = is_first_call and self._has_continuous_backup(self._get_config())
+        if is_upload_due and self._is_restart_unfinished:
+            log.error(
+                "this node is closing while its backups are not running, because a reload has "
+                "failed or has not finished; its last writes may not be stored, so keep its data "
+                "directory unless other members are still running"
+            )
+
+    def warn_if_nothing_is_stored(self) -> None:
+        """Warn if an embedded standalone node closes before any destination has a snapshot.
+
+        A short script would otherwise upload only change segments, which cannot be restored alone,
+        and would never run long enough to raise an alert.
+        """
+        services = self.services
+        if services.continuous is None or not services.config._is_from_arguments:
+            return
+        status = self._replicator.status()
+        if len(status.members) > 1 or not is_active_leader(self._replicator):
+            return
+        try:
+            has_snapshot = self._has_stored_snapshot(services.config)
+        except (HeroctlError, TimeoutError):  # A node whose engine has failed must still close.
+            return
+        if not has_snapshot:
+            log.warning(
+                "this node is closing before its first snapshot is stored, so its changes may not "
+                "be restorable; call cp.backups.flush() before the program exits"
+            )
+
+    def store_last_writes(self, gate: WriteGate, timeout_s: float) -> None:
+        """Close `gate`, and wait until every destination has this member's writes.
+
+        A failure is logged. Call this only with `recover`. It can be repeated if interrupted.
+        """
+        gate.close()
+        services = self.services
+        is_stopped = self._is_restart_unfinished or self._is_closed
+        if is_stopped or services.continuous is None or services.scheduler is None:
+            return
+        is_unconfirmed = self._replicator.status().fencing == "unconfirmed"
+        if is_unconfirmed and not (gate.has_pending_writes or self.has_recent_changes):
+            return  # It has only what it has restored.
+        from ...backup.continuous.final_upload import FinalUpload
+
+        services.scheduler.hurry(timeout_s)
+        self._final_upload = FinalUpload(self._replicator, self._backups, services.continuous)
+        self._final_upload.wait(gate, timeout_s)
+
+    def close(self, extra_upload_s: float = 0.0) -> None:
+        """Stop the services for good, and wait for them.
+
+        The final upload may take `extra_upload_s` longer than the usual two seconds.
+        """
+        self._is_closed = True
+        self._stop_services(extra_upload_s)
+        self.services = BackupServices(self.services.config)
+        if self._final_upload is not None and is_active_leader(self._replicator):
+            with suppress(HeroctlError, TimeoutError):  # The final revision then stays unknown.
+                self._final_progress = self._final_upload.read_progress()
+
+    # -- For any thread
+
+    @atomic_cached_property
     def restore_tests(self) -> RestoreTests:
-        """The restore test service for the latest configuration."""
+        """The restore test service. Each test uses the configuration in effect at its start."""
         from .assembly import open_restore_tests
 
-        with self._lock:
-            if self._restore_tests is None:
-                block = replace(self._config.backup, encryption_key_file=self._key_files)
-                self._restore_tests = open_restore_tests(
-                    replace(self._config, backup=block),
-                    self._replicator,
-                    self._backups,
-                    self._data_dir,
-                    self._clock,
-                    self._get_lags,
-                )
-            return self._restore_tests
+        return open_restore_tests(
+            self._get_restore_test_config,
+            self._replicator,
+            self._backups,
+            self._data_dir,
+            self._clock,
+            self._get_lags,
+            self._check_not_closed,
+        )
 
-    def _get_lags(self) -> tuple[DestinationLag, ...]:
-        return () if (continuous := self._continuous) is None else continuous.lags
+    def _get_restore_test_config(self) -> Config:
+        config = self._get_config()
+        return replace(config, backup=replace(config.backup, encryption_key_file=self._key_files))
+
+    def begin_restore_test(self) -> None:
+        """Start a restore test if one is due. Every node calls this periodically."""
+        config = self._get_config()
+        block = config.backup
+        if self._replicator.machine.is_rehearsal:  # A test would wipe the real staging cluster.
+            return
+        if has_moved_destinations(self._backups, config):
+            # With backups enabled, the scheduler updates the records.
+            if not block.enabled and self._replicator.status().role == "leader":
+                from ...backup.inventory.destination_records import update_destination_records
+
+                node = config.node.name
+                update_destination_records(self._replicator, self._backups, block.storage, node)
+            return
+        may_be_due = block.test_restore.enabled or (block.enabled and self._backups.restore_tests())
+        if may_be_due or STARTED_TEST.read(self._backups) is not None:
+            with self._test_start_lock:
+                # A test that began during a shutdown would later count as having killed the node.
+                # After a reload, the destinations must be checked again.
+                if not self._is_closed and config is self._get_config():
+                    self.restore_tests.begin_due()
 
     def open_damage_recorder(self) -> DamageRecorder:
         """Return the connection through which a verification on this node records its findings."""
@@ -194,7 +342,7 @@ class NodeBackups:
 
         backups = self._backups
         replicator = self._replicator
-        names = [storage.name for storage in self._config.backup.storage]
+        names = [storage.name for storage in self.services.config.backup.storage]
         return DamageRecorder(
             lambda: read_expectations(backups, replicator.status(), names, self._get_lags()),
             lambda name, judgement: record_judgement(
@@ -210,9 +358,10 @@ class NodeBackups:
         return ContinuousBackup(
             self._replicator,
             self._backups,
-            lambda: self._continuous,
+            lambda: self.services.continuous,
             self._clock,
-            _open_locations=lambda: [*map(open_location, self._config.backup.storage)],
+            _open_locations=lambda: [*map(open_location, self.services.config.backup.storage)],
+            _check_not_closed=self._check_not_closed,
         )
 
     def locate_for_recovery(self, flush: bool, *, needs_all: bool = True) -> ClusterPosition:
@@ -222,112 +371,45 @@ class NodeBackups:
         check for conflicting backup histories, so that such a conflict raises an alert without
         delaying the restore. Without `needs_all`, one destination with the changes is enough.
         """
-        if self._scheduler is not None:
-            self._scheduler.request_timeline_check()
+        if (scheduler := self.services.scheduler) is not None:
+            scheduler.request_timeline_check()
         return self.open_continuous_backup().locate(flush, _needs_all=needs_all)
-
-    def begin_restore_test(self) -> None:
-        """Start a restore test if one is due. Every node calls this periodically."""
-        block = self._config.backup
-        if self._replicator.machine.is_rehearsal:  # A test would wipe the real staging cluster.
-            return
-        if has_moved_destinations(self._backups, self._config):
-            # With backups enabled, the scheduler updates the records.
-            if not block.enabled and self._replicator.status().role == "leader":
-                from ...backup.inventory.destination_records import update_destination_records
-
-                node = self._config.node.name
-                update_destination_records(self._replicator, self._backups, block.storage, node)
-            return
-        may_be_due = block.test_restore.enabled or (block.enabled and self._backups.restore_tests())
-        if may_be_due or STARTED_TEST.read(self._backups) is not None:
-            with self._test_start_lock:
-                # A test that began during a shutdown would later count as having killed the node.
-                if not self._is_closed:
-                    self.restore_tests.begin_due()
 
     def get_retention_policy(self) -> RetentionPolicy | None:
         """Return the policy to store in a new snapshot, or None if no policy deletes backups."""
-        block = self._config.backup
+        config = self.services.config
+        block = config.backup
         if not block.enabled:
             return None
         from ...backup.pruning.retention import get_policy_in_force
 
         destinations = [storage.name for storage in block.storage] or [
-            LOCAL_PREFIX + self._config.node.name
+            LOCAL_PREFIX + config.node.name
         ]
         return get_policy_in_force(
             RetentionPolicy.from_config(block), self._backups.retention_hold(), destinations
         )
 
-    def warn_if_nothing_is_stored(self) -> None:
-        """Warn if an embedded standalone node closes before any destination has a snapshot.
-
-        A short script would otherwise upload only change segments, which cannot be restored alone,
-        and would never run long enough to raise an alert.
-        """
-        if self._continuous is None or not self._config._is_from_arguments:
-            return
-        status = self._replicator.status()
-        if len(status.members) > 1 or not is_active_leader(self._replicator):
-            return
-        try:
-            has_snapshot = self._has_stored_snapshot()
-        except (HeroctlError, TimeoutError):  # A node whose engine has failed must still close.
-            return
-        if not has_snapshot:
-            log.warning(
-                "this node is closing before its first snapshot is stored, so its changes may not "
-                "be restorable; call cp.backups.flush() before the program exits"
-            )
-
-    def _has_stored_snapshot(self) -> bool:
-        """Check whether any destination has a snapshot of this generation."""
-        from ...backup.continuous.progress import find_newest_snapshot_at
-
-        if not (lineage := self._replicator.status().lineage):
-            return False
-        archives = self._backups.archives()
-        names = [storage.name for storage in self._config.backup.storage]
-        return any(find_newest_snapshot_at(name, archives, lineage[-1].number) for name in names)
-
     def request_first_snapshot(self) -> bool:
         """Return whether a destination has a snapshot of this generation, and hurry it if not."""
+        services = self.services
         with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
-            if self._has_stored_snapshot():
+            if self._has_stored_snapshot(services.config):
                 return True
-        if (scheduler := self._scheduler) is not None:
-            scheduler.hurry(_HURRY_S)
+        if services.scheduler is not None:
+            services.scheduler.hurry(_HURRY_S)
         return False
+
+    def start_upload(self) -> None:
+        """Start to upload pending changes now if this node leads, without waiting for it."""
+        if (continuous := self.services.continuous) is not None:
+            continuous.start_upload()
 
     @property
     def has_recent_changes(self) -> bool:
         """Whether the journal has a change, as it does from a restored node's first write on."""
         journal = self._replicator.machine.journal
         return journal is not None and journal.first_change_time_after(0) is not None
-
-    def begin_closing(self) -> None:
-        """With `recover`, upload changes now and then every second. This does not block."""
-        if (continuous := self._continuous) is not None:
-            continuous.begin_closing()
-
-    def store_last_writes(self, gate: WriteGate, timeout_s: float) -> None:
-        """Close `gate`, and wait until every destination has this member's writes.
-
-        A failure is logged. Call this only with `recover`, and directly before `close`.
-        """
-        gate.close()
-        if self._continuous is None or self._scheduler is None:
-            return
-        is_unconfirmed = self._replicator.status().fencing == "unconfirmed"
-        if is_unconfirmed and not (gate.has_pending_writes or self.has_recent_changes):
-            return  # It has only what it has restored.
-        from ...backup.continuous.final_upload import FinalUpload
-
-        self._continuous.begin_closing()  # A reload may have replaced the service.
-        self._scheduler.hurry(timeout_s)
-        self._final_upload = FinalUpload(self._replicator, self._backups, self._continuous)
-        self._final_upload.wait(gate, timeout_s)
 
     def find_final_revision(self) -> int | None:
         """Return the revision at which a restore of a sole node's latest state would end.
@@ -339,31 +421,19 @@ class NodeBackups:
             return None
         return self._final_progress.find_final_revision(self._replicator.machine.journal)
 
-    def start_upload(self) -> None:
-        """Start to upload pending changes now if this node leads, without waiting for it."""
-        if (continuous := self._continuous) is not None:
-            continuous.start_upload()
+    def _get_lags(self) -> tuple[DestinationLag, ...]:
+        return () if (continuous := self.services.continuous) is None else continuous.lags
 
-    def close(self, extra_upload_s: float = 0.0) -> None:
-        """Stop scheduled backups, continuous backup and restore tests together, and wait for them.
+    def _has_stored_snapshot(self, config: Config) -> bool:
+        """Check whether any destination has a snapshot of this generation."""
+        from ...backup.continuous.progress import find_newest_snapshot_at
 
-        The final upload may take `extra_upload_s` longer than the usual two seconds.
-        """
-        self._is_closed = True
-        for service in (self._continuous, self._scheduler):
-            if service is not None:
-                service.stop()
-        if self._test_start_lock.acquire(timeout=limit_wait(threading.TIMEOUT_MAX)):
-            self._test_start_lock.release()
-        if self._restore_tests is not None:
-            self._restore_tests.close()
-            self._restore_tests = None
-        if self._continuous is not None:
-            self._continuous.close(extra_upload_s)
-            self._continuous = None
-        if self._scheduler is not None:
-            self._scheduler.close()
-            self._scheduler = None
-        if self._final_upload is not None and is_active_leader(self._replicator):
-            with suppress(HeroctlError, TimeoutError):  # The final revision then stays unknown.
-                self._final_progress = self._final_upload.read_progress()
+        if not (lineage := self._replicator.status().lineage):
+            return False
+        archives = self._backups.archives()
+        names = [storage.name for storage in config.backup.storage]
+        return any(find_newest_snapshot_at(name, archives, lineage[-1].number) for name in names)
+
+    def _check_not_closed(self) -> None:
+        if self._is_closed:
+            raise build_closing_error(self._replicator)

@@ -95,9 +95,15 @@ class _WorkerClient(Client):
         self._final_flush.start_upload(self)
 
     def close(self) -> None:
-        self._restore_monitor.close()
-        super().close()
-        self._final_flush.finish(self)
+        try:
+            self._restore_monitor.close()
+            super().close()
+            self._final_flush.finish(self)
+        except BaseException:
+            # Usually, a signal handler has raised SystemExit or KeyboardInterrupt. The container is
+            # about to end, and may lose its disk. A further signal ends this flush too.
+            self._final_flush.finish(self)
+            raise
         self._calls.close()  # The flush has connected again.
 
 

@@ -6,6 +6,7 @@ A container kills the node's process as soon as its main process exits, so the n
 from __future__ import annotations
 
 import logging
+import math
 import time
 from contextlib import suppress
 from typing import Final
@@ -27,6 +28,7 @@ class FinalFlush:
     def __init__(self) -> None:
         self.is_needed = False
         self.used_s = 0.0  # The part of the time limit that releasing locks has taken.
+        self._until_s = math.inf  # This is a monotonic time.
 
     def start_upload(self, client: Client) -> None:
         """Start an upload, because the process may be killed while it waits for its tasks."""
@@ -35,18 +37,22 @@ class FinalFlush:
                 client.within(_REQUEST_S).continuous_backup.flush()
 
     def finish(self, client: Client) -> None:
-        """Wait until every destination has all changes, or log an error. Idempotent."""
+        """Wait until every destination has all changes, or log an error. Idempotent.
+
+        A call that follows an interrupted one gets only the remaining time.
+        """
         if not self.is_needed:
             return
-        self.is_needed = False
-        until_s = time.monotonic() + FLUSH_LIMIT_S - self.used_s
+        until_s = min(self._until_s, time.monotonic() + FLUSH_LIMIT_S - self.used_s)
+        self._until_s = until_s
         while problem := _try_flush(client, until_s):
             if time.monotonic() + _RETRY_S + _REQUEST_S > until_s:
                 log.error(
                     "this client is closing, and its writes may not be backed up: %s", problem
                 )
-                return
+                break
             time.sleep(_RETRY_S)
+        self.is_needed = False
 
 
 def _try_flush(client: Client, until_s: float) -> str | None:

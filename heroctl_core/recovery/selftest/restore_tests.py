@@ -41,7 +41,7 @@ class RestoreTests(Service):
         self,
         replicator: Replicator,
         backups: Backups,
-        block: Backup,
+        block: Backup | Callable[[], Backup],
         open_drills: Callable[[], RestoreTestRunner],
     ) -> None:
         self._replicator = replicator
@@ -64,7 +64,7 @@ class RestoreTests(Service):
             return
         if self._replicator.status().role != "leader":
             return
-        block = self._block
+        block = self._block() if callable(self._block) else self._block
         now_ms = self._replicator.clock_ms()
         scheduled_ms = None
         tests = self._backups.restore_tests()
@@ -98,6 +98,7 @@ class RestoreTests(Service):
         Raises:
             Busy: A restore test is already running on this node.
             Denied: The caller does not have permission.
+            NodeFault: The node is closed.
         """
         check_permission(actor, "write", "backup", RESTORE_TESTS.prefix)
         self._join_finished_test()

@@ -9,29 +9,18 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
-from itertools import count
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, generate_key_file
+from heroctl_core import Client
 from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import HeroctlError, StorageUnavailable
+from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node import runner
-from heroctl_core.node.opening import resolve_config
-from heroctl_core.node.restores import automatic_recovery, confirmation
-from heroctl_core.recovery.automatic import rules
-from heroctl_core.recovery.source.downloads import Reporter
-from heroctl_core.recovery.source.repository import BackupRepository
-from heroctl_core.recovery.source.request import RecoveryRequest
-from heroctl_core.snapshot.archive import open_archive
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_service import RecoveringService, open_service
 
 # The run lasts until its first row is uploaded, which only the start of the exit causes.
 WORKER = """
@@ -53,96 +42,13 @@ started.wait()
 """
 
 
-class Service:
-    """A key, the destinations near and far, and the names of all acknowledged writes."""
-
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self.directory = directory
-        self.key = directory / "cluster.key"
-        self.acknowledged = set[str]()
-        self._stack = stack
-        self._numbers = count()
-        self._writers: list[threading.Thread] = []
-        generate_key_file(self.key)
-        (directory / "near").mkdir()
-        (directory / "far").mkdir()
-
-    def describe_backup(self, *names: str) -> dict[str, Any]:
-        storage = [
-            {"name": name, "type": "local", "path": str(self.directory / name)}
-            for name in names or ("near", "far")
-        ]
-        return {"storage": storage, "continuous": {"every_s": 3600}}
-
-    def build_arguments(self) -> dict[str, Any]:
-        """Return the arguments of a node with an empty disk."""
-        data_dir = str(self.directory / f"disk{next(self._numbers)}")
-        backup = self.describe_backup()
-        return {"data_dir": data_dir, "key_file": str(self.key), "backup": backup, "recover": True}
-
-    def open(self, **arguments: Any) -> ControlPlane:
-        return self._stack.enter_context(ControlPlane.open(**self.build_arguments() | arguments))
-
-    def open_cluster(self) -> list[ControlPlane]:
-        """Return three members whose state is stored, with the leader last."""
-        peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
-        nodes = [self.open(listen=address, peers=peers, wait_s=0) for address in peers]
-        assert all(wait(node._wiring.backups.request_first_snapshot) for node in nodes)
-        self.store_first_write(nodes[0])
-        return sorted(nodes, key=lambda node: node.status().raft.role == "leader")
-
-    def store_first_write(self, node: ControlPlane) -> None:
-        wait(lambda: self.write(node))
-        wait(lambda: not node.continuous_backup.flush().behind)
-
-    def write(self, node: ControlPlane | Client) -> str:
-        name = f"row/{next(self._numbers)}"
-        node.settings.put(name, 1)
-        self.acknowledged.add(name)
-        return name
-
-    def keep_writing(self, node: ControlPlane | Client) -> None:
-        """Write in another thread until a write fails."""
-
-        def write_until_refused() -> None:
-            with suppress(HeroctlError):
-                while True:
-                    self.write(node)
-
-        self.write(node)
-        self._writers.append(threading.Thread(target=write_until_refused, daemon=True))
-        self._writers[-1].start()
-
-    def read_latest(self, *destinations: str) -> tuple[int, set[str]]:
-        """Return the revision of the latest backup, and the acknowledged writes that it lacks."""
-        for writer in self._writers:
-            writer.join()
-        backup = self.describe_backup(*destinations)
-        config, _ = resolve_config(None, self.directory / "unused", self.key, backup=backup)
-        keys = [load_key_file(self.key)]
-        repository = BackupRepository.open(config, keys=keys, spool_dir=self.directory)
-        with (
-            repository.recover(RecoveryRequest(), Reporter()) as state,
-            open_archive(state.path, keys) as archive,
-        ):
-            sections = [section.name for section in archive.manifest.sections]
-            names = {name for section in sections for name, _ in archive.records(section)}
-            return state.revision, self.acknowledged - names
-
-    def list_lost(self) -> set[str]:
-        return self.read_latest("near")[1] | self.read_latest("far")[1]
-
-
 @pytest.fixture
-def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Service]:
-    monkeypatch.setattr(rules, "SILENCE_S", 0.2)
-    monkeypatch.setattr(automatic_recovery, "_READ_INTERVAL_S", 0.05)
-    monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
-    with ExitStack() as stack:
-        yield Service(tmp_path, stack)
+def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RecoveringService]:
+    with open_service(tmp_path, monkeypatch) as opened:
+        yield opened
 
 
-def test_sole_node_under_writes_knows_where_its_backups_end(service: Service) -> None:
+def test_sole_node_under_writes_knows_where_its_backups_end(service: RecoveringService) -> None:
     for has_writers in (True, False, True):
         node = service.open()
         assert node._wiring.sign_writer is not None
@@ -156,7 +62,7 @@ def test_sole_node_under_writes_knows_where_its_backups_end(service: Service) ->
         assert node._wiring.backups.find_final_revision() == service.read_latest()[0]
 
 
-def test_members_that_stop_at_the_same_time_store_every_write(service: Service) -> None:
+def test_members_that_stop_at_the_same_time_store_every_write(service: RecoveringService) -> None:
     nodes = service.open_cluster()
     for node in nodes:
         service.keep_writing(node)
@@ -168,7 +74,7 @@ def test_members_that_stop_at_the_same_time_store_every_write(service: Service) 
     assert not service.list_lost()
 
 
-def test_leader_uploads_when_it_loses_its_quorum(service: Service) -> None:
+def test_leader_uploads_when_it_loses_its_quorum(service: RecoveringService) -> None:
     *followers, leader = service.open_cluster()
     service.keep_writing(leader)
     followers[0].close()
@@ -179,7 +85,7 @@ def test_leader_uploads_when_it_loses_its_quorum(service: Service) -> None:
 
 
 def test_follower_that_cannot_upload_asks_the_leader(
-    service: Service, monkeypatch: pytest.MonkeyPatch
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     follower, *_ = service.open_cluster()
     with monkeypatch.context() as patch:
@@ -190,7 +96,7 @@ def test_follower_that_cannot_upload_asks_the_leader(
 
 
 def test_close_retries_the_first_snapshot_and_the_changes(
-    service: Service, monkeypatch: pytest.MonkeyPatch
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     far = service.directory / "far"
     node = service.open(wait_s=0)
@@ -206,7 +112,7 @@ def test_close_retries_the_first_snapshot_and_the_changes(
 
 
 def test_hanging_destination_is_logged_and_does_not_delay_the_other(
-    service: Service, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = service.open()
     service.store_first_write(node)
@@ -229,7 +135,7 @@ def test_hanging_destination_is_logged_and_does_not_delay_the_other(
     assert not service.read_latest("near")[1]
 
 
-def test_changes_are_uploaded_while_close_waits_for_a_task(service: Service) -> None:
+def test_changes_are_uploaded_while_close_waits_for_a_task(service: RecoveringService) -> None:
     node = service.open()
     service.store_first_write(node)
     started = threading.Event()
@@ -248,7 +154,7 @@ def test_changes_are_uploaded_while_close_waits_for_a_task(service: Service) -> 
     assert stored.is_set()
 
 
-def test_worker_of_connect_flushes_before_and_after_its_task(service: Service) -> None:
+def test_worker_of_connect_flushes_before_and_after_its_task(service: RecoveringService) -> None:
     arguments = service.build_arguments()
     try:
         command = [sys.executable, "-c", WORKER.format(arguments=arguments)]

@@ -73,7 +73,7 @@ def test_failed_backup_start_leaves_node_usable(
             plane.reload(config)
         assert plane._wiring.periodic_tasks._thread.is_alive()
         plane.reload(config)
-        assert plane._wiring.backups._scheduler is not None
+        assert plane._wiring.backups.services.scheduler is not None
         assert list(plane.alerts.deliveries) == ["ops"]
     with monkeypatch.context() as broken, pytest.raises(FileFault):
         broken.setattr(NodeBackups, "start", fail)

@@ -199,6 +199,12 @@ with ControlPlane.open(config) as node, Client(f"unix:{config.socket_path()}") a
         count = jobs["count"].spec["count"]
         jobs.wait(client.jobs.delete("count").revision)
         print(count, "count" in jobs)
+    def reload(days):
+        backup = dataclasses.replace(config.backup, retention_days=days)
+        node.reload(dataclasses.replace(config, backup=backup))
+    for greenlet in [spawn(reload, days) for days in (40, 41)]:
+        greenlet.get()
+    print(node.config.backup.retention_days)
 """
     name, node = next(iter(cluster.nodes.items()))
     cluster.stop(name)
@@ -210,6 +216,7 @@ with ControlPlane.open(config) as node, Client(f"unix:{config.socket_path()}") a
         "under gevent, a process can serve the socket or api.listen, but not both",
         "40",
         "20 False",
+        "41",
     ]
     cluster.wait_ready()
 

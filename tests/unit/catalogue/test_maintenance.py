@@ -25,7 +25,7 @@ SILENCE_S = 60
 @pytest.fixture
 def maintenance(replicator: InMemoryReplicator, catalogue: Catalogue) -> CatalogueMaintenance:
     """Return the leader's maintenance, with one node for heartbeats and one that sends none."""
-    created = CatalogueMaintenance(replicator, catalogue, SILENCE_S)
+    created = CatalogueMaintenance(replicator, catalogue, lambda: SILENCE_S)
     for name in ("beats", "by-hand"):
         catalogue.nodes.put(name, address="10.0.0.1")
     created.update_nodes()

@@ -360,9 +360,9 @@ def test_restore_waits_for_all_destinations_only_if_one_may_not_be_enough(
     flush = service._request_flush_and_wait
     calls = list[bool]()
 
-    def record_flush(self: Any, threads: Any, needs_all: bool) -> int | None:
+    def record_flush(self: Any, needs_all: bool) -> int | None:
         calls.append(needs_all)
-        return flush(self, threads, needs_all)
+        return flush(self, needs_all)
 
     monkeypatch.setattr(service, "_request_flush_and_wait", record_flush)
     before = str(by_token.put("mistake"))
