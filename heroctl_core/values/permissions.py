@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..base.clock import MAX_TIME_MS, format_timestamp
 from ..base.deprecation import DeprecatedAlias
+from ..base.truth_tests import log_skipped_denial
 from .value import serialize_value
 
 if TYPE_CHECKING:
@@ -129,6 +130,8 @@ class Decision:
     expired: bool = False
 
     def __bool__(self) -> bool:
+        if not self.allowed:
+            log_skipped_denial()
         return self.allowed
 
     @property

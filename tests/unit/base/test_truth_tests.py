@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from heroctl_core import (
     Check,
     Client,
     ControlPlane,
+    Decision,
     Rejected,
     RestoreTest,
     RestoreTestVerdict,
@@ -33,7 +35,9 @@ DAMAGED = VerifiedDestination("far", 0, 0, None, (BackupProblem("damaged", "a", 
 
 
 @pytest.fixture(autouse=True)
-def _forget_logged_lines() -> None:
+def _forget_logged_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(truth_tests, "_denial_logged", threading.Lock())
+    truth_tests._checked_tests.clear()
     truth_tests._logged_lines.clear()
 
 
@@ -89,6 +93,31 @@ def test_denial_is_false(node: ControlPlane) -> None:
         for cp in (node, client):
             assert cp.acl.can("bot", "read", "job", "web")
             assert not cp.acl.can("bot", "write", "job", "web")
+
+
+@pytest.mark.filterwarnings("error")
+def test_skipped_denial_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    for decision, count in ((Decision(allowed=True), 0), (Decision(allowed=False), 1)):
+        if decision and not decision.allowed:
+            pytest.fail("a denial must stay false")
+        if not decision or decision.allowed:
+            assert len(caplog.messages) == count
+    assert caplog.messages[0].startswith(f"{__file__}:")
+    assert "use `if not decision.allowed`" in caplog.text
+
+
+def test_correct_tests_of_a_denial_are_silent_and_their_cache_is_limited(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(truth_tests, "_MAX_CHECKED_TESTS", 2)
+    decision = Decision(allowed=False)
+    assert not decision
+    assert not decision, decision.allowed
+    assert bool(decision) is decision.allowed
+    assert not decision or not decision.allowed
+    assert not (decision and decision.allowed)
+    assert not caplog.records
+    assert len(truth_tests._checked_tests) <= 2
 
 
 @pytest.mark.process
