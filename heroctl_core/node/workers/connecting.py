@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -127,7 +128,11 @@ class _SupervisingClient(_WorkerClient):
             with self._directory.announce_closing():
                 works = [each.begin_shutdown() for each in list(self._task_runners.values())]
                 self._upload_if_running(works)
-                wait_for_work(works, self._start_upload)
+                wait_for_work(works, self._handle_overrun_at_exit)
+
+    def _handle_overrun_at_exit(self) -> None:
+        self._start_upload()
+        _log_atexit_order_once()
 
     def close(self) -> None:
         atexit.unregister(self.close)
@@ -137,6 +142,15 @@ class _SupervisingClient(_WorkerClient):
                 super().close()
         finally:
             self._supervisor.close()
+
+
+@cache
+def _log_atexit_order_once() -> None:
+    log.warning(
+        "a task run has outlasted its grace period and may be lost. The exit waits for runs before "
+        "it calls atexit functions; if one of those stops the task, call it in the SIGTERM handler "
+        "or in a `finally` block of the main thread instead"
+    )
 
 
 def connect(

@@ -191,3 +191,27 @@ def serve():
 """
     with run_program(program + start):
         wait(Path("ran").exists)
+
+
+@pytest.mark.parametrize(
+    ("grace_s", "ending", "warnings"),
+    [(0, "atexit.register(stop.set)", 1), (0, "cp.close()", 0), (600, "stop.set()", 0)],
+)
+def test_runs_that_outlast_their_grace_period_before_atexit_are_logged_once(
+    state: Path, grace_s: int, ending: str, warnings: int, capfd: pytest.CaptureFixture[str]
+) -> None:
+    program = f"""
+cp = heroctl_core.connect(data_dir="state")
+stop = threading.Event()
+runs = []
+def work(run):
+    runs.append(run)
+    wait(lambda: cp._task_runners["a"]._is_stopping())
+    wait(lambda: stop.is_set() or not run.lock.is_held)
+cp.task("a", every=1, grace_s={grace_s})(lambda run: work(run))
+cp.task("b", every=1, grace_s={grace_s})(work)
+wait(lambda: len(runs) == 2)
+"""
+    with run_program(program + ending):
+        pass
+    assert capfd.readouterr().err.count("call it in the SIGTERM handler") == warnings
