@@ -17,10 +17,19 @@ from ...state.rows import BACKUPS
 
 
 def have_backup_settings_changed(before: Config, after: Config) -> bool:
-    """Check whether a setting differs on which backups or restore tests depend."""
+    """Check whether a setting differs that requires a restart of the backup services."""
+    return (
+        before.backup != after.backup
+        or before.drill.may_be_wiped != after.drill.may_be_wiped
+        or have_test_settings_changed(before, after)
+    )
+
+
+def have_test_settings_changed(before: Config, after: Config) -> bool:
+    """Check whether a running restore test may be using an outdated destination or target."""
 
     def select(config: Config) -> tuple[object, ...]:
-        return config.backup, config.clusters, config.tls, config.drill.may_be_wiped
+        return config.backup.storage, config.backup.test_restore, config.clusters, config.tls
 
     return select(before) != select(after)
 

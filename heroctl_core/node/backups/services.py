@@ -26,7 +26,11 @@ from ...errors import HeroctlError
 from ...raft.datadir.directory import DataDirectory
 from ...raft.interface import Replicator
 from ..keys.loading import NodeKeys
-from .config_comparison import has_moved_destinations, have_backup_settings_changed
+from .config_comparison import (
+    has_moved_destinations,
+    have_backup_settings_changed,
+    have_test_settings_changed,
+)
 
 if TYPE_CHECKING:
     from ...backup.conflicts.timeline_monitor import Advance
@@ -141,7 +145,7 @@ class NodeBackups:
                 return
             self._is_restart_unfinished = True
         # The old uploader must stop first, because a new `Spool` lists and cleans its directory.
-        self._stop_services()
+        self._stop_services(stop_test=have_test_settings_changed(previous, config))
         if not self._may_restart:
             return
         if previous.backup.enabled:
@@ -197,20 +201,24 @@ class NodeBackups:
             if service is not None:
                 service.start()
 
-    def _stop_services(self, extra_upload_s: float = 0.0) -> None:
-        """Stop scheduled backups, continuous backup and a restore test together, and wait."""
+    def _stop_services(self, extra_upload_s: float = 0.0, *, stop_test: bool) -> None:
+        """Stop the services together, optionally with a running restore test, and wait."""
         services = self.services
         for service in (services.continuous, services.scheduler):
             if service is not None:
                 service.stop()
-        if self._test_start_lock.acquire(timeout=limit_wait(threading.TIMEOUT_MAX)):
-            self._test_start_lock.release()
-        if "restore_tests" in vars(self):
-            self.restore_tests.close()
+        if stop_test:
+            self._stop_restore_test()
         if services.continuous is not None:
             services.continuous.close(extra_upload_s)
         if services.scheduler is not None:
             services.scheduler.close()
+
+    def _stop_restore_test(self) -> None:
+        if self._test_start_lock.acquire(timeout=limit_wait(threading.TIMEOUT_MAX)):
+            self._test_start_lock.release()
+        if "restore_tests" in vars(self):
+            self.restore_tests.close()
 
     def _stop_change_journal(self) -> None:
         self._replicator.machine.journal = self._replicator.machine.restored = None
@@ -283,7 +291,7 @@ class NodeBackups:
         The final upload may take `extra_upload_s` longer than the usual two seconds.
         """
         self._is_closed = True
-        self._stop_services(extra_upload_s)
+        self._stop_services(extra_upload_s, stop_test=True)
         self.services = BackupServices(self.services.config)
         if self._final_upload is not None and is_active_leader(self._replicator):
             with suppress(HeroctlError, TimeoutError):  # The final revision then stays unknown.

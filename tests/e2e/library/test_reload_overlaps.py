@@ -26,6 +26,8 @@ from heroctl_core.node import runner
 from heroctl_core.node.backups import assembly
 from heroctl_core.node.backups.services import NodeBackups
 from heroctl_core.node.wiring import NodeWiring
+from heroctl_core.recovery.selftest import restore_tests
+from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.recovering_service import open_service
 from tests.harness.sites.shared_config_nodes import SharedNodes
@@ -198,11 +200,11 @@ def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeyp
 def test_closed_node_starts_no_work(service):
     node = service.open()
     config = node.config
-    restore_tests = node.restore_tests
+    start_test = node.restore_tests.start
     node.close()
     files = list_files(service.directory)
     node.reload(change_config(node))
-    for call in (restore_tests.start, node.continuous_backup.flush):
+    for call in (start_test, node.continuous_backup.flush):
         with pytest.raises(NodeFault, match="closed"):
             call()
     assert node.config is config
@@ -255,18 +257,22 @@ def test_reload_hides_neither_destinations_nor_alerts(service, monkeypatch):
     assert set(node.continuous_backup.position().stored) == {"near", "far"}
 
 
-@pytest.mark.long
-def test_restore_test_that_starts_during_a_reload_gets_a_verdict(service, hold_reload, pool):
+@pytest.mark.parametrize("keeps_destinations", mark_others_long([True, False], False))
+def test_reload_stops_a_restore_test_only_if_it_affects_it(
+    service, monkeypatch, keeps_destinations
+):
+    monkeypatch.setattr(restore_tests, "_CLOSE_TIMEOUT_S", 0)
     node = service.open()
     service.store_first_write(node)
-    hold, reload = hold_reload(node)
-    restore_tests = node.restore_tests
-    test = pool.submit(node.backups.test)
-    wait(lambda: restore_tests._last_name)
+    hold = Hold(monkeypatch, RestoreTestRunner, "run")
+    node.restore_tests.start()
+    config = change_config(node)
+    if not keeps_destinations:
+        config = replace(config, backup=replace(config.backup, storage=config.backup.storage[:1]))
+    node.reload(config)
     hold.release.set()
-    reload.result()
-    assert node.restore_tests is restore_tests
-    assert test.result().verdict == "passed"
+    [test] = wait(node.restore_tests.list)
+    assert test.verdict == ("passed" if keeps_destinations else "error")
 
 
 @pytest.mark.parametrize("step", [(NodeBackups, "start"), (runner, "create_library_thread")])
