@@ -29,7 +29,10 @@ class _Continuation:
 
 def is_read_skipped(code: CodeType, offset: int, flag: str) -> bool:
     """Check whether the truth test at `offset` skips a read of `flag` that would have mattered."""
-    program = list(get_instructions(code))
+    try:
+        program = list(get_instructions(code))
+    except ValueError:  # A constant has more digits than `repr` accepts.
+        return False
     test = sum(each.offset <= offset for each in program) - 1
     start = test
     while program[start - 1].opname in ("COPY", "EXTENDED_ARG"):  # The value is also a result.
@@ -43,6 +46,10 @@ def is_read_skipped(code: CodeType, offset: int, flag: str) -> bool:
     intended = _follow(program, read + 1, value=False)
     if actual == intended:
         return False
+    is_argument = program[read + 1].opname in ("PRECALL", "CALL")
+    is_call_reached = actual.operations[-len(intended.operations) :] == intended.operations
+    if is_argument and not is_call_reached:
+        return False  # Only the skipped function knows what it does with the flag.
     if "@py_assert" in intended.operations[0]:  # pytest has split the condition into statements.
         return False
     if _get_line(program[read]) == _get_line(program[test]):

@@ -41,6 +41,8 @@ CORRECT = (
     "bool(d and d.allowed)",
     "not (d and d.allowed)",
     "d.allowed if d else False",
+    "d and bool(d.allowed)",
+    "int(d.allowed) if d else 0",
     "bool(d) == d.allowed",
     "d and not request.allowed",
     "d and not allowed",
@@ -112,3 +114,7 @@ def test_correct_condition_is_not_reported(condition: str) -> None:
 )
 def test_read_in_another_statement_is_not_reported(body: str) -> None:
     assert not is_reported(body)
+
+
+def test_function_that_cannot_be_disassembled_still_runs() -> None:
+    assert not is_reported(f"number = 0x{'f' * 4000}\nreturn d and d.allowed")
