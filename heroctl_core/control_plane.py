@@ -82,7 +82,6 @@ class ControlPlane(NodeCoordination):
         alone: bool,
         bootstrap: bool,
         extensions: Sequence[Extension] = (),
-        _alert_functions: Sequence[Callable[[AlertMessage], object]] = (),
         _clock: Clock | None = None,
     ) -> None:
         """Build a node without starting it. Call `open` instead of this constructor.
@@ -111,7 +110,6 @@ class ControlPlane(NodeCoordination):
             validate_extensions(extensions),
             alone=alone,
             bootstrap=bootstrap,
-            alert_functions=_alert_functions,
             open_backup_commands=self._open_backup_commands,
             on_shared_config_change=self._apply_shared_config,
         )
@@ -231,16 +229,19 @@ class ControlPlane(NodeCoordination):
             node_config, max_state_bytes, is_given=config is not None
         )
         node = cls(
-            node_config,
-            alone=alone,
-            bootstrap=bootstrap,
-            extensions=extensions,
-            _alert_functions=alert_arguments.functions,
-            _clock=_clock,
+            node_config, alone=alone, bootstrap=bootstrap, extensions=extensions, _clock=_clock
         )
-        node._runner.open(
-            alone=alone, socket=socket, has_api_address=has_api_address, wait_s=wait_s
-        )
+        try:
+            node._runner.open(
+                alert_arguments.functions,
+                alone=alone,
+                socket=socket,
+                has_api_address=has_api_address,
+                wait_s=wait_s,
+            )
+        except BaseException:
+            node.close()
+            raise
         return node
 
     def within(self, seconds: float) -> Self:
@@ -462,8 +463,9 @@ class ControlPlane(NodeCoordination):
         nothing in a forked child.
 
         With `recover`, a call that Ctrl-C or `sys.exit` in a signal handler interrupts stops
-        waiting for running work. It still stores the last writes, which can take seven seconds,
-        and then raises that exception. A further signal ends the upload.
+        waiting for running work. It refuses further writes, stores the acknowledged ones within
+        seven seconds, and raises that exception. A further signal ends the upload. Another call
+        finishes closing the node.
         """
         self._runner.close()
 

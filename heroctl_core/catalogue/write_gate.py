@@ -40,6 +40,10 @@ class WriteGate:
         """Make all further writes fail with NodeFault."""
         self._is_closed = True
 
+    def reopen(self) -> None:
+        """Accept writes again. The caller must repeat the final upload."""
+        self._is_closed = False
+
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
         """Propose a command and return a future for its outcome; see `Replicator.propose`."""
         call = get_ident(), request_id

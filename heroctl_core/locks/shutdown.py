@@ -15,13 +15,13 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from time import monotonic
+from time import monotonic, sleep
 from typing import Final, Protocol
 
 # How long after the user's code the cluster may take to accept results and released locks.
 # Replacing an embedded leader that has frozen takes more than six seconds.
 RELEASE_LIMIT_S: Final = 7.5
-_POLL_S: Final = 0.05
+_POLL_S: Final = 0.01
 
 log = logging.getLogger("heroctl.locks")
 
@@ -83,8 +83,10 @@ def wait_for_work(
         # The order matters, because a claim that was in flight can start a run at any moment.
         releasing = _list_releasing_threads(works)
         awaited = (work for work in works if work in in_grace or _may_clean_up(work))
-        if running := [thread for work in awaited for thread in work.list_other_threads()]:
-            running[0].join(_POLL_S)
+        if any(work.list_other_threads() for work in awaited):
+            # Before Python 3.13, a `join` that a signal interrupts marks the thread as ended. A
+            # second `close` would then release the lock of a task that is still running.
+            sleep(_POLL_S)
             user_code_ended_s = monotonic()
             continue
         releasing = releasing or _list_releasing_threads(works)  # A run may have just ended.

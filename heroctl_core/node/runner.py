@@ -32,8 +32,9 @@ from .recorded_arguments import record_arguments
 from .recorded_aws_defaults import record_aws_defaults
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
+    from ..alerts.function_channel import AlertFunction
     from ..config.model import Config
     from .coordination import NodeCoordination
     from .serving import ApiListeners
@@ -48,6 +49,7 @@ _TRANSFER_ENDS_S: Final = 7.0
 _THREADS_END_S: Final = 7.5
 # With `recover`, the disk may be discarded, so the upload gets more of the time.
 _RECOVER_UPLOAD_ENDS_S: Final = 7.0
+_REPEATED_UPLOAD_S: Final = 0.25  # A repeated `close` gets this long if the time is already up.
 # A reload waits this long for all old services, so that it ends before `close` gives up on it.
 _OLD_SERVICES_END_S: Final = 3.0
 # A signal handler that reloads may have interrupted the holder of a lock that the reload needs.
@@ -65,6 +67,7 @@ class NodeRunner:
         self._serving = serving
         self._owner = owner
         self._pid = os.getpid()
+        self._alert_functions: Sequence[AlertFunction] = ()
         self._reload_lock = threading.Lock()  # Only reload threads acquire it.
         self._reload_numbers = itertools.count(1)
         self._applied_number = 0  # The number of the reload that has set `local_config`.
@@ -72,8 +75,8 @@ class NodeRunner:
         self._closing_thread: threading.Thread | None = None
         self._is_closing = False
         self._has_abandoned_reloads = False
-        # The monotonic time from which the deadlines of `close` count, or None while it is waiting
-        # for the user's code.
+        # The monotonic time from which the deadlines of `close` count, or None until the user's
+        # tasks have ended.
         self._deadlines_from_s: float | None = None
         self.is_closed = False
 
@@ -84,7 +87,7 @@ class NodeRunner:
         node = self._wiring
         node.runtime.start(node.keyring.get_stored_keyring, node.key_follower)
         # Alerts are loaded only now, so that the node contacts its peers in the meantime.
-        node.alerts = attach_service(node.build_alerts(), self._owner)
+        node.alerts = attach_service(node.build_alerts(self._alert_functions), self._owner)
         aws = record_aws_defaults(node.config.backup, node.data_dir.path)
         record_arguments(node.local_config, node.data_dir.path, node.keys.wrapping, aws)
         node.periodic_tasks.start()
@@ -99,28 +102,33 @@ class NodeRunner:
         if node.config.cluster.shared:
             node.shared_replica.start()
 
-    def open(self, *, alone: bool, socket: bool, has_api_address: bool, wait_s: float) -> None:
+    def open(
+        self,
+        alert_functions: Sequence[AlertFunction],
+        *,
+        alone: bool,
+        socket: bool,
+        has_api_address: bool,
+        wait_s: float,
+    ) -> None:
         """Start the node and its API, and wait as `ControlPlane.open` describes.
 
-        After any failure, the node is closed.
+        After a failure, call `close`.
         """
         node = self._wiring
         config = node.local_config
+        self._alert_functions = alert_functions
         node.runtime.generations.serves_api = has_api_address
-        try:
-            self.start()
-            if alone:
-                wait_until_serving(node.runtime, node.keyring)
-            has_socket = socket or bool(config.raft.peers) or config.cluster.recover
-            self._serving.listen(config, on_socket=has_socket, on_network=has_api_address)
-            if node.recovery is not None and wait_s > 0:
-                self._wait_for_recovery(wait_s)
-            elif not alone:
-                wait_for_quorum(node.runtime, wait_s)
-            wait_for_replay(node.runtime)
-        except BaseException:
-            self.close()
-            raise
+        self.start()
+        if alone:
+            wait_until_serving(node.runtime, node.keyring)
+        has_socket = socket or bool(config.raft.peers) or config.cluster.recover
+        self._serving.listen(config, on_socket=has_socket, on_network=has_api_address)
+        if node.recovery is not None and wait_s > 0:
+            self._wait_for_recovery(wait_s)
+        elif not alone:
+            wait_for_quorum(node.runtime, wait_s)
+        wait_for_replay(node.runtime)
         node.hooks.enable_restore_hooks()
 
     def _wait_for_recovery(self, wait_s: float) -> None:
@@ -140,7 +148,7 @@ class NodeRunner:
     def reload(self, local: Config) -> None:
         """Replace the node's own configuration; see `ControlPlane.reload`."""
         number = next(self._reload_numbers)
-        self._run_reload(lambda: self._reload_local_config(local, number))
+        self._run_reload(lambda: self._reload_local_config(local, number), _RELOAD_TIMEOUT_S)
 
     def apply_shared_config(self) -> None:
         """Apply a change of the shared configuration, like `reload`."""
@@ -150,14 +158,14 @@ class NodeRunner:
         previous = node.config
         with suppress(HeroctlError):  # `config share` waits for this. A periodic task repeats it.
             node.file_reporter.publish()
-        self._run_reload(self._reload_shared_config)
+        self._run_reload(self._reload_shared_config, limit_wait(_RELOAD_TIMEOUT_S))
         if node.config is not previous and not self._is_closing:
             # Otherwise the nodes would warn about each other's settings until their periodic task
             # runs, which also repeats a failed attempt.
             with suppress(HeroctlError):
                 node.parts.backup_config.publish_digest()
 
-    def _run_reload(self, reload: Callable[[], None]) -> None:
+    def _run_reload(self, reload: Callable[[], None], timeout_s: float) -> None:
         """Call `reload` on a new thread, wait for it, and raise its error."""
         # This must not raise, because an error in a SIGHUP handler would abort the `close` that the
         # signal has interrupted. A forked child inherits that handler, but not the node.
@@ -177,7 +185,7 @@ class NodeRunner:
                 results.put(None)
 
         create_library_thread(run, name="heroctl-reload").start()
-        if (error := _wait_for_reload_result(results)) is not None:
+        if (error := _wait_for_reload_result(results, timeout_s)) is not None:
             raise error
 
     def _reload_local_config(self, local: Config, number: int) -> None:
@@ -219,7 +227,7 @@ class NodeRunner:
         node = self._wiring
         previous = node.alerts
         previous._close()  # The new service reads the delivery state that this one writes.
-        alerts = attach_service(node.build_alerts(), self._owner)
+        alerts = attach_service(node.build_alerts(self._alert_functions), self._owner)
         alerts._inherit_alerts(previous)
         node.alerts = alerts
         # If `close` gives up waiting after this check, it finds the new service and stops it.
@@ -256,7 +264,11 @@ class NodeRunner:
 
     def _close(self) -> None:
         node = self._wiring
-        self._deadlines_from_s = None
+        gate = node.catalogue.writer.gate
+        interrupted_since_s = self._deadlines_from_s
+        if gate is not None and interrupted_since_s is None:
+            # A signal may have ended an earlier wait for the tasks, which must write their results.
+            gate.reopen()
         self._begin_closing()
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._owner._close_locks(on_overrun=node.backups.start_upload)
@@ -275,7 +287,11 @@ class NodeRunner:
                 node.shared_replica.close()
             if hasattr(node, "alerts"):  # The start may have failed before they were built.
                 node.alerts._close()  # They would report the closed parts as failures.
-        gate = node.catalogue.writer.gate
+        if gate is not None and interrupted_since_s is not None:
+            # An interrupted `close` is often followed by the one of a `with` block. A destination
+            # that hangs must not get the full time twice.
+            minimum_since_s = time.monotonic() + _REPEATED_UPLOAD_S - _RECOVER_UPLOAD_ENDS_S
+            since_s = min(since_s, max(interrupted_since_s, minimum_since_s))
         with limit_waits_until(since_s + (_RECOVER_UPLOAD_ENDS_S if gate else _UPLOAD_ENDS_S)):
             if gate is not None:
                 node.backups.store_last_writes(gate, _RECOVER_UPLOAD_ENDS_S)
@@ -326,6 +342,9 @@ class NodeRunner:
         node = self._wiring
         if (gate := node.catalogue.writer.gate) is None:
             return
+        closer = self._closing_thread
+        if closer is not None and closer is not threading.current_thread() and not closer.daemon:
+            return  # Python waits for that thread, whose `close` also lets the tasks finish.
         self._begin_closing()
         since_s = self._deadlines_from_s or time.monotonic()
         self._stop_recovery(since_s)
@@ -355,15 +374,15 @@ class NodeRunner:
 
 
 def _wait_for_reload_result(
-    results: queue.SimpleQueue[BaseException | None],
+    results: queue.SimpleQueue[BaseException | None], timeout_s: float
 ) -> BaseException | None:
     """Return the reload's error or None, or raise OutcomeUnknown after the timeout."""
-    until_s = time.monotonic() + _RELOAD_TIMEOUT_S
+    until_s = time.monotonic() + timeout_s
     # A signal that reaches another thread does not end a wait, so its handler runs between them.
     while time.monotonic() < until_s or not results.empty():
         with suppress(queue.Empty):
             return results.get(timeout=_RELOAD_POLL_S)
     raise OutcomeUnknown(
-        f"the reload has not finished within {_RELOAD_TIMEOUT_S:g} s",
+        f"the reload has not finished within {timeout_s:g} s",
         hint="it continues in the background; reload again to see its result",
     )

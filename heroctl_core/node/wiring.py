@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from ..alerts.alerts import Alerts
-    from ..alerts.message import AlertMessage
+    from ..alerts.function_channel import AlertFunction
     from ..backup.runs.save import SnapshotSaver
     from ..backup.stored_archives import StoredBackups
     from ..base.clock import Clock
@@ -53,13 +53,11 @@ class NodeWiring:
         *,
         alone: bool,
         bootstrap: bool,
-        alert_functions: Sequence[Callable[[AlertMessage], object]],
         open_backup_commands: Callable[[Actor], BackupCommands],
         on_shared_config_change: Callable[[], None],
     ) -> None:
         """Lock the data directory and build the parts. A failure leaves nothing open."""
         self.config = self.local_config = config
-        self._alert_functions = alert_functions
         self._open_backup_commands = open_backup_commands
         self._on_shared_config_change = on_shared_config_change
         self._cached_stored: tuple[Config, StoredBackups] | None = None
@@ -281,15 +279,15 @@ class NodeWiring:
                 clock,
             )
 
-    def build_alerts(self) -> Alerts:
-        """Build an alert service for the current channels, without starting it."""
+    def build_alerts(self, functions: Sequence[AlertFunction]) -> Alerts:
+        """Build an alert service for the current channels and `functions`, without starting it."""
         from .monitoring.alert_service import open_alerts
 
         signs = self.sign_writer
         return open_alerts(
             self.parts,
             lambda: self.config,
-            self._alert_functions,
+            functions,
             lambda: None if signs is None else signs.obstacle,
         )
 

@@ -133,7 +133,8 @@ class NodeBackups:
             with self._restart_lock:
                 if self._may_restart:
                     self._switch_to(BackupServices(config, scheduler, continuous))
-                    self._is_restart_unfinished = not is_complete
+                    if is_complete:
+                        self._is_restart_unfinished = False
 
     def restart_if_needed(self) -> None:
         """Replace the services if their settings have changed, or the last restart has failed."""

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,11 +17,15 @@ import pytest
 
 from heroctl_core.backup.continuous import service as continuous_service
 from heroctl_core.backup.continuous.final_upload import FinalUpload
+from heroctl_core.base.deadlines import _DEADLINE, limit_wait
+from heroctl_core.locks import shutdown
 from heroctl_core.node import runner
+from heroctl_core.node.backups import assembly
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.recovering_service import open_service
 
+PAST = datetime(2001, 1, 1, tzinfo=UTC)
 # The task writes after the upload with which `close` begins, and never ends.
 WORKER = """
 import signal, sys, threading, heroctl_core
@@ -67,7 +72,7 @@ def test_signal_ends_the_wait_for_a_task_but_not_the_upload(service, has_other_c
     may_end = threading.Event()
     main_thread = threading.get_ident()
 
-    @node.task("report", every=1, grace_s=2 * DEADLINE_S)
+    @node.task("report", at=PAST, grace_s=2 * DEADLINE_S)
     def report():
         service.write(node)
         started.set()
@@ -90,14 +95,41 @@ def test_signal_ends_the_wait_for_a_task_but_not_the_upload(service, has_other_c
         may_end.set()
 
 
-def test_time_in_a_hook_does_not_shorten_the_upload(service, monkeypatch):
+@pytest.mark.parametrize("is_other_thread", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_another_close_lets_the_task_finish(service, monkeypatch, is_other_thread):
     node = service.open()
     service.store_first_write(node)
-    service.write(node)
+    started = threading.Event()
+    may_end = threading.Event()
+    main_thread = threading.get_ident()
+
+    @node.task("report", at=PAST, grace_s=2 * DEADLINE_S)
+    def report():
+        service.write(node)
+        started.set()
+        write_after_the_first_upload(service, node)
+        signal.pthread_kill(main_thread, signal.SIGUSR1)
+        may_end.wait(DEADLINE_S)
+        service.write(node)
+
+    assert started.wait(DEADLINE_S)
+    with pytest.raises(SystemExit):
+        if is_other_thread:
+            threading.Thread(target=node.close, daemon=False).start()
+            wait(lambda: node._is_closing)
+        node.close()
+    monkeypatch.setattr(shutdown, "sleep", lambda _: may_end.set())  # A `close` waits for the task.
+    node.close()
+    assert len(service.acknowledged) == 4
+    assert not service.list_lost()
+
+
+def test_time_in_a_hook_does_not_shorten_the_upload(service, monkeypatch):
+    node = service.open()
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() - 2 * DEADLINE_S)
+    timeouts_s = []
 
     def wait_long_for_a_hook():
-        write_after_the_first_upload(service, node)
         clock.monotonic = time.monotonic
         raise KeyboardInterrupt
 
@@ -105,24 +137,35 @@ def test_time_in_a_hook_does_not_shorten_the_upload(service, monkeypatch):
         patch.setattr(runner, "time", clock)
         patch.setattr(node, "_close_locks", lambda on_overrun: clock.monotonic())
         patch.setattr(node._wiring.hooks, "close", wait_long_for_a_hook)
+        patch.setattr(FinalUpload, "wait", lambda *_: timeouts_s.append(limit_wait(DEADLINE_S)))
         node.close()
-    assert not service.list_lost()
+    assert timeouts_s[0] > 0
 
 
-def test_upload_resumes_after_one_signal_but_not_after_two(service, monkeypatch):
+def test_upload_keeps_its_deadline_and_ends_at_the_second_signal(service, monkeypatch):
     node = service.open()
-    attempts = []
+    deadlines = []
 
-    def interrupt(_, until_s):
-        attempts.append(until_s)
-        signal.raise_signal(signal.SIGUSR1)
+    def interrupt_twice(*_):
+        deadlines.append(_DEADLINE.get())
+        if len(deadlines) <= 2:
+            signal.raise_signal(signal.SIGUSR1)
 
-    with monkeypatch.context() as patch, pytest.raises(SystemExit):
-        patch.setattr(FinalUpload, "_wait_for_destinations", interrupt)
+    with monkeypatch.context() as patch:
+        patch.setattr(FinalUpload, "wait", interrupt_twice)
+        with pytest.raises(SystemExit):
+            node.close()
+        assert len(deadlines) == 2
         node.close()
-    assert len(attempts) == 2
-    node.close()
+    assert deadlines == [deadlines[0]] * 3
     service.open(data_dir=node.config.node.data_dir)
+
+
+def test_interrupted_open_reports_no_lost_writes(service, monkeypatch, caplog):
+    monkeypatch.setattr(assembly, "open_scheduler", lambda *_: sys.exit())
+    with pytest.raises(SystemExit):
+        service.open()
+    assert "may not be stored" not in caplog.text
 
 
 def test_interrupted_client_of_connect_flushes(service):

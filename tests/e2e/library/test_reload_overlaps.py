@@ -10,6 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -17,6 +18,7 @@ import pytest
 from heroctl_cli.commands.server import reload_config
 from heroctl_core import ControlPlane, Extension
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
+from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.threads import is_library_thread
 from heroctl_core.catalogue.records.declarations import FLUSH
@@ -177,7 +179,7 @@ def test_close_during_a_reload_uploads_without_recover_too(service, hold_reload,
     assert not service.list_lost()
 
 
-@pytest.mark.parametrize("step", mark_others_long(STEPS, "before stopping", "building"))
+@pytest.mark.parametrize("step", mark_others_long(STEPS, "building"))
 def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeypatch, caplog, step):
     node = service.open()
     hold, reload = hold_reload(node, step)
@@ -185,9 +187,11 @@ def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeyp
     monkeypatch.setattr(runner, "_REQUESTS_END_S", 0.2)
     node.close()
     files = list_files(node.config.node.data_dir)
+    threads = list_library_threads()
     hold.release.set()
     reload.result()
     assert list_files(node.config.node.data_dir) == files
+    assert list_library_threads() <= threads
     node.close()
     if step in ("before stopping", "alerts"):
         assert not service.list_lost()
@@ -195,6 +199,52 @@ def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeyp
         [error] = list_errors(caplog)
         assert "closing while its backups are not running" in error
         assert node._wiring.backups.find_final_revision() is None
+
+
+def test_late_reload_does_not_stop_the_last_upload(service, hold_reload, pool, monkeypatch):
+    node = service.open()
+    hold, reload = hold_reload(node, "before stopping")
+    upload = Hold(monkeypatch, NodeBackups, "store_last_writes")
+    monkeypatch.setattr(runner, "_REQUESTS_END_S", 0.2)
+    closing = pool.submit(node.close)
+    assert upload.reached.wait(DEADLINE_S)
+    hold.release.set()
+    reload.result()
+    service.write(node)
+    upload.release.set()
+    closing.result()
+    assert not service.list_lost()
+
+
+def test_new_uploader_knows_that_the_node_is_closing(service, hold_reload, pool, monkeypatch):
+    node = service.open()
+    hold, reload = hold_reload(node)
+    tasks = Hold(monkeypatch, node, "_close_locks")
+    pool.submit(node.close)
+    assert tasks.reached.wait(DEADLINE_S)
+    hold.release.set()
+    reload.result()
+    may_upload = node._wiring.backups.services.continuous._member_uploads.is_closing
+    tasks.release.set()
+    assert may_upload  # Otherwise a follower would not upload its last writes.
+
+
+def test_slow_hook_does_not_hold_a_reload_beyond_its_limit(service, pool, monkeypatch):
+    hooks = SimpleNamespace(after_save=lambda: None)
+    extension = Extension("app", lambda *_: {}, after_save=lambda _: hooks.after_save())
+    node = service.open(extensions=[extension])
+    hook = Hold(monkeypatch, hooks, "after_save")
+    service.write(node)
+    pool.submit(node.backups.run)
+    assert hook.reached.wait(DEADLINE_S)
+    monkeypatch.setattr(scheduler, "_CLOSE_TIMEOUT_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(runner, "_OLD_SERVICES_END_S", 0.5)
+    monkeypatch.setattr(runner, "_RELOAD_TIMEOUT_S", DEADLINE_S / 2)
+    node.reload(change_config(node))
+    hook.release.set()
+    service.write(node)
+    node.close()
+    assert not service.list_lost()
 
 
 def test_closed_node_starts_no_work(service):
