@@ -458,14 +458,15 @@ class ControlPlane(NodeCoordination):
 
         The call waits for running tasks, controllers, elected work and hooks. After those, it takes
         at most eight seconds, even if peers or backup destinations hang. That does not include
-        writes to its own disk, such as a restore or a Raft snapshot. Pending calls fail.
+        writes to its own disk, such as a restore or a Raft snapshot. A backup that takes longer,
+        for example in a save hook, is discarded. Pending calls fail.
         Acknowledged writes are durable even if this is never called. It is idempotent and does
         nothing in a forked child.
 
         With `recover`, a call that Ctrl-C or `sys.exit` in a signal handler interrupts stops
         waiting for running work. It refuses further writes, stores the acknowledged ones within
-        seven seconds, and raises that exception. A further signal ends the upload. Another call
-        finishes closing the node.
+        seven seconds, and raises that exception. A further signal ends the upload. If work was
+        still running, another call finishes closing the node.
         """
         self._runner.close()
 

@@ -10,6 +10,7 @@ from ..catalogue.coordination.api import CoordinationMixin
 from ..errors import UsageError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from concurrent.futures import Future
 
     from ..catalogue.access_control.authorization import Actor
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from ..catalogue.coordination.locks import Leases
     from ..catalogue.coordination.tasks import Tasks
     from ..client.documents import Part
+    from ..locks.election import Election
     from ..state.commands import Command
     from ..state.outcome import Outcome
 
@@ -27,6 +29,7 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)
         self._node_name = node
+        self._has_closed_locks = False
 
     @property
     def _holder_name(self) -> str:
@@ -45,3 +48,13 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
         if self._is_closing:
             raise UsageError("this control plane is closed")
         return self.tasks
+
+    def _close_locks(self, on_overrun: Callable[[], None] = lambda: None) -> float:
+        user_code_ended_s = super()._close_locks(on_overrun)
+        self._has_closed_locks = True
+        return user_code_ended_s
+
+    def _register_election(self, election: Election) -> None:
+        super()._register_election(election)
+        if self._has_closed_locks:  # Its thread would retry forever, because a node never reopens.
+            election._withdraw_candidacy()

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from ..alerts.function_channel import AlertFunction
+    from ..catalogue.write_gate import WriteGate
     from ..config.model import Config
     from .coordination import NodeCoordination
     from .serving import ApiListeners
@@ -254,7 +255,7 @@ class NodeRunner:
         except BaseException:
             # Usually, a signal handler has raised SystemExit or KeyboardInterrupt. The process is
             # about to exit, and may lose its disk. A further signal ends this upload too.
-            self._store_writes_after_interruption()
+            self._finish_interrupted_close()
             raise
         finally:
             if has_lock:
@@ -272,6 +273,10 @@ class NodeRunner:
         self._begin_closing()
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._owner._close_locks(on_overrun=node.backups.start_upload)
+        if gate is not None and interrupted_since_s is not None:
+            # This repeats an interrupted `close`. A step that hangs must not get its time twice.
+            minimum_since_s = time.monotonic() + _REPEATED_UPLOAD_S - _RECOVER_UPLOAD_ENDS_S
+            since_s = min(since_s, max(interrupted_since_s, minimum_since_s))
         self._deadlines_from_s = since_s
         self._stop_recovery(since_s)
         with limit_waits_until(since_s + _REQUESTS_END_S):
@@ -287,11 +292,6 @@ class NodeRunner:
                 node.shared_replica.close()
             if hasattr(node, "alerts"):  # The start may have failed before they were built.
                 node.alerts._close()  # They would report the closed parts as failures.
-        if gate is not None and interrupted_since_s is not None:
-            # An interrupted `close` is often followed by the one of a `with` block. A destination
-            # that hangs must not get the full time twice.
-            minimum_since_s = time.monotonic() + _REPEATED_UPLOAD_S - _RECOVER_UPLOAD_ENDS_S
-            since_s = min(since_s, max(interrupted_since_s, minimum_since_s))
         with limit_waits_until(since_s + (_RECOVER_UPLOAD_ENDS_S if gate else _UPLOAD_ENDS_S)):
             if gate is not None:
                 node.backups.store_last_writes(gate, _RECOVER_UPLOAD_ENDS_S)
@@ -333,18 +333,29 @@ class NodeRunner:
         self._has_abandoned_reloads = True
         self._wiring.backups.prevent_restarts()
 
-    def _store_writes_after_interruption(self) -> None:
-        """With `recover`, store the last writes without waiting for the user's code.
-
-        That code may still be running under a lock, so no final sign is stored, and a successor
-        waits as after a crash. Another `close` can stop the rest of the node.
-        """
-        node = self._wiring
-        if (gate := node.catalogue.writer.gate) is None:
+    def _finish_interrupted_close(self) -> None:
+        """With `recover`, store the last writes without waiting for the user's code."""
+        if (gate := self._wiring.catalogue.writer.gate) is None:
             return
         closer = self._closing_thread
-        if closer is not None and closer is not threading.current_thread() and not closer.daemon:
-            return  # Python waits for that thread, whose `close` also lets the tasks finish.
+        if closer is not threading.current_thread():
+            # Python waits for a thread that is not a daemon, and its `close` lets the tasks finish.
+            if closer is None or closer.daemon:
+                self._store_last_writes_only(gate)
+        elif any(work.list_other_threads() for work in self._owner._stop_starting_work()):
+            self._store_last_writes_only(gate)
+        else:
+            # Each step sets its own deadline, so this one ends only the waits for callbacks.
+            with limit_waits_until(time.monotonic()):
+                self._close()
+
+    def _store_last_writes_only(self, gate: WriteGate) -> None:
+        """Store the last writes, and leave the rest of the node to another `close`.
+
+        The user's code may still be running under a lock, so no final sign is stored, and a
+        successor waits as after a crash.
+        """
+        node = self._wiring
         self._begin_closing()
         since_s = self._deadlines_from_s or time.monotonic()
         self._stop_recovery(since_s)

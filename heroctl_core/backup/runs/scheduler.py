@@ -335,8 +335,15 @@ class Scheduler:
             changed.clear()
             for task in destination.tasks:
                 if not destination.has_moved():
-                    _call_logging_errors(task, destination.name)
+                    _call_logging_errors(partial(self._run_task, task), destination.name)
             changed.wait(_INTERVAL_S if self._urgency.is_active() else _RETRY_S)
+
+    def _run_task(self, task: Callable[[], object]) -> None:
+        try:
+            task()
+        except HeroctlError:
+            if not self._closing.is_set():  # Otherwise a reload or `close` has cancelled the task.
+                raise
 
 
 def _call_logging_errors(task: Callable[[], object], destination: str | None = None) -> None:

@@ -26,7 +26,7 @@ from ...base.coroutines import refuse_coroutine
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
 from ...base.service import Service
-from ...base.threads import create_library_thread
+from ...base.threads import create_library_thread, join_threads
 from ...errors import (
     Compacted,
     EpochChanged,
@@ -298,8 +298,8 @@ class Watches(Service):
             # Set this last: the thread may now exit, and it notifies all watchers when it does.
             self.ended = self.ended or ended
         self._changed.set()
-        if self._thread not in (None, threading.current_thread()):
-            self._thread.join()
+        if self._thread is not None:
+            join_threads([self._thread])
 
     def _wait_for_cursor(self, epoch: int, revision: int) -> tuple[int, int]:
         """Wait until this node has applied a watch cursor's revision, and return the cursor.

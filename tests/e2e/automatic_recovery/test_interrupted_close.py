@@ -10,14 +10,17 @@ import sys
 import threading
 import time
 from datetime import UTC, datetime
+from itertools import chain, repeat
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from heroctl_core import Extension
 from heroctl_core.backup.continuous import service as continuous_service
 from heroctl_core.backup.continuous.final_upload import FinalUpload
-from heroctl_core.base.deadlines import _DEADLINE, limit_wait
+from heroctl_core.base.deadlines import limit_wait
 from heroctl_core.locks import shutdown
 from heroctl_core.node import runner
 from heroctl_core.node.backups import assembly
@@ -124,14 +127,37 @@ def test_another_close_lets_the_task_finish(service, monkeypatch, is_other_threa
     assert not service.list_lost()
 
 
+def test_without_running_tasks_the_node_closes_but_waits_for_no_hook(service, monkeypatch):
+    started = threading.Event()
+    may_end = threading.Event()
+
+    def block(_):
+        started.set()
+        may_end.wait()
+
+    node = service.open(extensions=[Extension("app", lambda *_: {}, on_mode_change=block)])
+    try:
+        assert started.wait(DEADLINE_S)
+        service.write(node)
+        interrupt_once = Mock(side_effect=chain([KeyboardInterrupt], repeat(None)))
+        monkeypatch.setattr(node._runner, "_stop_recovery", interrupt_once)
+        with pytest.raises(KeyboardInterrupt):
+            node.close()
+        assert node._wiring.backups.find_final_revision() == service.read_latest()[0]
+        assert not service.list_lost()
+    finally:
+        may_end.set()
+
+
 def test_time_in_a_hook_does_not_shorten_the_upload(service, monkeypatch):
     node = service.open()
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() - 2 * DEADLINE_S)
     timeouts_s = []
 
     def wait_long_for_a_hook():
-        clock.monotonic = time.monotonic
-        raise KeyboardInterrupt
+        if clock.monotonic is not time.monotonic:
+            clock.monotonic = time.monotonic
+            raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(runner, "time", clock)
@@ -139,25 +165,27 @@ def test_time_in_a_hook_does_not_shorten_the_upload(service, monkeypatch):
         patch.setattr(node._wiring.hooks, "close", wait_long_for_a_hook)
         patch.setattr(FinalUpload, "wait", lambda *_: timeouts_s.append(limit_wait(DEADLINE_S)))
         node.close()
-    assert timeouts_s[0] > 0
+    assert timeouts_s[0] > runner._REPEATED_UPLOAD_S
 
 
 def test_upload_keeps_its_deadline_and_ends_at_the_second_signal(service, monkeypatch):
     node = service.open()
-    deadlines = []
+    timeouts_s = []
 
     def interrupt_twice(*_):
-        deadlines.append(_DEADLINE.get())
-        if len(deadlines) <= 2:
+        timeouts_s.append(limit_wait(DEADLINE_S))
+        node._runner._deadlines_from_s -= DEADLINE_S / 4  # The upload has used this time.
+        if len(timeouts_s) <= 2:
             signal.raise_signal(signal.SIGUSR1)
 
     with monkeypatch.context() as patch:
         patch.setattr(FinalUpload, "wait", interrupt_twice)
         with pytest.raises(SystemExit):
             node.close()
-        assert len(deadlines) == 2
+        assert len(timeouts_s) == 2
         node.close()
-    assert deadlines == [deadlines[0]] * 3
+    assert timeouts_s[1] <= DEADLINE_S * 3 / 4
+    assert timeouts_s[2] <= DEADLINE_S / 2
     service.open(data_dir=node.config.node.data_dir)
 
 

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -19,6 +19,7 @@ from heroctl_cli.commands.server import reload_config
 from heroctl_core import ControlPlane, Extension
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.runs import scheduler
+from heroctl_core.backup.runs.run import Runner
 from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.threads import is_library_thread
 from heroctl_core.catalogue.records.declarations import FLUSH
@@ -247,6 +248,31 @@ def test_slow_hook_does_not_hold_a_reload_beyond_its_limit(service, pool, monkey
     assert not service.list_lost()
 
 
+def test_backup_that_outlasts_close_is_not_stored(service, pool, monkeypatch):
+    node = service.open(recover=False)
+    service.store_first_write(node)
+    hold = Hold(monkeypatch, Runner, "_store_restored_state")
+    pool.submit(node.backups.run)
+    assert hold.reached.wait(DEADLINE_S)
+    planner = node._wiring.backups.services.scheduler._threads[0]
+    monkeypatch.setattr(scheduler, "_CLOSE_TIMEOUT_S", 0)
+    node.close()
+    names = set(list_files(node.config.node.data_dir))
+    hold.release.set()
+    planner.join()
+    assert set(list_files(node.config.node.data_dir)) <= names
+
+
+def test_task_that_a_reload_cancels_is_not_logged_as_a_failure(service):
+    node = service.open()
+    old_scheduler = node._wiring.backups.services.scheduler
+    node.reload(change_config(node))
+    cancelled = Mock(side_effect=NodeFault("this node is closing"))
+    old_scheduler._run_task(cancelled)
+    with pytest.raises(NodeFault):
+        node._wiring.backups.services.scheduler._run_task(cancelled)
+
+
 def test_closed_node_starts_no_work(service):
     node = service.open()
     config = node.config
@@ -257,6 +283,7 @@ def test_closed_node_starts_no_work(service):
     for call in (start_test, node.continuous_backup.flush):
         with pytest.raises(NodeFault, match="closed"):
             call()
+    assert not node.elect("late", lambda _: None)._is_open()
     assert node.config is config
     assert list_files(service.directory) == files
 
