@@ -30,7 +30,6 @@ def test_node_that_returns_alone_has_the_last_write(tmp_path: Path) -> None:
             return log.commit_index == log.last_index and not log.has_unsynced_commit
 
         wait(lambda: runtime.call(is_last_commit_stored).result(DEADLINE_S))
-        (tmp_path / name / "heroctl.sock").unlink()  # It cannot be copied.
         # A copy between two iterations of the engine is what a crash leaves behind.
         runtime.call(lambda: copy_folder(tmp_path / name, crashed)).result(DEADLINE_S)
     finally:

@@ -236,7 +236,6 @@ def test_copied_directory_affects_only_its_own_member(
     origin = three.followers()[0]
     three.stop(origin)
     copy_folder(three.folder / origin, three.folder / "copy")
-    (three.folder / "copy" / "heroctl.sock").unlink(missing_ok=True)
     config = three.config(origin)
     listen, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = replace(

@@ -104,7 +104,7 @@ def put(plane: ControlPlane, name: str, **spec: Any) -> int:
 
 
 def copy_folder(source: Path, target: Path) -> None:
-    """Copy a stopped node's data directory sparsely, since log segments are mostly zeros."""
+    """Copy a data directory without its socket. Log segments are mostly zeros and stay sparse."""
 
     def copy(one: str, other: str) -> None:
         data = Path(one).read_bytes()
@@ -112,4 +112,4 @@ def copy_folder(source: Path, target: Path) -> None:
         os.truncate(other, len(data))
         shutil.copymode(one, other)
 
-    shutil.copytree(source, target, copy_function=copy)
+    shutil.copytree(source, target, copy_function=copy, ignore=shutil.ignore_patterns("*.sock"))
