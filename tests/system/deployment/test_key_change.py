@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness.machines.machine import Machine, booted
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 OTHERS = {"n2": 7201, "n3": 7301}
 ADDRESSES = ",".join(f"https://127.0.0.1:{port}" for port in (7100, 7200, 7300))
