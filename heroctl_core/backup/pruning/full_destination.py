@@ -6,14 +6,14 @@ download of the newest verified snapshot then takes its place as the proof of a 
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import BinaryIO, Final, cast
+from typing import Final
 
 from ...base.formatting import shell_quote
 from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, CopyState, Run, RunState
 from ..storage.base import BackupStorage, describes_lack_of_space
+from ..storage.digest import fetch_digest
 from .retention import NEWEST_VERIFIED, RetentionPlan
 
 # Change segments wait while snapshots need a confirmation, so one prune may not delete everything.
@@ -56,7 +56,7 @@ def choose_plan_for_full_destination(
         return usual
     for name in newest:
         # A record that was inferred from a name has only the start of the digest.
-        if not _fetch_digest(storage, name).startswith(verified[name].sha256):
+        if not fetch_digest(storage, name).startswith(verified[name].sha256):
             command = (
                 f"heroctl snapshot delete {shell_quote(name)} --dest {shell_quote(storage.name)}"
             )
@@ -66,20 +66,3 @@ def choose_plan_for_full_destination(
             return replace(usual, blocked=reason)
     doubt = f"{relaxed.doubt}; {_NEXT_STEPS}" if relaxed.doubt else _NEXT_STEPS
     return replace(relaxed, doubt=doubt)
-
-
-class _DigestSink:
-    """A download target that needs no disk, because the full one may hold temporary files too."""
-
-    def __init__(self) -> None:
-        self.digest = hashlib.sha256()
-
-    def write(self, data: bytes) -> int:
-        self.digest.update(data)
-        return len(data)
-
-
-def _fetch_digest(storage: BackupStorage, name: str) -> str:
-    sink = _DigestSink()
-    storage.get(name, cast("BinaryIO", sink))
-    return sink.digest.hexdigest()

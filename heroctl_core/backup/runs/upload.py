@@ -131,6 +131,8 @@ class SnapshotUploader:
         except Interrupted:
             return False
         except Exception as error:
+            if self._was_deleted_on_purpose(archive):
+                return True
             self._counters.count_failure(self.name, error)
             self._is_unavailable = isinstance(error, StorageUnavailable)
             if self._is_unavailable:
@@ -157,6 +159,12 @@ class SnapshotUploader:
             lost = Copy(CopyState.MISSING, started_ms)
             record_copy(self._backups, archive.name, LOCAL_PREFIX + self._node, lost)
         return copy.state in (CopyState.OK, CopyState.FAILED)
+
+    def _was_deleted_on_purpose(self, archive: Archive) -> bool:
+        """Check whether the local copy has expired, or made room, since this round began."""
+        local = LOCAL_PREFIX + self._node
+        records = (known for known in self._backups.archives() if known.name == archive.name)
+        return local in archive.copies and not any(local in known.copies for known in records)
 
     def _format_upload_error(self, error: Exception) -> str:
         """Format an error for a copy's record, without the redundant destination name."""
