@@ -11,6 +11,7 @@ import math
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from enum import Enum
+from itertools import islice
 from typing import Any, Final
 
 import msgpack
@@ -236,31 +237,34 @@ def unpack(
         raise ValueError(f"not msgpack: {error}") from error
 
 
-def unpack_chunks(chunks: Iterable[bytes | memoryview], *, max_bytes: int) -> Any:
-    """Decode exactly one msgpack value from all of `chunks`, or raise ValueError.
+def iter_array_items(chunks: Iterable[bytes | memoryview], *, max_bytes: int) -> Iterator[Any]:
+    """Yield the items of the one msgpack array in all of `chunks`, or raise ValueError.
 
-    The chunks are never joined, so a large value is in memory only once. Arrays are decoded as
-    tuples. `max_bytes` limits each item; the caller must limit the total.
+    The chunks are never joined, so only the items that the caller keeps are in memory. Inner arrays
+    are decoded as tuples. `max_bytes` limits each item; the caller must limit the total.
     """
     unpacker = msgpack.Unpacker(raw=False, use_list=False, max_buffer_size=max_bytes)
-    values: list[Any] = []
+    remaining: int | None = None
     fed_bytes = 0
     for chunk in chunks:
         fed_bytes += len(chunk)
-        if values:
+        if remaining == 0:
             continue  # The source verifies its end only when it is exhausted.
         try:
             unpacker.feed(chunk)
-            values.append(unpacker.unpack())
+            if remaining is None:
+                remaining = int(unpacker.read_array_header())
+            items = list(islice(unpacker, remaining))
         except msgpack.OutOfData:
             continue
         except (msgpack.UnpackException, ValueError, RecursionError) as error:
             raise ValueError(f"not msgpack: {error}") from error
-    if not values:
+        remaining -= len(items)
+        yield from items
+    if remaining != 0:
         raise ValueError("not msgpack: the value is incomplete")
     if unpacker.tell() != fed_bytes:
         raise ValueError("not msgpack: extra bytes after the value")
-    return values[0]
 
 
 class RecordPacker:

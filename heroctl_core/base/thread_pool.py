@@ -67,6 +67,11 @@ class DaemonThreadPool(Executor):
         if wait:
             join_threads(self._threads)
 
+    def join(self) -> None:
+        """Wait for the threads to exit after `shutdown`, even beyond the call's deadline."""
+        for thread in self._threads:
+            thread.join()
+
     def _try_start_thread(self) -> None:
         name = f"{self._name}_{len(self._threads)}"
         arguments = (self._jobs, self._idle)

@@ -23,6 +23,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from ..base.companions import keep_companions, release_companions
 from ..base.deadlines import limit_wait, limit_waits_until
 from ..base.service import attach_service
 from ..base.threads import create_library_thread, is_library_thread
@@ -86,6 +87,7 @@ class NodeRunner:
     def start(self) -> None:
         """Start the engine and the background work. After a failure, call `close`."""
         node = self._wiring
+        keep_companions(self)
         node.runtime.start(node.keyring.get_stored_keyring, node.key_follower)
         # Alerts are loaded only now, so that the node contacts its peers in the meantime.
         node.alerts = attach_service(node.build_alerts(self._alert_functions), self._owner)
@@ -305,6 +307,7 @@ class NodeRunner:
             node.reseal_task.close()
             if node.handover is not None:
                 node.handover.close()
+            release_companions(self)
         node.data_dir.close()
 
     def _begin_closing(self) -> None:

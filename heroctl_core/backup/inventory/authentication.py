@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from hashlib import sha256
-from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypeVar
+from typing import BinaryIO, TypeVar, cast
 
 from ... import limits
+from ...base.download_buffer import DownloadBuffer
 from ...base.user import find_temp_dir
 from ...crypto.keys import BackupKey
 from ...errors import (
@@ -31,7 +30,7 @@ from ...snapshot.archive import open_archive, outline
 from ...snapshot.change_segment import ChangeSegment
 from ..storage.base import BackupStorage
 from ..storage.sources import fetch
-from .segments import decode_named_segment
+from .segment_decoding import decode_summary_once
 
 T = TypeVar("T")
 
@@ -76,16 +75,18 @@ def authenticate_snapshot(
 def authenticate_segment(
     storage: BackupStorage, name: str, keys: Sequence[BackupKey]
 ) -> ChangeSegment | Unproven:
-    """Download a change segment, and return it if it is authentic. Raises StorageUnavailable."""
-    sink = BytesIO()
+    """Download a change segment, and return its summary if it is authentic.
+
+    Raises StorageUnavailable.
+    """
+    sink = DownloadBuffer()
 
     def limit_size(_bytes: int) -> None:
-        if sink.tell() > 2 * limits.CHANGE_SEGMENT_BYTES:
+        if sink.size_bytes > 2 * limits.CHANGE_SEGMENT_BYTES:
             raise Damaged(f"{name} is too large for a change segment")
 
     def read() -> ChangeSegment:
-        storage.get(name, sink, limit_size)
-        data = sink.getvalue()
-        return decode_named_segment(name, data, sha256(data).hexdigest(), keys)
+        storage.get(name, cast("BinaryIO", sink), limit_size)
+        return decode_summary_once(name, sink.get_view(), keys)
 
     return try_reading(read)

@@ -7,7 +7,6 @@ before the recovery window, and `retention` chooses it.
 
 from __future__ import annotations
 
-import threading
 import time
 from collections import deque
 from collections.abc import Iterable
@@ -16,6 +15,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import rfc3339
+from ...base.thread_pool import DaemonThreadPool
 from ...catalogue.records.backup_records import RetentionHold
 from ...values.timeline_ids import parse_timeline_id
 from ..naming.names import (
@@ -132,14 +132,9 @@ def delete_within_time_limit(
             else:
                 deleted.append(name)
 
-    threads = [
-        threading.Thread(target=delete_until_deadline, name="prune", daemon=True)
-        for _ in range(DELETE_THREADS)
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with DaemonThreadPool(DELETE_THREADS, "heroctl-prune") as pool:
+        for worker in [pool.submit(delete_until_deadline) for _ in range(DELETE_THREADS)]:
+            worker.result()
     if errors:
         raise errors[0]
     return len(deleted)

@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from shutil import disk_usage
+from shutil import copyfileobj, disk_usage
 from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final, Protocol
 
+from ...base.download_buffer import DownloadBuffer
 from ...base.files import wrap_os_errors
 from ...base.user import find_temp_dir
 from ...crypto.keys import BackupKey
@@ -24,7 +25,7 @@ from ...errors import (
 )
 from ...snapshot.archive import hash_archive_file, open_archive, report_errors_as
 from ...values.timeline_ids import shorten_id
-from ..inventory.segments import decode_named_segment
+from ..inventory.segment_decoding import decode_named_segment
 from ..naming.names import (
     SegmentName,
     parse_archive_name,
@@ -33,7 +34,7 @@ from ..naming.names import (
     strip_version,
 )
 from ..naming.object_metadata import matches_object_name
-from ..storage.base import ListedObject, ProgressCallback, no_progress
+from ..storage.base import TRANSFER_CHUNK_BYTES, ListedObject, ProgressCallback, no_progress
 from .rules import RepairFacts
 
 # Names sort by their last revision, and the segments of two leaders can overlap. A listing of a
@@ -132,8 +133,11 @@ class ObjectReader:
         if parsed is None or not digest.startswith(parsed.sha256):
             raise Damaged(f"{name} differs from what was stored")
         if isinstance(parsed, SegmentName):
-            with wrap_os_errors(path):
-                segment = decode_named_segment(name, path.read_bytes(), digest, self.keys)
+            with wrap_os_errors(path), path.open("rb") as file:
+                buffer = DownloadBuffer(path.stat().st_size)
+                copyfileobj(file, buffer, TRANSFER_CHUNK_BYTES)
+            data = buffer.get_view()
+            segment = decode_named_segment(name, data, digest, self.keys, as_summary=True)
             return Download(path, is_authenticated=True, time_ms=segment.real_ms)
         if not matches_object_name(name, path):
             raise Damaged(f"{name} does not contain the snapshot that its name describes")

@@ -13,6 +13,8 @@ from ...state.names import has_hidden_characters
 
 NAME_BYTES: Final = 200
 PARALLEL_READS: Final = 16  # The number of small objects that are read at the same time.
+# Transfers run on short-lived threads, whose malloc arenas would keep larger buffers.
+TRANSFER_CHUNK_BYTES: Final = 128 * 1024
 
 # A callback that receives the number of newly transferred bytes. It may be called from other
 # threads, but never concurrently. An exception from it aborts the transfer.

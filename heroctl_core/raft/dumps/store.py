@@ -1,7 +1,7 @@
 """Store the Raft snapshots of one generation in its dumps/ directory.
 
 This module implements `install.DumpStore`. The engine thread calls its methods, which do not block:
-each slow operation runs on its own thread.
+slow operations run in the background, unless the process cannot start a thread.
 """
 
 from __future__ import annotations
@@ -15,13 +15,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from threading import Thread
 from typing import Final, Generic, TypeVar
 
 from ...base import portable
 from ...base.file_limit import EXHAUSTED
 from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
-from ...base.threads import create_library_thread
+from ...base.thread_pool import DaemonThreadPool
 from ...errors import Damaged, FileFault, HeroctlError, NodeFault
 from ...interpreter import yield_gil
 from ...state.machine import StateMachine, View
@@ -155,7 +154,9 @@ class DiskDumpStore:
         self._directory = directory
         self._lineage = lineage
         self._wake = wake
-        self._threads: list[Thread] = []
+        # The threads stay, because each new one would leave its buffers in another malloc arena.
+        self._worker = DaemonThreadPool(1, "heroctl-dump")
+        self._cleaner = DaemonThreadPool(1, "heroctl-free")
         self._writing: _DumpInProgress[DumpRef] | None = None
         self._loading: _DumpInProgress[InstallableDump] | None = None
         self._closing = False
@@ -175,29 +176,10 @@ class DiskDumpStore:
     def close(self) -> None:
         """Stop the background threads and discard their results."""
         self._closing = True
-        for thread in self._threads:
-            thread.join()
-
-    def _run_in_background(self, work: Callable[[], T]) -> Future[T]:
-        """Run `work` on a new thread and return a future for its result.
-
-        An executor would reject work after the main thread exits, while other threads may still be
-        using this node.
-        """
-        future: Future[T] = Future()
-
-        def run_and_set_future() -> None:
-            try:
-                result = work()
-            except Exception as error:  # noqa: BLE001 - passed on to the polling thread
-                future.set_exception(error)
-            else:
-                future.set_result(result)
-
-        self._threads = [thread for thread in self._threads if thread.is_alive()]
-        self._threads.append(create_library_thread(run_and_set_future, name="heroctl-dump"))
-        self._threads[-1].start()
-        return future
+        # The directory may be moved or reused next, so this waits beyond any deadline.
+        for pool in (self._worker, self._cleaner):
+            pool.shutdown(wait=False)
+            pool.join()
 
     def _yield_or_abort(self) -> None:
         if self._closing:
@@ -215,7 +197,7 @@ class DiskDumpStore:
         self, index: int, term: int, configuration: Configuration, machine: StateMachine
     ) -> None:
         """Start writing a Raft snapshot of the current state of `machine`."""
-        future = self._run_in_background(
+        future = self._worker.submit(
             partial(
                 write_dump,
                 self._directory,
@@ -258,7 +240,7 @@ class DiskDumpStore:
         old = [path for path in dumps if path.name not in keep]
         if old and not self._closing:
             # Deleting large files is slow.
-            self._run_in_background(partial(_delete_old_dumps, old))
+            self._cleaner.submit(_delete_old_dumps, old)
 
     def free_entries(self, entries: list[Entry]) -> None:
         """Free compacted entries gradually, because one step would stall the engine for 20 ms."""
@@ -269,7 +251,7 @@ class DiskDumpStore:
                 self._yield_or_abort()
 
         if not self._closing:
-            self._run_in_background(free_in_batches)
+            self._cleaner.submit(free_in_batches)
 
     # -- Snapshot transfer
 
@@ -288,7 +270,7 @@ class DiskDumpStore:
         if not isinstance(sink, FileSink):
             raise TypeError("cannot load the Raft snapshot: the sink was not created by this store")
         held = None if machine is None else machine.view()
-        future = self._run_in_background(partial(self._finish_and_load_dump, ref, sink, held))
+        future = self._worker.submit(self._finish_and_load_dump, ref, sink, held)
         future.add_done_callback(lambda _: self._wake())
         self._loading = _DumpInProgress(ref.name, future)
 

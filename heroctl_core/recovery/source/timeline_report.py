@@ -194,7 +194,7 @@ def _build_restorable_range(
             _catch_and_collect_read_error(errors),
             suppress(NoKey, WrongKey),
         ):  # reported as missing keys
-            last_ms = catalog.segments.read(span.segments[-1][0], keys).time_ms
+            last_ms = catalog.segments.read_summary(span.segments[-1][0], keys).time_ms
     counts = len(span.snapshots), len(span.segments)
     groups = _find_required_key_ids(catalog, span, errors)
     return RestorableRange(first.revision, span.revision, first.state_ms, last_ms, *counts, groups)

@@ -45,7 +45,7 @@ from ...errors import (
 from ...responses.backups import VerificationJson, VerifiedDestinationJson
 from .downloads import Reporter
 
-_THREADS: Final = 4  # each holds one decoded segment in memory
+_THREADS: Final = 4  # Each holds one segment in memory.
 _BATCH: Final = 64  # segments between two checks for an outage or a caller who has left
 _OUTAGE_AFTER: Final = 8  # unanswered requests in a row that are taken for an outage
 

@@ -36,7 +36,7 @@ def _replace_sha256() -> None:
     class CountedHash:
         def __init__(self, name: str, data: bytes = b"") -> None:
             self._hash = create_hash(name)
-            is_compaction = threading.current_thread().name == _COMPACTION_THREAD
+            is_compaction = threading.current_thread().name.startswith(_COMPACTION_THREAD)
             self._is_counted = name == "sha256" and not is_compaction
             self.update(data)
 

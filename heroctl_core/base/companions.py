@@ -1,0 +1,64 @@
+"""Lend threads that compress, decompress or verify a large stream beside their caller.
+
+glibc gives each new thread a malloc arena, which keeps the buffers that the thread has freed. If
+every backup started its own threads, an embedded node would fill one arena after another. While a
+node runs, a returned companion therefore waits for the next caller, and reuses its buffers.
+
+A library must not tune its host's allocator instead. Trimming also helps little, and it blocks the
+host's allocations for as long as it scans the heap.
+
+There is no lock, because a signal handler or the garbage collector may return a companion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+from weakref import WeakSet
+
+from . import portable
+from .thread_pool import DaemonThreadPool
+
+_IDLE_MAX: Final = 4
+
+_idle: Final[list[DaemonThreadPool]] = []
+_keepers: Final[WeakSet[object]] = WeakSet()
+
+portable.after_fork_in_child(_idle.clear)
+portable.after_fork_in_child(_keepers.clear)
+
+
+@contextmanager
+def borrow_companion() -> Iterator[DaemonThreadPool]:
+    """Yield a pool of one thread, which starts on demand, and which no other caller is using."""
+    try:
+        companion = _idle.pop()  # The one that was used last is the likeliest to have buffers.
+    except IndexError:
+        companion = DaemonThreadPool(1, "heroctl-companion")
+    try:
+        yield companion
+    finally:
+        if len(_idle) < _IDLE_MAX:
+            _idle.append(companion)
+        else:
+            companion.shutdown(wait=False)
+        if not _keepers:
+            _end_idle_companions(wait=False)
+
+
+def keep_companions(keeper: object) -> None:
+    """Keep returned companions until `release_companions` is called with `keeper`."""
+    _keepers.add(keeper)
+
+
+def release_companions(keeper: object) -> None:
+    """End the idle companions. Those in use end when they are returned, unless a keeper is left."""
+    _keepers.discard(keeper)
+    _end_idle_companions(wait=True)
+
+
+def _end_idle_companions(*, wait: bool) -> None:
+    with suppress(IndexError):
+        while True:
+            _idle.pop().shutdown(wait)
