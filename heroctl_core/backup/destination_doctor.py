@@ -6,7 +6,6 @@ lifecycle rules and proxy settings are not interpreted, because they vary too mu
 
 from __future__ import annotations
 
-import io
 import os
 import secrets
 import shutil
@@ -16,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
+from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from ..base.clock import DAY_MS, Clock, is_future_dated, rfc3339
 from ..base.files import is_nearly_full, wrap_os_errors
 from ..base.formatting import format_age, format_count, format_size
+from ..base.mapped_buffer import MappedBuffer
 from ..base.schedule import Schedule
 from ..base.user import find_temp_dir
 from ..config.model import Backup, Config
@@ -33,7 +34,8 @@ from .inventory.destination_contents import predict_3_2_1_shortfalls
 from .naming.names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .naming.object_metadata import KEY_IDS
 from .pruning.former_keys import find_former_key_uses
-from .storage.base import BackupStorage
+from .storage.base import TRANSFER_CHUNK_BYTES, BackupStorage
+from .storage.digest import fetch_digest
 from .storage.factory import CLAIMS
 from .storage.s3 import S3Storage
 
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
 
 PROBE: Final = "heroctl-probe-"
 PROBE_BYTES: Final = 1 << 20
+_TRANSFERS_WORK: Final = "uploads and downloads work"
 _SKEW_MAX_MS: Final = 60_000  # S3 rejects signatures that are 15 minutes off.
 _SAMPLED_RUNS: Final = 400  # This is enough to estimate the number of runs per month.
 _SPOOL_COPIES: Final = 3  # One copy is written, one is read back, and one allows for growth.
@@ -121,7 +124,7 @@ def check_destination(
     """
     destination = storage.name
     name = PROBE + secrets.token_hex(8)
-    data = os.urandom(PROBE_BYTES)
+    data = _generate_probe()
     findings: list[Finding] = []
     try:
         # List first, so that connection setup does not distort the bandwidth measurement.
@@ -182,7 +185,14 @@ def _warn_if_denied(destination: str, check: Callable[[], list[Finding]]) -> lis
         return [finding_from_error(destination, error, Level.WARN)]
 
 
-def _upload_probe_object(storage: BackupStorage, name: str, data: bytes) -> float:
+def _generate_probe() -> memoryview:
+    probe = MappedBuffer(PROBE_BYTES)
+    while probe.size_bytes < PROBE_BYTES:
+        probe.write(os.urandom(TRANSFER_CHUNK_BYTES))
+    return probe.get_view()
+
+
+def _upload_probe_object(storage: BackupStorage, name: str, data: memoryview) -> float:
     """Upload the probe object and return the elapsed seconds."""
     with (
         wrap_os_errors(find_temp_dir()),
@@ -209,18 +219,22 @@ def _check_probe_object_is_listed(storage: BackupStorage, name: str) -> list[Fin
 
 
 def _check_probe_object_downloads_intact(
-    storage: BackupStorage, name: str, data: bytes, put_s: float, clock: Clock, versions_rule: str
+    storage: BackupStorage,
+    name: str,
+    data: memoryview,
+    put_s: float,
+    clock: Clock,
+    versions_rule: str,
 ) -> list[Finding]:
     """Download the probe, and report throughput, clock skew, versioning and object locks."""
     destination = storage.name
-    sink = io.BytesIO()
     head = storage.head(name)
     now_ms = clock.time_ms()
     has_versions = head.version is not None or storage.has_versions()
     started_s = time.monotonic()
-    storage.get(name, sink)
+    digest = fetch_digest(storage, name)
     get_s = time.monotonic() - started_s
-    if sink.getvalue() != data or head.metadata.get("heroctl") != "probe":
+    if digest != sha256(data).hexdigest() or head.metadata.get("heroctl") != "probe":
         message = "the downloaded object differs from the uploaded one"
         return [
             Finding(Level.FAIL, destination, message, "do not use this destination for backups")
@@ -229,7 +243,7 @@ def _check_probe_object_downloads_intact(
     findings = [
         ok_finding(
             destination,
-            "uploads and downloads work: {:.1f} MB/s up, {:.1f} MB/s down".format(*rates),
+            "{}: {:.1f} MB/s up, {:.1f} MB/s down".format(_TRANSFERS_WORK, *rates),
         )
     ]
     ahead_ms = now_ms - head.modified_ms
@@ -366,8 +380,11 @@ def check_schedule(backup: Backup, now_ms: int, next_ms: int | None = None) -> l
     return findings
 
 
-def check_space(directory: Path, backup: Backup) -> Finding:
-    """Check whether the data directory's disk has room for the backups that are kept there."""
+def check_space(directory: Path, backup: Backup, destinations: Sequence[Finding] = ()) -> Finding:
+    """Check whether the data directory's disk has room for the backups that are kept there.
+
+    `destinations` has their findings. If one is readable, the node makes room by itself.
+    """
     disk = shutil.disk_usage(directory)
     free = disk.free
     sizes = [path.stat().st_size for path in (directory / "backups").glob("heroctl-*.tar.gz")]
@@ -377,9 +394,13 @@ def check_space(directory: Path, backup: Backup) -> Finding:
     kept = max(kept_ms * _SAMPLED_RUNS // (last_ms - first_ms), backup.keep_at_least)
     needed = newest * (max(kept - len(sizes), 0) + _SPOOL_COPIES)
     text = f"{format_size(free)} free in {directory}, backups will take {format_size(needed)} more"
-    if free >= needed and not is_nearly_full(free, disk.total):
-        return ok_finding("disk", text)
     level = Level.FAIL if free <= newest * _SPOOL_COPIES else Level.WARN
+    if not is_nearly_full(free, disk.total):
+        if free >= needed:
+            return ok_finding("disk", text)
+        can_make_room = any(each.text.startswith(_TRANSFERS_WORK) for each in destinations)
+        if can_make_room and level is Level.WARN:
+            return ok_finding("disk", f"{text}, so the oldest local copies will be deleted early")
     return Finding(level, "disk", text, "free up disk space, or lower backup.retention_days")
 
 

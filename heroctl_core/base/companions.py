@@ -1,4 +1,4 @@
-"""Lend threads that compress, decompress or verify a large stream beside their caller.
+"""Lend threads for the work that needs large buffers: writing, reading and verifying backups.
 
 glibc gives each new thread a malloc arena, which keeps the buffers that the thread has freed. If
 every backup started its own threads, an embedded node would fill one arena after another. While a
@@ -12,14 +12,22 @@ There is no lock, because a signal handler or the garbage collector may return a
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from contextvars import copy_context
+from typing import Final, TypeVar
 from weakref import WeakSet
 
+from .. import limits
 from . import portable
 from .thread_pool import DaemonThreadPool
+from .threads import is_library_thread
 
+T = TypeVar("T")
+
+_THREAD_NAME: Final = "heroctl-companion"
+_SMALL_BYTES: Final = 256 * limits.KIB
 _IDLE_MAX: Final = 4
 
 _idle: Final[list[DaemonThreadPool]] = []
@@ -35,7 +43,7 @@ def borrow_companion() -> Iterator[DaemonThreadPool]:
     try:
         companion = _idle.pop()  # The one that was used last is the likeliest to have buffers.
     except IndexError:
-        companion = DaemonThreadPool(1, "heroctl-companion")
+        companion = DaemonThreadPool(1, _THREAD_NAME)
     try:
         yield companion
     finally:
@@ -45,6 +53,21 @@ def borrow_companion() -> Iterator[DaemonThreadPool]:
             companion.shutdown(wait=False)
         if not _keepers:
             _end_idle_companions(wait=False)
+
+
+def run_on_companion(work: Callable[[], T], size_bytes: int) -> T:
+    """Call `work`, which processes `size_bytes`, on a companion if that spares an arena.
+
+    A dozen of a node's threads read or write an archive now and then. A thread of the host does
+    its own work, because a signal may end its wait while the companion still uses its files.
+    """
+    thread = threading.current_thread()
+    is_node_thread = is_library_thread(thread) and not thread.name.startswith(_THREAD_NAME)
+    if size_bytes <= _SMALL_BYTES or not is_node_thread or not _keepers:
+        return work()
+    with borrow_companion() as companion:
+        context = copy_context()  # The work may be cancellable.
+        return companion.submit(lambda: context.run(work)).result()
 
 
 def keep_companions(keeper: object) -> None:

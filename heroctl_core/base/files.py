@@ -272,7 +272,7 @@ class AtomicFile:
 
 
 def write_atomic(
-    path: Path | str, data: bytes, *, mode: int = 0o600, overwrite: bool = True
+    path: Path | str, data: bytes | memoryview, *, mode: int = 0o600, overwrite: bool = True
 ) -> None:
     """Write `data` to `path` atomically and durably. A failed write leaves `path` unchanged."""
     with AtomicFile(path, mode=mode, overwrite=overwrite) as file:

@@ -17,7 +17,7 @@ from ..storage.base import BackupStorage
 _PROBE_PREFIX: Final = "write-probe-"
 
 
-def upload_and_confirm(storage: BackupStorage, name: str, data: bytes) -> bool:
+def upload_and_confirm(storage: BackupStorage, name: str, data: bytes | memoryview) -> bool:
     """Upload an object. Return True after an accepted upload or a matching HEAD response.
 
     Return False if the upload must be given up: the destination accepts other objects but denies
@@ -41,7 +41,7 @@ def upload_and_confirm(storage: BackupStorage, name: str, data: bytes) -> bool:
     return True
 
 
-def _has_object(storage: BackupStorage, name: str, data: bytes) -> bool:
+def _has_object(storage: BackupStorage, name: str, data: bytes | memoryview) -> bool:
     """Return whether an existing object matches `data`. Not every store keeps the digest."""
     head = storage.head(name)
     digest = sha256(data).hexdigest()
@@ -49,7 +49,7 @@ def _has_object(storage: BackupStorage, name: str, data: bytes) -> bool:
 
 
 def _retry_after_probe(
-    storage: BackupStorage, name: str, data: bytes, denial: StorageDenied
+    storage: BackupStorage, name: str, data: bytes | memoryview, denial: StorageDenied
 ) -> bool:
     """Repeat a denied upload once the store has accepted an empty object with a new name.
 

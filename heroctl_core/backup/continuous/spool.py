@@ -17,6 +17,7 @@ from typing import BinaryIO, Final
 
 from ... import limits
 from ...base.files import wrap_os_errors, write_atomic
+from ...base.mapped_buffer import read_off_heap
 from ..naming.names import parse_segment_name
 from ..storage.base import ListedObject, ProgressCallback
 from ..storage.directory import DirectoryStorage
@@ -42,7 +43,7 @@ class Spool:
         in_order = sorted(complete, key=lambda segment: (segment.time_ms, segment.revision))
         self.segments = tuple(in_order)  # The newest segment is last.
 
-    def add(self, segment: SpooledSegment, data: bytes) -> None:
+    def add(self, segment: SpooledSegment, data: bytes | memoryview) -> None:
         """Store a segment durably, dropping the oldest ones to make room. Raises FileFault."""
         self._drop_oldest_segments_to_fit(segment.size_bytes)
         write_atomic(self._segment_path(segment), data)
@@ -77,11 +78,11 @@ class Spool:
             with wrap_os_errors(self._directory):
                 self._segment_path(segment).unlink(missing_ok=True)
 
-    def read(self, segment: SpooledSegment) -> bytes | None:
+    def read(self, segment: SpooledSegment) -> memoryview | None:
         """Return a segment's bytes. If its file is missing or damaged, drop it and return None."""
         parsed = parse_segment_name(segment.name)
         try:
-            data = self._segment_path(segment).read_bytes()
+            data = read_off_heap(self._segment_path(segment))
         except OSError as error:
             if segment not in self.segments:  # Another thread has just deleted it as obsolete.
                 return None

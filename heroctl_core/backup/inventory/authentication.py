@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import BinaryIO, TypeVar, cast
 
 from ... import limits
-from ...base.download_buffer import DownloadBuffer
+from ...base.mapped_buffer import MappedBuffer
 from ...base.user import find_temp_dir
 from ...crypto.keys import BackupKey
 from ...errors import (
@@ -79,7 +79,7 @@ def authenticate_segment(
 
     Raises StorageUnavailable.
     """
-    sink = DownloadBuffer()
+    sink = MappedBuffer()
 
     def limit_size(_bytes: int) -> None:
         if sink.size_bytes > 2 * limits.CHANGE_SEGMENT_BYTES:

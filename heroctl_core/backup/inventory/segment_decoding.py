@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from hashlib import sha256
 from typing import Final
 
+from ...base.companions import run_on_companion
 from ...crypto.keys import BackupKey
 from ...errors import Damaged
 from ...snapshot.change_segment import ChangeSegment, decode_segment
@@ -26,7 +28,8 @@ def decode_named_segment(
     as_summary: bool = False,
 ) -> ChangeSegment:
     """Authenticate a segment whose SHA-256 is `digest`, and check its name. Raises ArchiveError."""
-    segment = decode_segment(data, keys, name, as_summary=as_summary)
+    decode = partial(decode_segment, data, keys, name, as_summary=as_summary)
+    segment = run_on_companion(decode, len(data)) if as_summary else decode()
     if build_segment_name(segment.head, digest) != strip_version(name):
         raise Damaged(f"{name} does not contain the changes that its name describes")
     return segment

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from shutil import copyfileobj, disk_usage
+from shutil import disk_usage
 from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final, Protocol
 
-from ...base.download_buffer import DownloadBuffer
 from ...base.files import wrap_os_errors
+from ...base.mapped_buffer import read_off_heap
 from ...base.user import find_temp_dir
 from ...crypto.keys import BackupKey
 from ...errors import (
@@ -34,7 +34,7 @@ from ..naming.names import (
     strip_version,
 )
 from ..naming.object_metadata import matches_object_name
-from ..storage.base import TRANSFER_CHUNK_BYTES, ListedObject, ProgressCallback, no_progress
+from ..storage.base import ListedObject, ProgressCallback, no_progress
 from .rules import RepairFacts
 
 # Names sort by their last revision, and the segments of two leaders can overlap. A listing of a
@@ -133,10 +133,8 @@ class ObjectReader:
         if parsed is None or not digest.startswith(parsed.sha256):
             raise Damaged(f"{name} differs from what was stored")
         if isinstance(parsed, SegmentName):
-            with wrap_os_errors(path), path.open("rb") as file:
-                buffer = DownloadBuffer(path.stat().st_size)
-                copyfileobj(file, buffer, TRANSFER_CHUNK_BYTES)
-            data = buffer.get_view()
+            with wrap_os_errors(path):
+                data = read_off_heap(path)
             segment = decode_named_segment(name, data, digest, self.keys, as_summary=True)
             return Download(path, is_authenticated=True, time_ms=segment.real_ms)
         if not matches_object_name(name, path):

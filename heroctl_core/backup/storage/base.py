@@ -109,7 +109,7 @@ class BackupStorage(Protocol):
         `source` cannot be read.
         """
 
-    def put_bytes(self, name: str, data: bytes) -> None:
+    def put_bytes(self, name: str, data: bytes | memoryview) -> None:
         """Upload a small object atomically, in one request whose digest the destination checks.
 
         The same bytes may be uploaded twice, for example after a lost response.

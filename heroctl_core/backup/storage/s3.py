@@ -75,7 +75,7 @@ class S3Storage:
         with self._translate_invalid_responses():
             Upload(self._client, self._config.prefix, name, options, progress).run(source)
 
-    def put_bytes(self, name: str, data: bytes) -> None:
+    def put_bytes(self, name: str, data: bytes | memoryview) -> None:
         """Upload a small object in one request, with its SHA-256 as metadata."""
         from .s3_upload import Upload
 

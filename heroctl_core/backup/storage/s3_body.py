@@ -36,7 +36,10 @@ class FilePart:
         return data
 
 
-def compute_md5(content: bytes | FilePart) -> bytes:
+BodyContent = bytes | memoryview | FilePart
+
+
+def compute_md5(content: BodyContent) -> bytes:
     """Return the digest with which the server checks a body."""
     digest = md5(usedforsecurity=False)
     for start in range(0, len(content), TRANSFER_CHUNK_BYTES):
@@ -53,7 +56,7 @@ class ProgressBody(io.BufferedIOBase):
         read_error: The error of the file or the callback, which boto3 would hide.
     """
 
-    def __init__(self, content: bytes | FilePart, progress: ProgressCallback) -> None:
+    def __init__(self, content: BodyContent, progress: ProgressCallback) -> None:
         self._content = content
         self._progress = progress
         self._position = 0
@@ -85,7 +88,7 @@ class ProgressBody(io.BufferedIOBase):
         """Return all remaining bytes, or with `size`, at most one chunk."""
         size = len(self._content) if size is None or size < 0 else min(size, TRANSFER_CHUNK_BYTES)
         try:
-            data = self._content[self._position : self._position + size]
+            data = bytes(self._content[self._position : self._position + size])
             self._position += len(data)
             self._report_progress()
         except BaseException as error:

@@ -219,7 +219,7 @@ class _GuardedStorage:
     def head(self, name: str) -> ObjectHead:
         return cast("ObjectHead", self._call(partial(self._storage.head, name)))
 
-    def put_bytes(self, name: str, data: bytes) -> None:
+    def put_bytes(self, name: str, data: bytes | memoryview) -> None:
         self._call(partial(self._storage.put_bytes, name, data))
 
     def delete(self, name: str) -> None:

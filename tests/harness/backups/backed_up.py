@@ -26,7 +26,7 @@ DAY_MS = 24 * 3600 * 1000
 def store_empty_segment(storage: MemoryStorage, head: SegmentHeader) -> str:
     """Store an authentic change segment, and return its name."""
     segment = ChangeSegment(head, 1, 1, {}, bytes(32), {}, ())
-    data = encode_segment(segment, None, [KEY], lambda _: None)
+    data = encode_segment(segment, None, [KEY], lambda _: None).tobytes()
     name = build_segment_name(head, sha256(data).hexdigest())
     storage.put_bytes(name, data)
     return name

@@ -177,7 +177,7 @@ class ChangingCluster:
             self._unwrap_keyring(machine.get("keyring", KEYRING_KEY)),
             [self.key],
             self._unwrap_keyring,
-        )
+        ).tobytes()
         name = build_segment_name(head, sha256(data).hexdigest())
         self.files[name] = data
         self.stored = machine.revision

@@ -44,10 +44,10 @@ class MemoryStorage:
         progress(len(data))
         self._objects[name] = data, ObjectHead(len(data), self._clock.time_ms(), dict(metadata))
 
-    def put_bytes(self, name: str, data: bytes) -> None:
+    def put_bytes(self, name: str, data: bytes | memoryview) -> None:
         check_object_name(name)
         self._raise_injected_failure("put")
-        self._objects[name] = data, ObjectHead(len(data), self._clock.time_ms(), {})
+        self._objects[name] = bytes(data), ObjectHead(len(data), self._clock.time_ms(), {})
 
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         data, _ = self._get_object("get", name)

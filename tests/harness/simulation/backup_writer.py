@@ -193,7 +193,7 @@ class BackupWriter:
             machine.fingerprints(),
             group_by_revision(machine.journal.read_after(after)),
         )
-        data = encode_segment(piece, None, [key], lambda _: None)
+        data = encode_segment(piece, None, [key], lambda _: None).tobytes()
         name = build_segment_name(head, sha256(data).hexdigest())
         self._store(StoredObject(name, states, False, key, [b.segments for b in buckets]), data)
 

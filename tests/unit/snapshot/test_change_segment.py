@@ -53,7 +53,7 @@ def no_keyring(_: bytes) -> None:
 
 
 def encode_test_segment(segment: ChangeSegment = SEGMENT) -> bytes:
-    return encode_segment(segment, None, [KEY], no_keyring)
+    return encode_segment(segment, None, [KEY], no_keyring).tobytes()
 
 
 def with_head(data: bytes, **changes: object) -> bytes:
@@ -92,7 +92,7 @@ def test_decoding_holds_the_rows_only_once() -> None:
 
 def test_every_key_and_recipient_can_open_it() -> None:
     other = BackupKey(b"o" * 32)
-    data = encode_segment(SEGMENT, None, [KEY, other.recipient], no_keyring)
+    data = encode_segment(SEGMENT, None, [KEY, other.recipient], no_keyring).tobytes()
     assert decode_segment(data, [KEY]) == decode_segment(data, [other]) == SEGMENT
 
 
@@ -238,8 +238,10 @@ def test_invalid_changes_are_neither_written_nor_read(
     with pytest.raises(UsageError):
         encode_test_segment(bad)
     with monkeypatch.context() as patch:
-        patch.setattr(segment_module, "_validate_segment", lambda _: [])
+        patch.setattr(segment_module, "_validate_segment", lambda *_: [])
         data = encode_test_segment(bad)
+    with pytest.raises(ArchiveError):
+        decode_segment(data, [KEY], as_summary=True)
     with pytest.raises(ArchiveError):
         decode_segment(data, [KEY])
 

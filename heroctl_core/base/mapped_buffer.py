@@ -1,11 +1,14 @@
-"""Hold a large download in memory that returns to the system as soon as it is dropped.
+"""Hold a large object in memory that returns to the system as soon as it is dropped.
 
-On the heap, it would stay in the malloc arena of each thread that has ever downloaded one.
+On the heap, it would stay in the malloc arena of each thread that has ever held one. Freeing it
+would also make glibc keep twice its size in every other arena.
 """
 
 from __future__ import annotations
 
 import mmap
+import os
+from pathlib import Path
 from typing import Final
 
 from .. import limits
@@ -13,8 +16,8 @@ from .. import limits
 _HEAP_BYTES_MAX: Final = 128 * limits.KIB
 
 
-class DownloadBuffer:
-    """A sink that grows as needed, because an object may be replaced after it was listed."""
+class MappedBuffer:
+    """A sink that grows beyond `expected_bytes` as needed."""
 
     def __init__(self, expected_bytes: int = 0) -> None:
         self._memory = _allocate(expected_bytes)
@@ -34,6 +37,13 @@ class DownloadBuffer:
     def get_view(self) -> memoryview:
         """Return the bytes that were written, without copying them."""
         return self._memory[: self.size_bytes]
+
+
+def read_off_heap(path: Path) -> memoryview:
+    """Return a copy of a file. Raises OSError, where mapping the file would kill the process."""
+    with path.open("rb") as file:
+        memory = _allocate(os.fstat(file.fileno()).st_size)
+        return memory[: file.readinto(memory)]
 
 
 def _allocate(size_bytes: int) -> memoryview:
