@@ -12,6 +12,7 @@ There is no lock, because a signal handler or the garbage collector may return a
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -55,11 +56,11 @@ def borrow_companion() -> Iterator[DaemonThreadPool]:
             _end_idle_companions(wait=False)
 
 
-def run_on_companion(work: Callable[[], T], size_bytes: int) -> T:
+def run_on_companion(work: Callable[[], T], size_bytes: float = math.inf) -> T:
     """Call `work`, which processes `size_bytes`, on a companion if that spares an arena.
 
-    A dozen of a node's threads read or write an archive now and then. A thread of the host does
-    its own work, because a signal may end its wait while the companion still uses its files.
+    A dozen of a node's threads read an archive or load a whole state now and then. A thread of the
+    host does its own work, because a signal may end its wait while the companion uses its files.
     """
     thread = threading.current_thread()
     is_node_thread = is_library_thread(thread) and not thread.name.startswith(_THREAD_NAME)

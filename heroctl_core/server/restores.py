@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 import shutil
 from base64 import b64encode
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
+from ..base.companions import run_on_companion
 from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor, check_no_rows_hidden
 from ..errors import NotApplied, UsageError
@@ -195,7 +197,8 @@ def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Jso
         directory = TemporaryDirectory(prefix="api-", dir=node._spool_dir)
     with directory as path:
         archive = node.repository.fetch(name, Path(path))
-        return dict(node._lifecycle.restore_online(archive, options, actor).to_json())
+        restore = partial(node._lifecycle.restore_online, archive, options, actor)
+        return dict(run_on_companion(restore).to_json())
 
 
 def export_backed_up_state(

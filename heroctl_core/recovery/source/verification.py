@@ -7,9 +7,10 @@ has to run. Otherwise the node does the work with its own keys, for a caller wit
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
@@ -45,7 +46,8 @@ from ...errors import (
 from ...responses.backups import VerificationJson, VerifiedDestinationJson
 from .downloads import Reporter
 
-_THREADS: Final = 4  # Each holds one segment in memory.
+_THREADS: Final = 4
+_PARALLEL_BYTES_MAX: Final = 256 * 1024  # Larger segments would take too much memory together.
 _BATCH: Final = 64  # segments between two checks for an outage or a caller who has left
 _OUTAGE_AFTER: Final = 8  # unanswered requests in a row that are taken for an outage
 
@@ -192,7 +194,8 @@ class _Verifier:
                 ) as progress:
                     self._record_result(name, self._read(location.snapshots, name, progress))
             if location.segments is not None and error is None:
-                self._read_segments(location.segments, sorted(listing.sizes.keys() - snapshots))
+                sizes = {name: listing.sizes[name] for name in listing.sizes.keys() - snapshots}
+                self._read_segments(location.segments, sizes)
         except StorageUnavailable as outage:
             failure = f"{outage.message}; the remaining objects were skipped"
         if failure is not None:
@@ -225,11 +228,18 @@ class _Verifier:
             problems=tuple(problems),
         )
 
-    def _read_segments(self, storage: BackupStorage, names: Sequence[str]) -> None:
+    def _read_segments(self, storage: BackupStorage, sizes: Mapping[str, int]) -> None:
+        large_read_lock = threading.Lock()
+
+        def read(name: str) -> ArchiveError | StorageError | None:
+            with large_read_lock if sizes[name] > _PARALLEL_BYTES_MAX else nullcontext():
+                return self._read(storage, name)
+
+        names = sorted(sizes)
         with DaemonThreadPool(_THREADS, "heroctl-verify") as pool:
             for start in range(0, len(names), _BATCH):
                 batch = list(iter_cancellable(names[start : start + _BATCH]))
-                errors = pool.map(partial(self._read, storage), batch)
+                errors = pool.map(read, batch)
                 for name, error in zip(batch, errors, strict=True):
                     self._record_result(name, error)
 

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ... import limits
+from ...base.companions import run_on_companion
 from ...base.files import wrap_os_errors, write_all
 from ...base.formatting import format_repr_digest
 from ...catalogue.access_control.authorization import Actor, check_no_rows_hidden
@@ -28,6 +29,7 @@ from .exchange import HttpExchange
 from .pool import BoundedThreadPool
 
 _TRANSFER_THREADS: Final = 2
+_CHUNK_BYTES: Final = 256 * limits.KIB
 # An archive for a slow client stays on the disk that also holds the Raft log.
 _SPOOLED_MAX: Final = 8
 _RestoreHandler = Callable[[ApiNode, Actor, wire.ApiCall, Path], wire.ApiReply]
@@ -108,7 +110,7 @@ class ArchiveTransfers:
             }
         )
         with path.open("rb") as file:
-            while chunk := await self._pool.run_without_limit(lambda: file.read(limits.MIB)):
+            while chunk := await self._pool.run_without_limit(lambda: file.read(_CHUNK_BYTES)):
                 await request.write_chunk(chunk)
         request.finish_streamed_response()
         exchange.log_request()
@@ -179,7 +181,7 @@ class ArchiveTransfers:
                 with report_errors_as(call.query.get("archive_name") or "the archive", path):
                     return restore(self._node, exchange.actor, call, path)
 
-            return await self._pool.run(exchange.actor.name, run_restore)
+            return await self._pool.run(exchange.actor.name, partial(run_on_companion, run_restore))
 
     @asynccontextmanager
     async def _create_spool_directory(self, caller: str) -> AsyncIterator[Path]:
