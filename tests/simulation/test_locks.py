@@ -14,7 +14,7 @@ from functools import cache
 import pytest
 
 from heroctl_core.errors import NotApplied
-from heroctl_core.raft.interface import Renewal
+from heroctl_core.raft.interface import AdminOperation, Renewal
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import HoldLock, TakeLock
 from heroctl_core.state.rows import LOCKS
@@ -132,6 +132,8 @@ STAGED: dict[str, Callable[[LockRules], bool]] = {
 SEARCHED_SEEDS = range(500)
 MET_BY_SEEDS = {
     "lock-full-ttl": (2, "two have the lock"),
+    "lock-stalls": (0, "lets a dead holder keep its lock"),
+    "lock-leader-clock": (3, "expired early"),
     "lock-order": (0, "served out of order"),
     "lock-hold-shorter-ttl": (234, "two have the lock"),
     "lock-own-clock": (3, "two have the lock"),
@@ -171,6 +173,17 @@ def test_seed_fails_only_without_the_rule(rule: str) -> None:
     assert run_once(seed).violation is None
 
 
+def test_failed_transfer_does_not_prolong_a_dead_holders_lock() -> None:
+    bench = start_with_lock(LockRules())
+    leader = bench.nodes["a"]
+    leader.admin_requests.submit(AdminOperation.TRANSFER, "c")
+    bench.run(0.01, cut="c")
+    assert not leader.leadership.has_capacity()
+    leader.locks.on_become_leader()
+    bench.run(TTL_S + 0.5, cut="c")
+    assert LEASE not in leader.machine.leases
+
+
 def test_every_rule_is_tested() -> None:
     assert STAGED.keys() | MET_BY_SEEDS.keys() == LOCKS_WITHOUT.keys()
 
@@ -184,5 +197,5 @@ def test_seeds_exercise_lock_handovers() -> None:
     least |= {"restored": 8, "restored online": 15, "suspended": 15, "served in order": 60}
     least |= {"served after parking": 15, "handed over in one entry": 10}
     least |= {"held": 10, "hold renewed": 30, "hold shortened": 5, "hold released": 3}
-    least |= {"held after a restore": 1}
+    least |= {"held after a restore": 1, "leader stalls": 300, "expired between stalls": 50}
     assert not {what: stats[what] for what, count in least.items() if stats[what] < count}

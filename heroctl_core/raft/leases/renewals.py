@@ -1,7 +1,8 @@
 """The leader's in-memory record of lease renewals.
 
 This module is pure: time and state are passed in. The record lasts for one term, and the next
-leader gives every lease its full TTL again.
+leader gives every lease its full TTL again. All times are on the listening clock of
+raft/health/listening.py.
 """
 
 from __future__ import annotations
@@ -60,26 +61,25 @@ class LeaseTracker:
             if _is_renewable(lease, held_leases) and lease not in self._dropped
         )
 
-    def collect_expired(
-        self, held_leases: HeldLeases, now_s: float, listening_since_s: float
-    ) -> list[list[str | bytes]]:
-        """Return [lock, lease] for each expired lease, in the format of DropLocks.
-
-        The caller must append the DropLocks command in this term or never. No TTL starts before
-        `listening_since_s`, because the leader could not receive renewals earlier.
-        """
+    def track_leases(self, held_leases: HeldLeases, now_s: float) -> None:
+        """Start the TTL of each new lease, and forget those that are no longer held."""
         self._dropped &= held_leases.keys()
         for lease in self._promised_ttl_ms.keys() - held_leases.keys():
             del self._promised_ttl_ms[lease]
         previous = self._renewed_at_s
-        self._renewed_at_s = renewed_at_s = {
-            lease: previous.get(lease, now_s) for lease in held_leases
-        }
+        self._renewed_at_s = {lease: previous.get(lease, now_s) for lease in held_leases}
+
+    def collect_expired(self, held_leases: HeldLeases, now_s: float) -> list[list[str | bytes]]:
+        """Return [lock, lease] for each expired lease, in the format of DropLocks.
+
+        The caller must append the DropLocks command in this term or never.
+        """
+        self.track_leases(held_leases, now_s)
         due_s = now_s + SCAN_INTERVAL_S
         expired: list[bytes] = []
         for lease, (_, ttl_ms, _) in held_leases.items():
             lifetime_ms = max(ttl_ms, self._promised_ttl_ms.get(lease, 0))
-            end_s = max(renewed_at_s[lease], listening_since_s) + lifetime_ms / 1000
+            end_s = self._renewed_at_s[lease] + lifetime_ms / 1000
             if end_s < due_s and lease not in self._dropped:
                 if end_s <= now_s and len(expired) < limits.TRANSACTION_OPERATIONS:
                     expired.append(lease)

@@ -21,8 +21,8 @@ travel disguised as older ones, which the releases before them ignore or treat a
   offer to park waiters is a marker among those of the response (raft/leases/waiter_ids.py).
 - The notice that a response to RENEW_LEASES continues in another frame is an empty lease id
   (raft/requests/admin_requests.py).
-- The time for which a leader has listened for heartbeats is the age of a node with an empty name
-  (raft/requests/admin_requests.py).
+- The time for which a leader has listened for heartbeats is the age of a node with an empty name.
+  A node's silence within that time has a reserved name too (raft/requests/admin_requests.py).
 
 They must stay, because released nodes send and expect them. Do not add to this list. The next new
 message gets its own frame type, which a node announces in its hello (raft/network/handshake.py),

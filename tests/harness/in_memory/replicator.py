@@ -265,9 +265,7 @@ class InMemoryReplicator:
     def _drop_expired_locks(self) -> None:
         now = self._clock.monotonic_s()
         machine = self.machine
-        if machine.leases and (
-            expired := self._leases.collect_expired(machine.leases, now, self._listens_since_s)
-        ):
+        if machine.leases and (expired := self._leases.collect_expired(machine.leases, now)):
             request_id = new_request_id(self.time_ms(), (self._index + 1).to_bytes(10))
             drop = Envelope(request_id, self.time_ms(), "leader", "raft", DropLocks(expired))
             self._apply_command(encode(drop), Future())

@@ -3,8 +3,8 @@
 Each process has its own clock rate. It can pause, die, lose responses, and use any node. The
 simulation checks that two processes never believe they hold the lock at the same time, that fencing
 tokens increase, and that a dead holder's lock is free one TTL after the last election. It
-ends with a check that waiters are served in order. In two of five seeds, most processes use
-`locks.hold`.
+ends with checks that waiters are served in order, and that a leader's repeated stalls neither
+shorten a lease nor keep a dead one. In two of five seeds, most processes use `locks.hold`.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from .host import Host
 from .invariants import Violation
 from .lock_holds import HOLD_TTLS_S, NamedHolder
 from .lock_queue import check_fifo_order
+from .lock_stalls import check_lease_under_stalls
 from .machine import WatchedMachine
 from .network import RELIABLE
 from .simulator import World
@@ -372,6 +373,7 @@ def run_world(seed: int, rules: LockRules, voters: int, seconds: float) -> tuple
             pass
         world.check_lock_is_released()
         check_fifo_order(world)
+        check_lease_under_stalls(world)
     except Violation as error:
         violation = f"after {world.now_s:.2f} s: {error}"
     for holder in lockers.named:

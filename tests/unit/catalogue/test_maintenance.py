@@ -14,6 +14,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, NoLeader, OutcomeUnknown
+from heroctl_core.raft.interface import NodeHeartbeats
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.metrics import BLOCK_MS
 from tests.harness.clock import ManualClock
@@ -110,6 +111,25 @@ def test_leader_change_during_the_check_marks_no_node_lost(
     monkeypatch.setattr(replicator, "heartbeat", respond_as_new_leader)
     maintenance.update_nodes()
     assert node_states(catalogue)["beats"] == "ready"
+
+
+@pytest.mark.parametrize(("silence_s", "state"), [(SILENCE_S - 1, "ready"), (SILENCE_S, "lost")])
+def test_stalls_of_the_leader_do_not_count_as_silence(
+    replicator: InMemoryReplicator,
+    catalogue: Catalogue,
+    maintenance: CatalogueMaintenance,
+    clock: ManualClock,
+    monkeypatch: pytest.MonkeyPatch,
+    silence_s: float,
+    state: str,
+) -> None:
+    catalogue.nodes.heartbeat("beats")
+    clock.advance(2 * SILENCE_S)
+    response = Future[NodeHeartbeats]()
+    response.set_result(NodeHeartbeats({"beats": 2 * SILENCE_S}, SILENCE_S, {"beats": silence_s}))
+    monkeypatch.setattr(replicator, "heartbeat", lambda _: response)
+    maintenance.update_nodes()
+    assert node_states(catalogue)["beats"] == state
 
 
 def test_lost_node_is_deleted_after_its_latest_ttl(

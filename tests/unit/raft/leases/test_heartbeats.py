@@ -9,6 +9,7 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.raft.interface import AdminOperation, NodeHeartbeats
+from heroctl_core.raft.requests.admin_requests import decode_response, encode_response
 from tests.harness.in_memory.raft_bench import RaftBench
 
 
@@ -52,14 +53,25 @@ def test_leader_reports_how_long_it_has_been_listening(through: str) -> None:
     assert send_heartbeat(bench, through).listening_s < 2.0
 
 
-def test_process_pause_resets_the_listening_time() -> None:
+def test_process_pause_counts_as_age_but_hardly_as_silence() -> None:
     bench = RaftBench()
     bench.start_cluster("a")
     bench.run(3.0)
     assert beat(bench, "a", "m1") == {}
     bench.clock.advance(60.0)
     heard = send_heartbeat(bench, "a")
-    assert heard.ages["m1"] > 60.0 and heard.listening_s < 0.2
+    assert heard.ages["m1"] > 60.0
+    assert 0.5 <= heard.get_silence_s("m1") < 0.7
+    assert 3.5 < heard.get_silence_s("unheard") < 4.0
+
+
+def test_largest_response_fits_in_a_frame() -> None:
+    names = [str(number).ljust(limits.NAME_BYTES, "x") for number in range(limits.HEARTBEAT_NODES)]
+    silences = {name: number / 7 for number, name in enumerate(names[1:])}
+    heartbeats = NodeHeartbeats(dict.fromkeys(names, 2000.0), 1500.0, silences)
+    response = encode_response(heartbeats)
+    assert len(response) < limits.FRAME_BYTES - limits.KIB
+    assert decode_response(response) == heartbeats
 
 
 def test_heartbeat_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,7 +84,7 @@ def test_heartbeat_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     beat(bench, "a", "m1")
     with pytest.raises(Overloaded, match=r"too many nodes send heartbeats \(the limit is 2\)"):
         beat(bench, "a", "m3")
-    for name, at_s in bench.nodes["a"].admin_executor._heartbeat_at_s.items():
-        bench.nodes["a"].admin_executor._heartbeat_at_s[name] = at_s - (3600 if name == "m2" else 0)
+    heartbeats = bench.nodes["a"].admin_executor._heartbeats
+    heartbeats["m2"] = heartbeats["m2"]._replace(monotonic_s=heartbeats["m2"].monotonic_s - 3600)
     beat(bench, "a", "m3")
     assert beat(bench, "a").keys() == {"m1", "m3"}

@@ -70,6 +70,19 @@ def test_suspended_leader_replaces_no_member() -> None:
     assert leader.configuration == members("abc")
 
 
+def test_leader_that_stalls_regularly_replaces_an_absent_member() -> None:
+    bench = RaftBench()
+    leader = with_spare(bench)
+    bench.stop("c")
+    for _ in range(3):
+        assert leader.configuration == members("abc")
+        bench.clock.advance(MISSING_S)
+        response = ["next", leader.core.term, leader.replication.seq, leader.log.last_index + 1]
+        bench.receive("a", "b", [*response, True])
+        bench.run(MISSING_S / 3)
+    assert leader.configuration.voters == set("abd")
+
+
 def test_default_name_of_its_address_replaces_a_moved_member() -> None:
     bench = RaftBench()
     leader = with_spare(bench)
