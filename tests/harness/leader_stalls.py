@@ -82,13 +82,17 @@ def _kill_holder_and_stall(
     waiter.call("wait_for", "dead")
     for period in range(1, _PERIODS_MAX + 1):
         _stall(leader)
-        time.sleep(_PERIOD_S - _STALL_S)
+        _wait_until(killed_s + period * _PERIOD_S)
         assert leader.call("is_leader"), "a stall caused an election"
         acquired_s = waiter.call("get_acquired_s")
         if acquired_s is not None and period >= _PERIODS_MIN:
             break
     freed_after_s = None if acquired_s is None else acquired_s - killed_s
     return StallResult(freed_after_s, leader.call("count_lost") + waiter.call("count_lost"))
+
+
+def _wait_until(end_s: float) -> None:
+    wait(lambda: time.monotonic() >= end_s)
 
 
 def _stall(member: _MemberProcess) -> None:

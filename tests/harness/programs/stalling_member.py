@@ -23,6 +23,7 @@ class StallingMember:
 
     def __init__(self, cp: ControlPlane) -> None:
         self._cp = cp
+        self.closing = threading.Event()
         self._locks: list[Lock] = []
         self._hold_fences: set[int] = set()
         self._acquired_s: float | None = None
@@ -55,11 +56,11 @@ class StallingMember:
         self._acquired_s = time.monotonic()
 
     def _renew_hold(self, name: str) -> None:
-        while True:
+        while not self.closing.is_set():
             with suppress(HeroctlError):
                 lock = self._cp.locks.hold(name, holder=name, ttl_s=TTL_S)
                 self._hold_fences.add(lock.revision)
-            time.sleep(TTL_S / 3)
+            self.closing.wait(TTL_S / 3)
 
 
 def main(data_dir: str, key_file: str, listen: str, *peers: str) -> None:
@@ -69,6 +70,7 @@ def main(data_dir: str, key_file: str, listen: str, *peers: str) -> None:
         for line in sys.stdin:
             command, argument = json.loads(line)
             print(json.dumps(getattr(member, command)(argument)), flush=True)
+        member.closing.set()
 
 
 if __name__ == "__main__":
