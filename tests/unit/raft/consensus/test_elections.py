@@ -277,3 +277,14 @@ def test_voters_that_cannot_elect_a_leader_report_no_quorum() -> None:
     bench.run(5.0)
     assert all(node.has_quorum() and node.leader_id for node in bench.nodes.values())
     assert not any(node.warnings for node in bench.nodes.values())
+
+
+@pytest.mark.parametrize("state", ["outsider", "learner", "lost entries", "no quorum"])
+def test_waiting_member_sleeps_after_its_election_timeout(state: str) -> None:
+    configurations = {"outsider": members("bc"), "learner": members("bc", learners="a")}
+    bench = RaftBench()
+    node = bench.start("a", configurations.get(state, members("abc")))
+    if state == "lost entries":
+        node.lost_below = 10
+    bench.clock.advance(3.0)
+    assert node.run_iteration() > 0
