@@ -25,6 +25,7 @@ from ..base.clock import Clock
 from ..base.deprecation import warn_renamed
 from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask
 from ..base.service import Service
+from ..base.thread_starts import start_or_refuse
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
@@ -140,13 +141,13 @@ class Alerts(Service):
         """Report the alerts of the service that this one replaces, until the first evaluation."""
         self._last_evaluation = replace(self._last_evaluation, alerts=previous.current)
 
-    def _start(self) -> None:
+    def _start(self, *, _may_wait: bool = False) -> None:
         """Start evaluating rules and sending notifications in the background.
 
         Each channel has its own thread, so a slow channel does not delay the others.
         """
         for thread in self._threads:
-            thread.start()
+            thread.start(may_wait=_may_wait)
 
     def _close(self) -> None:
         """Stop the background threads without waiting for a delivery in progress.
@@ -303,7 +304,7 @@ class Alerts(Service):
             for notifier in self._notifiers
         }
         for thread in threads.values():
-            thread.start()
+            start_or_refuse(thread)
         for thread in threads.values():
             thread.join(max(0.0, deadline_s - self._clock.monotonic_s()))
         return {

@@ -22,6 +22,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from ..errors import UsageError
+from .thread_starts import start_or_run
 from .threads import create_library_thread
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ def _watch_delivery(handle: BlockingHandle, call: Future[object]) -> None:
     def check_delivery(_: object) -> None:
         if receiver.cancelled():  # Ending the handle would block the event loop.
             end = partial(_abandon_undelivered, handle)
-            create_library_thread(end, name="heroctl-abandon").start()
+            start_or_run(create_library_thread(end, name="heroctl-abandon"))
 
     try:
         receiver.get_loop().call_soon_threadsafe(receiver.add_done_callback, check_delivery)

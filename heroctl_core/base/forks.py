@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+from contextlib import ExitStack
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
@@ -56,8 +57,10 @@ def _reset_registered(pid: int) -> None:
     _resetting_pids.add(pid)
     _Process.fork_count += 1
     try:
-        for owner in list(_REGISTERED):
-            owner.reset_after_fork()
+        # If one object cannot start its thread, the others must still drop the parent's locks.
+        with ExitStack() as resets:
+            for owner in list(_REGISTERED):
+                resets.callback(owner.reset_after_fork)
     finally:
         _Process.pid = pid
         _resetting_pids.clear()

@@ -10,6 +10,7 @@ from functools import wraps
 from typing import Final
 
 from ..errors import HeroctlError
+from .thread_starts import start_or_refuse, start_when_possible
 from .threads import create_library_thread, join_threads
 
 INTERVAL_S: Final = 5.0
@@ -41,10 +42,18 @@ class PeriodicRunner:
         self._get_interval_s = every_s if callable(every_s) else lambda: every_s
         self._failures: dict[PeriodicTask, Exception] = {}  # the error of each task's last call
         self._stopped = threading.Event()
-        self._thread = create_library_thread(self._run_until_stopped, name="heroctl-periodic")
+        self._create_thread()
 
-    def start(self) -> None:
-        self._thread.start()
+    def _create_thread(self) -> threading.Thread:
+        self._thread = create_library_thread(self._run_until_stopped, name="heroctl-periodic")
+        return self._thread
+
+    def start(self, *, may_wait: bool = False) -> None:
+        """Start the thread. With `may_wait`, block until that is possible or `close` is called."""
+        if may_wait:
+            start_when_possible(self._create_thread, self._stopped.wait)
+        else:
+            start_or_refuse(self._thread)
 
     def close(self, wait_s: float = math.inf) -> None:
         """Stop the thread and wait for running tasks, for at most `wait_s` seconds."""

@@ -12,6 +12,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from ..base.forks import detect_fork, register_fork_cleanup
 from ..base.portable import seconds_since_boot
+from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread
 from ..errors import (
     CommandRejected,
@@ -175,7 +176,8 @@ class CacheUpdater(Generic[T]):
 
     def _start_stream_thread(self) -> None:
         if self._fatal_error is None:
-            create_library_thread(self._stream_changes_with_retries, name="heroctl-copy").start()
+            thread = create_library_thread(self._stream_changes_with_retries, name="heroctl-copy")
+            start_or_refuse(thread)
 
     def _stream_changes_with_retries(self) -> None:
         self._this_thread.is_streaming = True

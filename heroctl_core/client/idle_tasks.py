@@ -7,6 +7,7 @@ import threading
 from typing import Final
 
 from ..base.portable import seconds_since_boot
+from ..base.thread_starts import try_start
 from ..base.threads import create_library_thread
 from ..errors import HeroctlError
 from .blocking.calls import ClientTransport
@@ -51,7 +52,8 @@ class IdleTasks:
                 self._thread = create_library_thread(
                     self._watch_task_changes, name="heroctl-task-watch"
                 )
-                self._thread.start()
+                if not try_start(self._thread):
+                    self._thread = None  # The next poll tries again.
 
     def close(self) -> None:
         """Stop watching the tasks for changes."""

@@ -97,7 +97,7 @@ class RemoteLocks:
             may_park = response.get("may_park", False)
             return LockTurn(None if response["must_poll"] else may_try, may_park)
 
-        return start_in_thread(poll_for_lock_turn)
+        return start_in_thread(poll_for_lock_turn, may_block=False)
 
     def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
         """Withdraw waiters in the background, and return a future for the response."""

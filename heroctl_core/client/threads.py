@@ -6,15 +6,18 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
+from ..base.thread_starts import start_or_refuse, start_or_run
 from ..base.threads import create_library_thread
 
 T = TypeVar("T")
 
 
-def start_in_thread(function: Callable[[], T]) -> Future[T]:
+def start_in_thread(function: Callable[[], T], *, may_block: bool = True) -> Future[T]:
     """Call `function` in a daemon thread, and return a future for its result.
 
     If the caller stops waiting, the thread keeps running, at most until the process exits.
+    If no thread can start, the caller runs `function` itself, so that a lock is still released.
+    Without `may_block`, that is refused instead.
     """
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
@@ -25,5 +28,6 @@ def start_in_thread(function: Callable[[], T]) -> Future[T]:
         except BaseException as error:  # noqa: BLE001 – the future passes it to the caller
             future.set_exception(error)
 
-    create_library_thread(run_and_resolve_future, name="heroctl-client").start()
+    start = start_or_run if may_block else start_or_refuse
+    start(create_library_thread(run_and_resolve_future, name="heroctl-client"))
     return future

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
+from ..base.thread_starts import try_start
 from ..base.threads import create_library_thread, join_threads
 from ..locks.shutdown import StoppingWork, wait_for_work
 from .context import ControllerBackend
@@ -72,7 +73,8 @@ class Controller(BlockingHandle):
         work = self._begin_shutdown()
         if threading.current_thread() in self._list_workers() and self._election is not None:
             # The election keeps its lock until this call of `reconcile` has returned.
-            create_library_thread(self.close, name="heroctl-controller").start()
+            if not try_start(create_library_thread(self.close, name="heroctl-controller")):
+                self._election._withdraw_candidacy()
             return
         wait_for_work([work])
 
@@ -121,8 +123,10 @@ class Controller(BlockingHandle):
 
     def _lead(self, lock: Lock) -> None:
         """Run a loop while `lock` is held. The next term starts only after its workers end."""
-        if (loop := self._start_loop(lock)) is not None:
-            lock.lost.wait()
-            loop.stop()
-            join_threads(loop.list_workers())
+        try:
+            if (loop := self._start_loop(lock)) is not None:
+                lock.lost.wait()
+                loop.stop()
+        finally:
+            join_threads(self._list_workers())
             self._loop = None

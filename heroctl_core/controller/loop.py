@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from ..base.logged_errors import redact_exception
 from ..base.quoting import quote
+from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread
-from ..errors import HeroctlError, UsageError, WatchEnded
+from ..errors import HeroctlError, Overloaded, UsageError, WatchEnded
 from ..values.rows import Change
 from .context import ChangeStream, Context, ControllerBackend
 from .queue import WorkQueue, compute_backoff_s
@@ -73,10 +74,14 @@ class ReconcileLoop:
         self._workers = [self._build_thread(self._work) for _ in range(spec.workers)]
 
     def start(self) -> None:
-        """Start all threads."""
+        """Start all threads, or stop the loop and raise Overloaded."""
         followers = [self._build_thread(self._follow, prefix) for prefix in self._spec.watch]
-        for thread in (*self._workers, *followers, self._build_thread(self._resync)):
-            thread.start()
+        try:
+            for thread in (*self._workers, *followers, self._build_thread(self._resync)):
+                start_or_refuse(thread)
+        except Overloaded:
+            self.stop()
+            raise
 
     def stop(self) -> None:
         """Start no further call of `reconcile`. The calls in progress continue."""

@@ -13,6 +13,7 @@ from ..base.blocking_handles import BlockingHandle
 from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
 from ..base.logged_errors import redact_exception
+from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread, join_threads
 from ..errors import HeroctlError, NotFound, UsageError
 from ..values.rows import HeldLock
@@ -57,7 +58,7 @@ class Election(BlockingHandle):
         self._is_working = False
         self._takeover_s = math.inf  # After closing: when another process may take over.
         self._thread = create_library_thread(self._run_candidacy, name=f"heroctl-elect-{name}")
-        self._thread.start()
+        start_or_refuse(self._thread)
 
     def __repr__(self) -> str:
         state = "leader" if self.is_leader else "candidate" if self._is_open() else "closed"

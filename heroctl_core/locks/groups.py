@@ -18,8 +18,9 @@ from ..base.blocking_handles import BlockingHandle, abandon_if_cancelled
 from ..base.forks import detect_fork
 from ..base.quoting import quote
 from ..base.service import Service
+from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread, join_threads
-from ..errors import CommandRejected, Compacted, HeroctlError, SlowConsumer
+from ..errors import CommandRejected, Compacted, HeroctlError, Overloaded, SlowConsumer
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name
 from .session import LockSession
@@ -65,7 +66,11 @@ class Membership(BlockingHandle):
             args=(replace(request, wait_s=None, timeout_s=math.inf),),
             name="heroctl-group",
         )
-        self._thread.start()
+        try:
+            start_or_refuse(self._thread)
+        except Overloaded:
+            self._lock.release()
+            raise
         session.before_close.add(self.leave)
 
     def __repr__(self) -> str:

@@ -20,6 +20,7 @@ from ..base.deadlines import limit_wait
 from ..base.forks import register_fork_cleanup
 from ..base.portable import seconds_since_boot
 from ..base.signal_safe import Wakeup
+from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread, join_threads
 from ..errors import (
     CommandRejected,
@@ -188,6 +189,8 @@ class LockSession:
         An attempt with an unknown outcome is retried with the same lease and request id. The TTL
         counts from the first request, so a lock that is granted too late is released again.
         """
+        with self._lock:
+            self._schedule_wakeup(math.inf)  # Acquire no lock that no thread would renew.
         name = waiter.lock
         ttl_s = request.ttl_s
         prefix = compute_lease_prefix(waiter.waiter)
@@ -232,8 +235,8 @@ class LockSession:
             if self._all_have_turns:
                 self._all_have_turns = False
                 self._listen_s = -math.inf
+            self._schedule_wakeup(-math.inf)  # If this fails, no waiter must stay behind.
             self._queue |= {waiter.waiter: waiter for waiter in waiters}
-            self._schedule_wakeup(-math.inf)
 
     def dequeue(
         self,
@@ -279,7 +282,7 @@ class LockSession:
         """
         if self._thread is None:
             thread = create_library_thread(self._run_renewals, name="heroctl-locks")
-            thread.start()
+            start_or_refuse(thread)
             self._thread = thread  # After an interrupted start, the next call tries again.
         elif due_s < self._next_wakeup_s:
             self._wake.set()

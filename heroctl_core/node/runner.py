@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 from ..base.companions import keep_companions, release_companions
 from ..base.deadlines import limit_wait, limit_waits_until
 from ..base.service import attach_service
+from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread, is_library_thread
 from ..errors import HeroctlError, OutcomeUnknown
 from .opening import wait_for_quorum, wait_for_replay, wait_until_serving
@@ -187,7 +188,7 @@ class NodeRunner:
             else:
                 results.put(None)
 
-        create_library_thread(run, name="heroctl-reload").start()
+        start_or_refuse(create_library_thread(run, name="heroctl-reload"))
         if (error := _wait_for_reload_result(results, timeout_s)) is not None:
             raise error
 
@@ -235,7 +236,7 @@ class NodeRunner:
         node.alerts = alerts
         # If `close` gives up waiting after this check, it finds the new service and stops it.
         if not self._has_abandoned_reloads:
-            alerts._start()
+            alerts._start(_may_wait=True)  # A lack of threads must not end alerting for good.
 
     # -- Closing
 

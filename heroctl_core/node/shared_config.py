@@ -32,7 +32,7 @@ from ..config.shared import (
     seal_shared_config,
 )
 from ..crypto.sealed import read_wrapping_key_id
-from ..errors import CommandRejected, HeroctlError, NotApplied, UsageError
+from ..errors import CommandRejected, HeroctlError, NotApplied, Overloaded, UsageError
 from ..raft.interface import Replicator, list_members_with_older_schema
 from ..recovery.shared_config import StoredRow, read_copy, write_copy
 from ..state.cluster_commands import PutSharedConfig
@@ -132,6 +132,7 @@ class SharedConfigReplica:
         self._get_local = get_local
         self._on_change = on_change
         self._lock = threading.Lock()
+        self._must_apply_again = False  # The last change found no thread for its reload.
         self._runner = PeriodicRunner(self._follow_row, self._publish, every_s=_POLL_S)
         self._stored: StoredRow | None = None
         self._is_copy_outdated = False
@@ -298,8 +299,9 @@ class SharedConfigReplica:
             if row is None and stored and stored.is_pending and stored.cluster == cluster:
                 return
             current = None if row is None else StoredRow(row, cluster)
-            if current != stored:
-                self._is_copy_outdated = True
+            if current != stored or self._must_apply_again:
+                self._is_copy_outdated |= current != stored
+                self._must_apply_again = False
                 try:
                     self._open_row(current)
                 except HeroctlError as error:
@@ -307,6 +309,7 @@ class SharedConfigReplica:
                 try:
                     self._on_change()
                 except HeroctlError as error:
+                    self._must_apply_again = isinstance(error, Overloaded)
                     self._report_problem(error)
             if self._is_copy_outdated:  # A full disk delays only the copy.
                 write_copy(self._data_dir, current)

@@ -18,6 +18,7 @@ from ..base.hosts import is_reloader_parent
 from ..base.logged_errors import redact_exception
 from ..base.quoting import escape_surrogates
 from ..base.redaction import redact
+from ..base.thread_starts import NO_THREAD, start_when_possible
 from ..base.threads import create_library_thread
 from ..errors import (
     HeroctlError,
@@ -34,6 +35,7 @@ from ..values.tasks import DEFAULT_GRACE_S, TaskRun, TaskRunState
 from .scheduling import TaskHolder, TaskPlan
 
 _POLL_INTERVAL_S: Final = 1.0
+_THREAD_WAIT_S: Final = 60.0  # A run that gets no thread for this long fails.
 _ABANDON_AFTER_S: Final = 15.0  # By then the lock has expired, and any process may take the task.
 _MAX_ABANDONED_RUNS: Final = 10  # Each one keeps a thread.
 _TRANSIENT_ERRORS: Final = (NotApplied, OutcomeUnknown, Unreachable)
@@ -169,16 +171,16 @@ class TaskRunner:
         """Call the task's function in a new thread, and record the result."""
         active = ActiveRun(run, self._plan.schedule.timezone, lock)
         results: list[str | None] = []
-        self._thread = thread = create_library_thread(
-            self._call_task_function, args=(active, results), name=f"heroctl-task-{self._name}"
-        )
         log.info(
             "task %s: starting the run due at %s with fencing token %s",
             self._name,
             active.due,
             run.fence,
         )
-        thread.start()
+        if (thread := self._start_run_thread(active, results)) is None:
+            self._record_run_result(run, NO_THREAD, lock)
+            lock.lose(NO_THREAD)  # Another process may have room for the next run.
+            return
         until_s = time.monotonic() + (math.inf if self._max_s is None else self._max_s)
         must_announce = self._plan.is_repeated
         while True:
@@ -196,6 +198,25 @@ class TaskRunner:
             self._abandon_timed_out_run(thread)
         elif results:
             self._record_run_result(run, results[0], lock)
+
+    def _start_run_thread(
+        self, active: ActiveRun, results: list[str | None]
+    ) -> threading.Thread | None:
+        """Start a claimed run, and outwait a brief lack of threads. Return None if that fails."""
+        until_s = time.monotonic() + _THREAD_WAIT_S
+
+        def create_thread() -> threading.Thread:
+            self._thread = create_library_thread(
+                self._call_task_function, args=(active, results), name=f"heroctl-task-{self._name}"
+            )
+            return self._thread
+
+        def is_cancelled_after(seconds: float) -> bool:
+            active.lock.lost.wait(seconds)
+            is_closing = self._grace_ends_s < math.inf
+            return is_closing or not active.lock.is_held or time.monotonic() >= until_s
+
+        return self._thread if start_when_possible(create_thread, is_cancelled_after) else None
 
     def _announce_shutdown(self, run: TaskRun) -> bool:
         """Ask the cluster not to count this attempt if it is lost. Return False to try again.

@@ -18,7 +18,7 @@ from ...base.forks import detect_fork, register_fork_cleanup
 from ...base.properties import atomic_cached_property
 from ...base.quoting import quote
 from ...base.service import attach_service
-from ...errors import UsageError
+from ...errors import Overloaded, UsageError
 from ...state.names import TASK_LOCK_PREFIX
 from ...values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
@@ -370,7 +370,11 @@ class CoordinationMixin:
         declarations.end_redefined(work)
         if self._task_runners.setdefault(name, runner) is not runner:
             raise UsageError(f"task {name} is already registered in this process")
-        election = self.elect(runner.lock, runner.run_while_held)
+        try:
+            election = self.elect(runner.lock, runner.run_while_held)
+        except Overloaded:  # No thread could start, so the caller may register the task again.
+            del self._task_runners[name]
+            raise
         runner.election = election
 
         def retire_task() -> None:

@@ -26,6 +26,7 @@ from ...base.coroutines import refuse_coroutine
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
 from ...base.service import Service
+from ...base.thread_starts import start_or_refuse
 from ...base.threads import create_library_thread, join_threads
 from ...errors import (
     Compacted,
@@ -381,9 +382,10 @@ class Watches(Service):
 
     def _start_dispatcher(self) -> None:
         if self._thread is None:
+            thread = create_library_thread(self._run_dispatcher, name="heroctl-watch")
+            start_or_refuse(thread)
             self._replicator.on_change(self._wake_dispatcher_if_needed)
-            self._thread = create_library_thread(self._run_dispatcher, name="heroctl-watch")
-            self._thread.start()
+            self._thread = thread
 
     def _wake_dispatcher_if_needed(self) -> None:
         """Spare the writes that no watch follows a thread switch. The engine thread calls this."""

@@ -19,6 +19,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from ...base.thread_starts import start_or_refuse, start_when_possible
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
 from ...errors import HeroctlError, Interrupted, RecoveryError
@@ -66,17 +67,26 @@ class Confirmer:
         self._closing = threading.Event()
         self._last_published: ConfirmationAttempt | None = None
         self._has_lost = False  # The declaration is kept, so that the next start checks again.
-        self._thread = create_library_thread(self._run, name="heroctl-confirm")
+        self._create_thread()
 
-    def start(self) -> None:
+    def _create_thread(self) -> threading.Thread:
+        self._thread = create_library_thread(self._run, name="heroctl-confirm")
+        return self._thread
+
+    def start(self, *, may_wait: bool = False) -> None:
         """Start confirming in the background if the restore declared the old machines destroyed.
 
         Call this before backups start: it first suspends a node that was overridden while stopped.
+        With `may_wait`, it blocks until a thread can start or `close` is called.
         """
         if self._may_be_overridden() and self._has_no_snapshot_since_restore():
             self._contest_if_overridden()
-        if self._is_intended():
-            self._thread.start()
+        if not self._is_intended():
+            return
+        if may_wait:
+            start_when_possible(self._create_thread, self._closing.wait)
+        else:
+            start_or_refuse(self._thread)
 
     @property
     def is_running(self) -> bool:

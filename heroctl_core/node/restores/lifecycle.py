@@ -192,7 +192,8 @@ class Lifecycle(Service):
             try:
                 return self._restore_while_frozen(prepare, check_still_empty)
             finally:
-                self._confirmer.start()  # It does nothing unless this restore has taken effect.
+                # It does nothing unless this restore has taken effect.
+                self._confirmer.start(may_wait=True)
 
     @contextmanager
     def _lock_for_restore(self) -> Iterator[None]:

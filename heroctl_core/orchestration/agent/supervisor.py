@@ -220,8 +220,8 @@ class Supervisor:
             self.controller.enqueue(job)
 
         log.info("%s job %s, version %s", step.action, job, step.digest)
-        self._steps[job] = (step, future)
         threading.Thread(target=run_step, name="heroctl-agent-step", daemon=True).start()
+        self._steps[job] = (step, future)  # A step that got no thread would never end.
 
     def _change_instance(self, action: Action, config: InstanceConfig, version: JobVersion) -> None:
         driver = self._drivers[version.spec.driver]

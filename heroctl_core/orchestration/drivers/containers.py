@@ -304,7 +304,7 @@ class ContainerDriver:
         """
         spec = config.version.spec
         is_new = config.name not in self._pulls
-        pull = self._pulls.setdefault(config.name, Future())
+        pull = self._pulls.get(config.name, Future())
 
         def run_pull() -> None:
             try:
@@ -315,6 +315,7 @@ class ContainerDriver:
 
         if is_new:
             threading.Thread(target=run_pull, name="heroctl-agent-pull", daemon=True).start()
+            self._pulls[config.name] = pull  # A pull that got no thread would never end.
         if not wait([pull], PULL_WAIT_S).done:
             raise PullInProgress(f"{self._engine.name} is still pulling {spec.image}")
         self._pulls.pop(config.name).result()

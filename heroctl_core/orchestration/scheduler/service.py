@@ -9,7 +9,7 @@ import logging
 import threading
 from typing import TYPE_CHECKING, Final, Self
 
-from ...errors import HeroctlError
+from ...errors import HeroctlError, Overloaded
 
 if TYPE_CHECKING:
     from heroctl_core import Controller, ControlPlane
@@ -53,7 +53,7 @@ class Scheduler:
                 if self._wait_for_work():
                     self._start_controllers()
                 return
-            except (ImportError, OSError) as error:  # For example, no descriptor was free.
+            except (ImportError, OSError, Overloaded) as error:  # No descriptor or thread was free.
                 log.warning("cannot load the scheduler, and will try again: %s", error)
                 self._closed.wait(_RETRY_S)
 

@@ -11,6 +11,7 @@ import threading
 from pathlib import Path
 
 from ...base import portable
+from ...base.thread_starts import start_or_run
 
 
 class Disk:
@@ -71,7 +72,7 @@ class Disk:
         self._delete_thread = threading.Thread(
             target=self._delete_and_record_error, args=(path,), daemon=True
         )
-        self._delete_thread.start()
+        start_or_run(self._delete_thread)
         return True
 
     def _delete_and_record_error(self, path: Path) -> None:
@@ -82,7 +83,7 @@ class Disk:
 
     def wait_for_deletion(self) -> None:
         """Wait for the background deletion to finish."""
-        if self._delete_thread is not None:
+        if self._delete_thread is not None and self._delete_thread.is_alive():
             self._delete_thread.join()
 
     def sync_directory(self, path: Path) -> None:

@@ -13,6 +13,7 @@ from ...base.deadlines import limit_wait
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.schedule import Schedule
 from ...base.service import Service
+from ...base.thread_starts import start_or_refuse
 from ...base.threads import create_library_thread
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.records.backup_records import RestoreTest
@@ -170,7 +171,7 @@ class RestoreTests(Service):
             self._thread = create_library_thread(
                 self._run_test, args=arguments, name="heroctl-restore-test"
             )
-            self._thread.start()
+            start_or_refuse(self._thread)
 
     def _run_test(
         self, runner: RestoreTestRunner, started_ms: int, scheduled_ms: int | None, by: str | None

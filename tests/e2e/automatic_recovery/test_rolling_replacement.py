@@ -19,6 +19,7 @@ from heroctl_core.raft.consensus.replication import Replication
 from heroctl_core.raft.generations import actions
 from heroctl_core.raft.generations import rules as generation_rules
 from heroctl_core.recovery.automatic import rules
+from tests.harness.injectors.refused_threads import refuse_threads
 from tests.harness.polling import DEADLINE_S, wait
 
 YES = ("--yes", "--confirm-cluster", "heroctl")
@@ -144,3 +145,13 @@ def test_replacement_is_not_ready_until_it_votes(deployment: Deployment) -> None
         wait(lambda: node.status().has_quorum)
         assert not node.status().is_ready
     wait(lambda: node.status().is_ready)
+
+
+@pytest.mark.long
+def test_recovery_waits_for_the_thread_that_confirms_it(deployment: Deployment) -> None:
+    for node in deployment.old:
+        node.close()
+    with refuse_threads("heroctl-confirm") as refused:
+        nodes = [deployment.open("new", number) for number in range(3)]
+        wait(lambda: refused)
+    wait(lambda: all(node._wiring.runtime.generations.confirmed for node in nodes))

@@ -6,6 +6,7 @@ import math
 import threading
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -17,6 +18,8 @@ from heroctl_core.tasks import runner
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan
+from tests.harness.injectors.refused_threads import refuse_threads
+from tests.harness.polling import wait
 
 PLAN = build_plan("0 3 * * *", "Europe/Berlin", None, "leave")
 DUE_MS = 1_792_882_800_000
@@ -181,3 +184,19 @@ def test_heroctl_error_is_logged_with_its_traceback(
 
     assert run_task(lock, FakeTaskService(lock, RUN), read_price) == [("failed", "no quorum")]
     assert "in read_price" in caplog.text
+
+
+def test_claimed_run_waits_for_a_thread(lock: FakeLock) -> None:
+    with ThreadPoolExecutor() as pool, refuse_threads("heroctl-task") as refused:
+        ends = pool.submit(run_task, lock, FakeTaskService(lock, RUN), lambda _: None)
+        wait(lambda: refused)
+    assert ends.result() == [(TaskRunState.DONE, None)]
+
+
+def test_run_that_never_gets_a_thread_fails_and_frees_the_task(
+    lock: FakeLock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "_THREAD_WAIT_S", 0.0)
+    with refuse_threads():
+        ends = run_task(lock, FakeTaskService(lock, RUN, RUN), lambda _: None)
+    assert ends == [(TaskRunState.FAILED, "the process cannot start another thread")]

@@ -12,6 +12,8 @@ import pytest
 from heroctl_core.raft.network import addresses
 from heroctl_core.raft.network.addresses import DialScheduler, ListeningSocket, Resolver, Target
 from heroctl_core.raft.network.channel import PeerChannel
+from tests.harness.injectors.refused_threads import refuse_threads
+from tests.harness.polling import wait
 
 
 class AtAddress(PeerChannel):
@@ -129,3 +131,10 @@ def test_at_most_sixteen_lookups_run_concurrently(monkeypatch: pytest.MonkeyPatc
     assert resolver.look_up(names[16]) is None
     assert answered.acquire(timeout=DEADLINE_S)
     assert resolver.look_up(names[16]) == []
+
+
+def test_lookup_without_a_thread_fails_and_can_be_repeated() -> None:
+    resolver = Resolver(lambda: None)
+    with refuse_threads(), pytest.raises(OSError, match="cannot start another thread"):
+        resolver.look_up("localhost:1")
+    wait(lambda: resolver.look_up("localhost:1"))
