@@ -30,7 +30,7 @@ FAILURES = {
     "join-entries": (22, "although it has acknowledged an entry"),
     "join-votes": (10, "although it has voted"),
     "join-requery": (6, "abandoned its join of a healthy cluster"),
-    "join-hello-age": (23, "still joining a cluster that has no quorum"),
+    "join-hello-age": (39, "still joining a cluster that has no quorum"),
     "join-disk-order": (1, "cannot start again"),
 }
 
