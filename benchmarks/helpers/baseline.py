@@ -22,7 +22,7 @@ BASELINE_ROUNDS: Final = 5
 
 def add_baseline_argument(parser: argparse.ArgumentParser) -> None:
     """Declare `--baseline`. The benchmarks use private names, so older releases do not work."""
-    versions = [version for version, archive in RELEASES.items() if archive == LATEST]
+    versions = [*RELEASES][[*RELEASES.values()].index(LATEST) :]
     parser.add_argument("--baseline", choices=versions, help="also measure this release")
 
 

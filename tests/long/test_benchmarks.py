@@ -37,6 +37,7 @@ class SmallRun:
 RUNS: Final = {
     "agent": SmallRun(),
     "backup": SmallRun(),
+    "backup_run": SmallRun(),
     "calls": SmallRun("--seconds 1"),
     "clients": SmallRun(),
     "continuous": SmallRun(),

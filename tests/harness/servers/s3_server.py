@@ -72,10 +72,10 @@ class S3Server:
 
 
 @contextmanager
-def s3_server(directory: Path, *, now: datetime | None = None) -> Iterator[S3Server]:
+def s3_server(directory: Path, *options: str, now: datetime | None = None) -> Iterator[S3Server]:
     """Run a server on a free local port, with its files in `directory`.
 
-    It starts in about 0.1 s. Its certificate is issued at `now`.
+    It starts in about 0.1 s. Its certificate is issued at `now`. `options` are passed to rclone.
     """
     pki.create_ca(directory, "tests")
     issued = pki.issue_certificate(directory, "s3", addresses=["127.0.0.1"], now=now)
@@ -86,7 +86,7 @@ def s3_server(directory: Path, *, now: datetime | None = None) -> Iterator[S3Ser
     # Files that a test adds must be visible immediately, but 0 causes a busy loop.
     command += ["--dir-cache-time=1ms"]
     command += [f"--cert={issued.cert_file}", f"--key={issued.key_file}"]
-    command += [f"--auth-key={','.join(_KEY)}"]
+    command += [f"--auth-key={','.join(_KEY)}", *options]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         try:
