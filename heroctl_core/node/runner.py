@@ -16,6 +16,7 @@ tasks, hooks and the write gate must recognize a `close` from their own thread.
 from __future__ import annotations
 
 import itertools
+import logging
 import os
 import queue
 import threading
@@ -28,7 +29,7 @@ from ..base.deadlines import limit_wait, limit_waits_until
 from ..base.service import attach_service
 from ..base.thread_starts import start_or_refuse
 from ..base.threads import create_library_thread, is_library_thread
-from ..errors import HeroctlError, OutcomeUnknown
+from ..errors import HeroctlError, OutcomeUnknown, Overloaded
 from .opening import wait_for_quorum, wait_for_replay, wait_until_serving
 from .recorded_arguments import record_arguments
 from .recorded_aws_defaults import record_aws_defaults
@@ -59,6 +60,9 @@ _OLD_SERVICES_END_S: Final = 3.0
 # The holder can release it only after the handler has stopped waiting.
 _RELOAD_TIMEOUT_S: Final = 30.0
 _RELOAD_POLL_S: Final = 0.01
+_THREAD_RETRY_S: Final = 1.0
+
+log: Final = logging.getLogger("heroctl.backup")
 
 
 class NodeRunner:
@@ -210,6 +214,18 @@ class NodeRunner:
             self._apply_config(config)
 
     def _apply_config(self, config: Config) -> None:
+        """Apply `config`, waiting for free threads, because the old backups have stopped."""
+        while True:
+            try:
+                self._replace_services(config)
+                return
+            except Overloaded as error:
+                if self._has_abandoned_reloads:
+                    raise
+                log.warning("backups cannot restart yet: %s", error)
+            time.sleep(_THREAD_RETRY_S)
+
+    def _replace_services(self, config: Config) -> None:
         node = self._wiring
         self._serving.apply_limits(config.limits)
         node.catalogue.writer.max_state_bytes = config.limits.state_bytes

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
+from ...base.thread_starts import start_or_refuse
 from ...base.threads import create_library_thread, join_threads
 from ...errors import HeroctlError
 from ..health.lag import DestinationLag
@@ -106,7 +107,7 @@ class ContinuousBackupService:
     def start(self) -> None:
         """Start the writer and uploader threads."""
         for thread in self._threads:
-            thread.start()
+            start_or_refuse(thread)
 
     def start_upload(self) -> None:
         """Start to upload pending changes now if this node leads, without waiting for it."""

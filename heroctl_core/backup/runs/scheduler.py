@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from ...base.schedule import Schedule
+from ...base.thread_starts import start_or_refuse
 from ...base.threads import create_library_thread, join_threads
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import Copy, CopyState, Run, RunState, replace_archive_copy
@@ -261,7 +262,7 @@ class Scheduler:
     def start(self) -> None:
         """Start the planner and destination threads."""
         for thread in self._threads:
-            thread.start()
+            start_or_refuse(thread)
 
     def stop(self) -> None:
         """Make the threads stop, without waiting for them.

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core import AsyncClient, Client, ControlPlane
+from heroctl_core import AsyncClient, Client, ControlPlane, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.errors import Overloaded
@@ -100,6 +100,23 @@ def test_reload_waits_for_the_threads_of_its_alerts(node):
         wait(lambda: refused)
     reload.result()
     assert all(runner._thread.is_alive() for runner in node.alerts._threads)
+
+
+def test_reload_waits_for_the_threads_of_its_backups(tmp_path):
+    generate_key_file(key := tmp_path / "key")
+    (far := tmp_path / "far").mkdir()
+    backup = {"continuous": {}, "storage": [str(far)]}
+    with ControlPlane.open(data_dir=tmp_path / "data", key_file=key, backup=backup) as node:
+        config = node.local_config
+        changed = replace(config, backup=replace(config.backup, retention_days=40))
+        with ThreadPoolExecutor() as pool, refuse_threads("heroctl-changes", after=1) as refused:
+            reload = pool.submit(node.reload, changed)
+            wait(lambda: refused)
+        reload.result()
+        node.backups.run()
+        node.settings.put("a", 1)
+        node.backups.flush()
+    assert list(far.rglob("*.piece"))
 
 
 @pytest.mark.long
