@@ -332,3 +332,14 @@ def test_lifecycle_rule_expires_delete_markers_except_at_b2(
     advice = advise_expiring_versions(storage, "prod/", Config())
     assert ("ExpiredObjectDeleteMarker" in advice) == expires_markers
     assert "replaces the bucket's existing rules" in advice
+
+
+def test_small_volume_is_ok_only_with_a_readable_destination(tmp_path, monkeypatch):
+    (tmp_path / "backups").mkdir()
+    (tmp_path / "backups" / "heroctl-x.tar.gz").write_bytes(bytes(1000))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=20_000, free=9000))
+    storage = MemoryStorage()
+    for level in ("ok", "warn"):
+        probed = check_destination(storage, [], SystemClock())
+        assert check_space(tmp_path, Backup(), probed).level == level
+        storage.failures["get"] = DENIED

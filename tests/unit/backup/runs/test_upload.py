@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from heroctl_core.backup.inventory.destination_contents import remove_copy_from_record
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.scheduler import UNREACHABLE_AFTER_S
 from heroctl_core.catalogue.records.backup_records import (
@@ -317,3 +318,16 @@ def test_uploaded_backup_of_a_replaced_member_is_not_redone(node: BackedUp) -> N
     replace_member_of_run(node)
     assert node.planner.run_due() is None
     assert [run.state for run in node.backups.runs()] == [RunState.DONE]
+
+
+def test_local_copy_that_makes_room_during_an_upload_is_not_reported_as_lost(node, monkeypatch):
+    node.planner.run_due()
+
+    def delete_then_fail(name, source, *_):
+        source.unlink()
+        node.backups._change_archive(name, lambda old: remove_copy_from_record(old, "local@memory"))
+        raise DOWN
+
+    monkeypatch.setattr(node.stores["far"], "put", delete_then_fail)
+    node.store()
+    assert node.copies() == {"near": "ok"}

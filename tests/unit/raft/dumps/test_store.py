@@ -26,6 +26,7 @@ from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 from tests.harness.clock import patch_time
+from tests.harness.injectors.refused_threads import refuse_threads
 
 LINEAGE = (Generation(1, "abcdefgh12345678"),)
 MEMBERS = Configuration({"a" * 32: MemberSpec("node-1", "127.0.0.1:7101", voter=True)})
@@ -344,3 +345,12 @@ def test_received_snapshot_reuses_the_equal_rows_of_the_follower(node: Node, oth
     assert isinstance(loaded, InstallableDump)
     assert loaded.machine.fingerprints() == machine_with(3).fingerprints()
     assert loaded.machine.get("jobs", "job-1") is own.get("jobs", "job-1")
+
+
+def test_snapshots_are_written_and_loaded_when_no_thread_can_start(node: Node, other: Node) -> None:
+    with refuse_threads():
+        node.written(6)
+        ref = node.written(7)
+        node.dumps.delete_all_except(ref)
+        assert isinstance(other.load(ref, bytes_of(node, ref)), InstallableDump)
+    assert node.names() == [ref.name]

@@ -1,0 +1,150 @@
+"""A node that is short of space deletes only the local snapshots that a destination returns."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from heroctl_core.backup.pruning import local_room
+from heroctl_core.backup.pruning.local_room import CopyHolder, LocalRoom
+from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.catalogue.records.backup_records import CopyState
+from heroctl_core.errors import HeroctlError, Interrupted, PermissionMissing, StorageUnavailable
+from heroctl_core.limits import MIB
+from heroctl_core.state.backups import PAUSED, REHEARSAL
+from tests.harness.backups.shop_backups import THEIRS, Shop, names_at, outline_of
+from tests.harness.in_memory.memory_storage import MemoryStorage
+
+
+class SmallShop(Shop):
+    """A node with five snapshots, newest first, and a disk with room for `capacity` of them."""
+
+    def __init__(self, root):
+        super().__init__(root)
+        self.root = root
+        (root / "local").mkdir()
+        (root / "near").mkdir()
+        self.local = DirectoryStorage("local@n1", root / "local")
+        self.near = DirectoryStorage("near", root / "near")
+        self.far = MemoryStorage("far")
+        self.names = self.fill(self.far, range(5))
+        for day in range(5):
+            self.put(self.local, outline_of(day))
+        self.capacity = 3
+        self.on_progress = lambda: None
+        self.room = LocalRoom(
+            self.replicator,
+            self.backups,
+            self.retention(self.local),
+            self.clock,
+            directory=root / "local",
+            holders=[CopyHolder(self.far, None), CopyHolder(self.near, root / "near")],
+            abort_if_closing=lambda _: self.on_progress(),
+        )
+
+    def measure_disk(self, _path):
+        enough = 3 * self.replicator.machine.size_bytes + 64 * MIB
+        return SimpleNamespace(free=enough + self.capacity - len(names_at(self.local)))
+
+    def make_room(self):
+        """Run the task, and return the ages of the remaining snapshots."""
+        self.room.make_room()
+        return [day for day, name in enumerate(self.names) if name in names_at(self.local)]
+
+    def list_recorded(self):
+        return {each.name for each in self.backups.archives() if "local@n1" in each.copies}
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    shop = SmallShop(tmp_path)
+    monkeypatch.setattr(local_room, "disk_usage", shop.measure_disk)
+    return shop
+
+
+@pytest.mark.parametrize(("capacity", "kept"), [(5, 5), (3, 3), (0, 1)])
+def test_oldest_copies_go_until_there_is_room_but_never_the_newest(shop, capacity, kept):
+    shop.capacity = capacity
+    assert shop.make_room() == [*range(kept)]
+    assert shop.list_recorded() == set(shop.names[:kept])
+    assert names_at(shop.far) == set(shop.names)
+
+
+def test_last_intact_copy_stays(shop):
+    shop.far.damage(shop.names[4], b"x" + bytes(999))
+    shop.far.delete(shop.names[3])
+    assert shop.make_room() == [0, 3, 4]
+
+
+def test_damaged_copy_is_downloaded_again_only_after_its_repair(shop):
+    shop.capacity = 0
+    shop.far.damage(shop.names[4], b"short")
+    assert shop.make_room() == [0, 4]
+    shop.on_progress = lambda: pytest.fail("it was downloaded again")
+    assert shop.make_room() == [0, 4]
+    shop.on_progress = lambda: None
+    shop.put(shop.far, outline_of(4))
+    assert shop.make_room() == [0]
+
+
+@pytest.mark.parametrize("operation", ["list", "get"])
+@pytest.mark.parametrize("error", [PermissionMissing("denied"), StorageUnavailable("down")])
+def test_only_a_readable_destination_confirms(shop, operation, error):
+    shop.far.failures[operation] = error
+    shop.put(shop.near, outline_of(2))
+    assert shop.make_room() == [0, 1, 3, 4]
+    shop.far.failures.clear()
+    shop.clock.advance(300)
+    assert shop.make_room() == [0, 1, 3]
+
+
+def test_link_to_the_local_file_is_not_a_copy(shop):
+    name = shop.names[4]
+    shop.far.delete(name)
+    (shop.root / "near" / name).symlink_to(shop.root / "local" / name)
+    assert shop.make_room() == [0, 1, 4]
+
+
+def test_snapshot_that_a_destination_awaits_goes_last(shop):
+    shop.remember(outline_of(4), local=CopyState.OK, far=CopyState.OK, near=CopyState.PENDING)
+    assert shop.make_room() == [0, 1, 4]
+    shop.capacity = 1
+    assert shop.make_room() == [0]
+
+
+def test_snapshot_of_another_cluster_stays_and_is_not_the_newest(shop):
+    shop.capacity = 0
+    for storage in (shop.far, shop.local):
+        foreign = {shop.put(storage, outline_of(day, THEIRS)) for day in (-0.5, 9)}
+    assert shop.make_room() == [0]
+    assert foreign < names_at(shop.local)
+
+
+@pytest.mark.parametrize("record", [PAUSED, REHEARSAL])
+def test_paused_cluster_and_rehearsal_delete_nothing(shop, record):
+    shop.backups.change(record, lambda _: {})
+    assert len(shop.make_room()) == 5
+
+
+def test_room_that_appears_during_the_download_counts(shop):
+    shop.on_progress = lambda: setattr(shop, "capacity", 5)
+    assert len(shop.make_room()) == 5
+
+
+def test_records_follow_once_the_cluster_accepts_writes(shop):
+    shop.replicator.go_read_only()
+    assert shop.make_room() == [0, 1, 2]
+    with pytest.raises(HeroctlError):
+        shop.room.record_deletions()
+    shop.replicator.go_normal()
+    shop.room.record_deletions()
+    assert shop.list_recorded() == set(shop.names[:3])
+
+
+def test_closing_cancels_the_download(shop):
+    def abort():
+        raise Interrupted("this node is closing")
+
+    shop.on_progress = abort
+    with pytest.raises(Interrupted):
+        shop.make_room()
+    assert names_at(shop.local) == set(shop.names)

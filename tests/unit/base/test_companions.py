@@ -1,0 +1,87 @@
+"""A node's threads share a few companions, which end with the node."""
+
+import os
+import threading
+from weakref import WeakSet
+
+import pytest
+
+from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core.base import companions
+from heroctl_core.base.cancellation import cancellation_scope, raise_if_cancelled
+from heroctl_core.base.companions import borrow_companion, run_on_companion
+from heroctl_core.base.thread_pool import DaemonThreadPool
+from heroctl_core.errors import Interrupted
+from tests.harness.polling import wait
+
+
+@pytest.fixture(autouse=True)
+def ignore_other_nodes(monkeypatch):
+    monkeypatch.setattr(companions, "_keepers", WeakSet())
+    monkeypatch.setattr(companions, "_idle", [])
+
+
+@pytest.fixture
+def keeper(request):
+    companions.keep_companions(request)
+    yield request
+    companions.release_companions(request)
+
+
+def call_on_new_node_thread(function, *arguments):
+    with DaemonThreadPool(1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+def test_successive_threads_share_one_companion(keeper):
+    first = call_on_new_node_thread(run_on_companion, threading.current_thread)
+    assert call_on_new_node_thread(run_on_companion, threading.current_thread) is first
+    companions.release_companions(keeper)
+    assert not first.is_alive()
+
+
+def test_concurrent_borrowers_do_not_wait_for_each_other(keeper):
+    with borrow_companion() as first, borrow_companion() as second:
+        assert first is not second
+
+
+def test_companion_that_is_returned_after_the_node_closed_ends(keeper):
+    with borrow_companion() as companion:
+        companions.release_companions(keeper)
+        thread = companion.submit(threading.current_thread).result()
+    assert wait(lambda: not thread.is_alive())
+
+
+def test_thread_of_the_host_does_its_own_work(keeper):
+    assert run_on_companion(threading.current_thread) is threading.current_thread()
+
+
+def test_work_on_a_companion_can_be_cancelled(keeper):
+    def cancel():
+        if "companion" in threading.current_thread().name:
+            raise Interrupted("cancelled")
+
+    def work():
+        with cancellation_scope(cancel):
+            run_on_companion(raise_if_cancelled)
+
+    with pytest.raises(Interrupted):
+        call_on_new_node_thread(work)
+
+
+@pytest.mark.process
+def test_snapshots_reuse_a_companion_until_the_node_closes(tmp_path):
+    others = set(threading.enumerate())
+
+    def list_companions():
+        return {each for each in threading.enumerate() if "companion" in each.name} - others
+
+    generate_key_file(tmp_path / "key")
+    with ControlPlane.open(data_dir=tmp_path / "data", key_file=tmp_path / "key") as plane:
+        for number in range(15):
+            plane.settings.put(f"row/{number}", os.urandom(90_000).hex())
+        plane.snapshot.save(tmp_path / "first")
+        first = list_companions()
+        plane.snapshot.save(tmp_path / "second")
+        assert first and list_companions() == first
+    assert not list_companions()
