@@ -141,10 +141,6 @@ class ProtectedSite(AgingSite):
         assert result.code == 0, result
         return result.out
 
-    def locate_node(self, machine: str) -> dict[str, str]:
-        """Return the variable with which commands find a machine's node."""
-        raise NotImplementedError
-
     def close(self) -> None:
         super().close()
         self.offsite.gateway.close()
@@ -162,9 +158,6 @@ class WeeklyServers(ProtectedSite):
     """Servers with the guide's weekly schedule and three copies, and no continuous backup."""
 
     destination = "far"
-
-    def locate_node(self, machine: str) -> dict[str, str]:
-        return {"HEROCTL_CONFIG": str(self.nodes[machine].config_file)}
 
     def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
         near = self.directory / "near"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import shutil
 import sys
 import tempfile
@@ -10,12 +11,14 @@ import time
 from pathlib import Path
 
 from heroctl_core.errors import HeroctlError
+from tests.harness.releases import RELEASES
 
 from .bounds import Sample, check_limits, check_memory_growth, check_trends
 from .calendar import plan_days
+from .embedded.run import run_embedded_soak
 from .report import format_day, format_measurements
 from .scenario import SoakScenario
-from .site import START, AgingSite, SoakFailure
+from .site import START, AgingSite, SoakFailure, describe_failure
 
 
 def run_soak(site: AgingSite, day_count: int) -> list[str]:
@@ -34,29 +37,48 @@ def run_soak(site: AgingSite, day_count: int) -> list[str]:
         stage = "recovery"
         scenario.recover_from_disaster(days)
         print(f"{time.monotonic() - started_s:5.0f} s  recovered from the loss of all nodes")
-    except SoakFailure as failure:
-        problems = [f"{stage}: {problem}" for problem in failure.args]
-    except HeroctlError as error:
-        problems = [f"{stage}: {error}"]
+    except (SoakFailure, HeroctlError) as error:
+        problems = describe_failure(stage, error)
     if samples:
         print(f"\n{format_measurements(samples)}\n")
         problems += check_limits(samples) + check_memory_growth(samples) + check_trends(samples)
     return problems
 
 
-def main() -> int:
-    """Run the soak test, and return the exit code."""
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/soak", description=__doc__)
     parser.add_argument(
         "--days", type=int, default=45, metavar="N", help="days on which the site runs (default 45)"
     )
-    day_count = parser.parse_args().days
-    if day_count < 1:
+    parser.add_argument(
+        "--embedded",
+        action="store_true",
+        help="age the README's program on small volumes, instead of servers",
+    )
+    parser.add_argument(
+        "--release", choices=RELEASES, help="with --embedded, test a release instead of this code"
+    )
+    arguments = parser.parse_args()
+    if arguments.days < 1:
         parser.error("--days must be at least 1")
+    if arguments.release and not arguments.embedded:
+        parser.error("--release needs --embedded")
+    if arguments.embedded and os.geteuid() != 0:
+        parser.error("--embedded needs root, because it mounts the members' volumes")
+    return arguments
+
+
+def main() -> int:
+    """Run the soak test, and return the exit code."""
+    arguments = _parse_arguments()
+    day_count = arguments.days
     directory = Path(tempfile.mkdtemp(prefix="heroctl-soak-"))
     print(f"logs and data are in {directory}, which is kept unless the test passes", flush=True)
-    with AgingSite(directory) as site:
-        problems = run_soak(site, day_count)
+    if arguments.embedded:
+        problems = run_embedded_soak(directory, day_count, arguments.release)
+    else:
+        with AgingSite(directory) as site:
+            problems = run_soak(site, day_count)
     for problem in problems:
         print(f"FAILED: {problem}")
     if problems:

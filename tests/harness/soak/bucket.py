@@ -1,13 +1,14 @@
 """An S3 server in memory that follows a simulated clock and counts what a provider would bill.
 
-Real servers are written in Go, which ignores a preloaded clock. This one has neither versions nor
-multipart uploads, and checks no signatures.
+Real servers are written in Go, which ignores a preloaded clock. This one has no versions, lists no
+unfinished uploads, and checks no signatures.
 """
 
 from __future__ import annotations
 
 import hashlib
 import threading
+import uuid
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -29,7 +30,7 @@ class BucketUsage:
     """What a bucket was asked for.
 
     Attributes:
-        requests: The number of requests by kind: PUT, LIST, GET, HEAD or DELETE.
+        requests: The number of requests by kind: PUT, POST, LIST, GET, HEAD or DELETE.
         downloaded_bytes: The size of the downloaded objects.
         sign_requests: Those of `requests` that are for a sign of life.
     """
@@ -47,6 +48,12 @@ class _StoredObject:
 
 
 @dataclass(frozen=True, slots=True)
+class _MultipartUpload:
+    headers: Message
+    parts: dict[int, bytes] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
 class _Response:
     status: int
     body: bytes = b""
@@ -61,6 +68,7 @@ class MeteredBucket:
         self.is_down = False
         self.checked_s = 0.0  # When a single byte was last read, as the periodic check does.
         self._objects: dict[str, _StoredObject] = {}
+        self._uploads: dict[str, _MultipartUpload] = {}
         self._requests = Counter[str]()
         self._downloaded_bytes = 0
         self._sign_requests = Counter[str]()
@@ -93,12 +101,17 @@ class MeteredBucket:
         with self._lock:
             return {key: stored.stored_s for key, stored in self._objects.items()}
 
+    def delete(self, key: str) -> None:
+        """Delete an object, as another tool would."""
+        with self._lock:
+            del self._objects[key]
+
     def respond(self, method: str, target: str, headers: Message, body: bytes) -> _Response:
         """Count and execute one request."""
         url = urlsplit(target)
         key = unquote(url.path).lstrip("/").partition("/")[2]
         query = dict(parse_qsl(url.query, keep_blank_values=True))
-        is_listing = bool(query.keys() & {"list-type", "uploads", "versions"})
+        is_listing = method == "GET" and bool(query.keys() & {"list-type", "uploads", "versions"})
         with self._lock:
             self._requests["LIST" if is_listing else method] += 1
             if key.endswith(".alive"):
@@ -109,6 +122,8 @@ class MeteredBucket:
                 return self._list(query)
             if method == "GET" and (is_listing or "versioning" in query):
                 return _Response(200, b"<Result><IsTruncated>false</IsTruncated></Result>")
+            if method in ("POST", "PUT") and query.keys() & {"uploads", "uploadId"}:
+                return self._upload_in_parts(key, query, headers, body)
             if query or not key:
                 return _build_error(501, "NotImplemented")
             if method == "PUT":
@@ -118,9 +133,26 @@ class MeteredBucket:
                 return _Response(204)
             return self._read(method, key, headers["Range"])
 
+    def _upload_in_parts(
+        self, key: str, query: Mapping[str, str], headers: Message, body: bytes
+    ) -> _Response:
+        if "uploads" in query:
+            upload_id = uuid.uuid4().hex
+            self._uploads[upload_id] = _MultipartUpload(headers)
+            return _Response(200, f"<Result><UploadId>{upload_id}</UploadId></Result>".encode())
+        if (upload := self._uploads.get(query["uploadId"])) is None:
+            return _build_error(404, "NoSuchUpload")
+        if "partNumber" in query:
+            upload.parts[int(query["partNumber"])] = body
+            return _Response(200, headers={"ETag": _compute_etag(body)})
+        del self._uploads[query["uploadId"]]
+        content = b"".join(part for _, part in sorted(upload.parts.items()))
+        etag = self._put(key, upload.headers, content).headers["ETag"]
+        return _Response(200, f"<Result><ETag>{etag}</ETag></Result>".encode())
+
     def _put(self, key: str, headers: Message, body: bytes) -> _Response:
         kept = {n: value for n, value in headers.items() if n.lower().startswith("x-amz-meta-")}
-        kept["ETag"] = f'"{hashlib.md5(body).hexdigest()}"'
+        kept["ETag"] = _compute_etag(body)
         kept["Last-Modified"] = formatdate(self.now_s(), usegmt=True)
         self._objects[key] = _StoredObject(body, kept, self.now_s())
         return _Response(200, headers={"ETag": kept["ETag"]})
@@ -155,6 +187,10 @@ class MeteredBucket:
         return _Response(200, f"<ListBucketResult>{''.join(parts)}</ListBucketResult>".encode())
 
 
+def _compute_etag(content: bytes) -> str:
+    return f'"{hashlib.md5(content).hexdigest()}"'
+
+
 def _build_error(status: int, code: str) -> _Response:
     body = f"<Error><Code>{code}</Code><Message>{code}</Message></Error>"
     return _Response(status, body.encode())
@@ -184,4 +220,4 @@ class _BucketHandler(BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(response.body)
 
-    do_HEAD = do_PUT = do_DELETE = do_GET
+    do_HEAD = do_PUT = do_POST = do_DELETE = do_GET

@@ -21,7 +21,7 @@ _AFTER_THE_SETUP: Final = {"key_not_copied", "member_joined"}
 AFTER_THE_RECOVERY: Final = {"job_held"}
 # Each night is a jump of the clock, in which nothing responds, uploads or renews a task's lock.
 # The jump can also fall between the two readings with which a node compares clocks.
-_AFTER_A_JUMP: Final = {
+AFTER_A_JUMP: Final = {
     *("changes_late", "member_missing", "task_overdue", "task_without_process"),
     *("clock_wrong", "time_behind"),
 }
@@ -52,7 +52,7 @@ def list_lasting_alerts(day: Day) -> set[str]:
 
 def list_explained_alerts(day: Day) -> set[str]:
     """Return the alerts that may fire at some time of the day."""
-    names = _AFTER_A_JUMP | list_lasting_alerts(day)
+    names = AFTER_A_JUMP | list_lasting_alerts(day)
     names |= _REQUIRED.get(day.previous_event, set())
     return names | _AFTER_THE_SETUP if day.number == 1 else names
 
@@ -144,6 +144,11 @@ def check_retention(day: Day, upload_times: Mapping[str, float]) -> list[str]:
     """Check that the expired snapshots and change segments have left the bucket."""
     if day.event is SiteEvent.BUCKET_OUTAGE or is_retention_waiting(day):
         return []
+    return check_expiry(day, upload_times)
+
+
+def check_expiry(day: Day, upload_times: Mapping[str, float]) -> list[str]:
+    """Check that no object in the bucket has expired, whatever the day's event is."""
     # The window starts at a snapshot, and a weekend without one moves that back.
     limits_days = {".tar.gz": RETENTION_DAYS + 1, ".piece": WINDOW_DAYS + 4}
     return [

@@ -7,6 +7,7 @@ timeouts therefore pass quickly on an idle machine, and do not expire because a 
 from __future__ import annotations
 
 import mmap
+import os
 import subprocess
 import threading
 import time
@@ -41,7 +42,7 @@ class AgingClock:
             self._state = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
         self._state[_LIMIT] = time.monotonic_ns()
         self._state[_EPOCH] = int(start_s * 1e9) - self._state[_LIMIT]
-        self._processes = ProcessTree()
+        self._processes = ProcessTree(os.getpid())
         self._lock = threading.RLock()
         self._closed = threading.Event()
         self.step(0)

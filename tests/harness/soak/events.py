@@ -6,11 +6,10 @@ import shutil
 from typing import Final
 
 from heroctl_core.client.typed_api import TypedApi
-from tests.harness.polling import DEADLINE_S
 
 from .calendar import DAYS_OFF, Day, SiteEvent
 from .clients import SiteClients
-from .site import CLUSTER, AgingSite, SoakFailure
+from .site import CLUSTER, AgingSite
 
 ELECTION_S: Final = 1  # A jump ends this early, so that its election interrupts no work.
 # Retention hesitates to delete most snapshots. A month of new ones must not outnumber the old.
@@ -70,7 +69,7 @@ def _start_event(site: AgingSite, clients: SiteClients, day: Day) -> None:
                 _back_up(site)
     if day.event in DAYS_OFF:
         clients.stop()
-        _stop_nodes(site)
+        site.stop_cleanly()
 
 
 def _count_snapshots(site: AgingSite) -> int:
@@ -84,12 +83,6 @@ def _back_up(site: AgingSite) -> None:
     site.advance_until(lambda: _count_snapshots(site) > count, "a manual backup is stored")
 
 
-def _stop_nodes(site: AgingSite, *names: str) -> None:
-    codes = site.stop(*names, timeout_s=DEADLINE_S)
-    if any(codes.values()):
-        raise SoakFailure(f"the nodes did not stop cleanly: {codes}")
-
-
 def _change_key(site: AgingSite, clients: SiteClients) -> None:
     """Follow the runbook, while the agent and the application keep running."""
     site.kit = site.directory / "new-kit.txt"
@@ -99,7 +92,7 @@ def _change_key(site: AgingSite, clients: SiteClients) -> None:
         file.write(new_ca)
     for name in site.nodes:
         site.run(name, "key", "install", site.kit)
-        _stop_nodes(site, name)
+        site.stop_cleanly(name)
         site.start(name)
         site.wait_for_voters()
     # The day's CI token is still valid, but nothing uses it that could report the new CA.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections import Counter
+from collections.abc import Collection
 from pathlib import Path
 
 from heroctl_core import Client
@@ -13,19 +14,18 @@ from heroctl_core.orchestration import Inventory
 from heroctl_core.responses.backups import BackupStatusJson, RestoreTestJson
 
 from .bounds import Gauge, Sample
-from .checks import DESTINATION
+from .checks import DESTINATION, check_log
 from .clients import SiteClients
 from .processes import measure_process
-from .site import AgingSite
+from .site import AgingSite, SoakFailure
 
 
-class SiteObserver:
-    """The source of the facts that checks.py and bounds.py judge."""
+class ClusterObserver:
+    """The source of the facts about the nodes, whether they are servers or embedded."""
 
-    def __init__(self, site: AgingSite, clients: SiteClients) -> None:
+    def __init__(self, site: AgingSite) -> None:
         self._site = site
-        self._clients = clients
-        self._log_files = {n: node.log_file for n, node in site.nodes.items()} | clients.log_files
+        self._log_files = {name: node.log_file for name, node in site.nodes.items()}
         self._log_offsets = Counter[str]()
 
     def connect(self) -> Client:
@@ -42,16 +42,6 @@ class SiteObserver:
         with self.connect() as client:
             return TypedApi(client).list_backup_tests()["items"]
 
-    def list_written_days(self) -> list[object]:
-        """Return the day numbers that the application has written."""
-        with self.connect() as client:
-            return [setting.value for setting in client.settings.list("app/days/")]
-
-    def has_agent_reported(self) -> bool:
-        """Check whether the agent has reported since the last restore."""
-        with self.connect() as client:
-            return not Inventory(client).list_unreported()
-
     def read_lag_s(self) -> float:
         """Return the age of the oldest change that the bucket lacks, or infinity if unknown."""
         for status in self._site.read_statuses():
@@ -66,7 +56,7 @@ class SiteObserver:
 
     def list_warnings(self) -> list[str]:
         """Describe what, apart from alerts, would need an operator if it lasted."""
-        problems = self._clients.list_exited()
+        problems = []
         for status in self._site.read_statuses():
             if not status["is_ready"] or status["is_paused"]:
                 problems.append(f"{status['node']} is paused or not ready")
@@ -76,12 +66,7 @@ class SiteObserver:
             if node.is_running and any(node.data_dir.glob("spool/restore-test-*")):
                 problems.append(f"{node.name} has the files of an unfinished restore test")
         with self.connect() as client:
-            job = client.jobs.get("web")
             unheld = [task.name for task in client.tasks.list() if task.process is None]
-        report = job.status or {}
-        is_current = (job.status_revision or 0) > job.revision
-        if not is_current or report["state"] != "stable" or report["running"] != report["desired"]:
-            problems.append(f"the job's latest version is not stable: {report}")
         return problems + [f"no process serves the task {name}" for name in unheld]
 
     def take_log_lines(self) -> dict[str, list[str]]:
@@ -94,6 +79,43 @@ class SiteObserver:
             self._log_offsets[name] += sum(map(len, complete))
             lines[name] = [line.decode().rstrip() for line in complete]
         return lines
+
+    def check_logs(self, explained_alerts: Collection[str]) -> None:
+        """Raise SoakFailure if the new lines of any log show a crash or another alert."""
+        problems = []
+        for process, lines in self.take_log_lines().items():
+            problems += check_log(process, lines, explained_alerts)
+        if problems:
+            raise SoakFailure(*problems)
+
+
+class SiteObserver(ClusterObserver):
+    """The source of the facts about servers, their agent and their client."""
+
+    def __init__(self, site: AgingSite, clients: SiteClients) -> None:
+        super().__init__(site)
+        self._clients = clients
+        self._log_files |= clients.log_files
+
+    def list_written_days(self) -> list[object]:
+        """Return the day numbers that the application has written."""
+        with self.connect() as client:
+            return [setting.value for setting in client.settings.list("app/days/")]
+
+    def has_agent_reported(self) -> bool:
+        """Check whether the agent has reported since the last restore."""
+        with self.connect() as client:
+            return not Inventory(client).list_unreported()
+
+    def list_warnings(self) -> list[str]:
+        problems = self._clients.list_exited() + super().list_warnings()
+        with self.connect() as client:
+            job = client.jobs.get("web")
+        report = job.status or {}
+        is_current = (job.status_revision or 0) > job.revision
+        if not is_current or report["state"] != "stable" or report["running"] != report["desired"]:
+            problems.append(f"the job's latest version is not stable: {report}")
+        return problems
 
     def take_sample(self) -> Sample:
         """Measure every gauge. Requests count since the previous call."""

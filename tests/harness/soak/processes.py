@@ -41,11 +41,16 @@ def is_thread_busy(directory: str) -> bool:
 
 
 class ProcessTree:
-    """This process and its descendants. Not thread-safe."""
+    """A process and its descendants. Not thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, root_pid: int) -> None:
         self._seen: set[str] = set()
-        self._members = {str(os.getpid())}
+        self._members = {str(root_pid)}
+
+    def list_pids(self) -> set[int]:
+        """Return the id of each process."""
+        self._update_members()
+        return set(map(int, self._members))
 
     def list_threads(self) -> list[str]:
         """Return the /proc directory of each thread, except for the calling one."""

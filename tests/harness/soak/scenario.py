@@ -5,7 +5,7 @@ The checks are also the conditions that end a day, so only a failing day waits f
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from heroctl_core.base.periodic import INTERVAL_S
@@ -16,7 +16,7 @@ from .bounds import Sample
 from .calendar import Day, SiteEvent
 from .clients import SiteClients
 from .observer import SiteObserver
-from .site import AgingSite, SoakFailure
+from .site import AgingSite
 
 
 class SoakScenario:
@@ -50,7 +50,7 @@ class SoakScenario:
         if day.is_new_month:
             site.settle(lambda: checks.check_restore_tests(day, observer.list_restore_tests()))
         self._wait_until_healthy(day)
-        self._check_logs(checks.list_explained_alerts(day))
+        observer.check_logs(checks.list_explained_alerts(day))
         return observer.take_sample()
 
     def recover_from_disaster(self, days: Sequence[Day]) -> None:
@@ -62,7 +62,7 @@ class SoakScenario:
         site.advance_until(lambda: observer.read_lag_s() == 0, "the last changes are stored")
         site.run("n1", "backup", "verify")
         site.run("n1", "audit", "verify")
-        self._check_logs(checks.list_explained_alerts(last_day))
+        observer.check_logs(checks.list_explained_alerts(last_day))
 
         old_keys = site.bucket.list_sizes().keys()
         events.destroy_and_recover(site)
@@ -79,7 +79,7 @@ class SoakScenario:
         site.advance(INTERVAL_S)  # Each node evaluates its alerts once more.
         calm_day = replace(last_day, event=None, previous_event=None)
         self._wait_until_healthy(calm_day)
-        self._check_logs(checks.AFTER_THE_RECOVERY | checks.list_explained_alerts(calm_day))
+        observer.check_logs(checks.AFTER_THE_RECOVERY | checks.list_explained_alerts(calm_day))
 
     def _check_backups(self, day: Day) -> list[str]:
         status = self._observer.read_backups()
@@ -93,10 +93,3 @@ class SoakScenario:
     def _wait_until_healthy(self, day: Day) -> None:
         self._site.settle(lambda: checks.check_active_alerts(day, self._observer.read_alerts()))
         self._site.settle(lambda: checks.check_warnings(day.event, self._observer.list_warnings()))
-
-    def _check_logs(self, explained_alerts: Collection[str]) -> None:
-        problems = []
-        for process, lines in self._observer.take_log_lines().items():
-            problems += checks.check_log(process, lines, explained_alerts)
-        if problems:
-            raise SoakFailure(*problems)

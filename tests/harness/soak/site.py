@@ -31,6 +31,12 @@ class SoakFailure(Exception):
     """The cluster did not behave. Each argument describes one problem."""
 
 
+def describe_failure(stage: str, error: SoakFailure | HeroctlError) -> list[str]:
+    """Return one line for each problem that ended a run."""
+    problems = error.args if isinstance(error, SoakFailure) else [error]
+    return [f"{stage}: {problem}" for problem in problems]
+
+
 class AgingSite(EmptySite):
     """The machines n1, n2 and so on. Leaving its context kills all of its processes.
 
@@ -76,7 +82,7 @@ class AgingSite(EmptySite):
         words = [str(argument) for argument in arguments]
         result = subprocess.run(
             [sys.executable, *HEROCTL, *words],
-            env=self._env | {"HEROCTL_CONFIG": str(self.nodes[machine].config_file)},
+            env=self._env | self.locate_node(machine),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -85,6 +91,16 @@ class AgingSite(EmptySite):
         if result.returncode != 0:
             raise SoakFailure(f"heroctl {' '.join(words)} failed: {result.stdout}{result.stderr}")
         return result.stdout
+
+    def locate_node(self, machine: str) -> dict[str, str]:
+        """Return the variable with which commands find a machine's node."""
+        return {"HEROCTL_CONFIG": str(self.nodes[machine].config_file)}
+
+    def stop_cleanly(self, *names: str) -> None:
+        """Stop the named nodes (default: all) with SIGTERM, and check their exit codes."""
+        codes = self.stop(*names, timeout_s=DEADLINE_S)
+        if any(codes.values()):
+            raise SoakFailure(f"the nodes did not stop cleanly: {codes}")
 
     def start_python(
         self,

@@ -1,0 +1,1 @@
+"""Age the README's program on small volumes. `scripts/soak --embedded` runs this package."""
