@@ -46,7 +46,7 @@ class Journal:
             "_read_bytes",
             "_times",
         ),
-        *("floor", "on_full"),
+        *("floor", "on_full", "find_uploaded"),
     )
 
     def __init__(
@@ -59,6 +59,8 @@ class Journal:
         """
         self.floor = floor
         self.on_full = on_full
+        # It returns a revision whose changes may be released while further ones are appended.
+        self.find_uploaded: Callable[[], int] = lambda: 0
         self._start_revision = floor
         self._start_fingerprint = start_fingerprint
         # Two plain lists of existing objects keep appending cheap, since every write waits for it,
@@ -134,6 +136,9 @@ class Journal:
         if self._added_bytes - self._read_bytes >= FULL_BYTES:
             self._read_bytes = self._added_bytes
             self.on_full()
+        uploaded = self.find_uploaded()
+        while self.release_through(uploaded):
+            pass
         excess_bytes = self._added_bytes - self._dropped_bytes - limits.JOURNAL_BYTES
         if excess_bytes > 0:
             self._drop_events_through_revision(self._find_revision_at(excess_bytes))

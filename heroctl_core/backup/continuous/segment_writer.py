@@ -25,6 +25,7 @@ from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import Run, RunState, UploadedChanges
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.declarations import CHANGES, FLUSH
+from ...catalogue.records.journal_release import open_journal
 from ...catalogue.records.record_types import FlushRequest
 from ...catalogue.rotation import KeyringSource
 from ...errors import FileFault, UsageError, WrongKey
@@ -239,9 +240,8 @@ class SegmentWriter:
     def _call_with_journal(self, function: Callable[[Journal], T]) -> T:
         """Call `function` with the journal on the engine's thread, and return its result."""
         call = self._replicator.call
-        return call(lambda: function(self._replicator.machine.ensure_journal())).result(
-            _CALL_TIMEOUT_S
-        )
+        names = [sender.name for sender in self._senders]
+        return call(lambda: function(open_journal(self._replicator, names))).result(_CALL_TIMEOUT_S)
 
     def _on_journal_full(self) -> None:
         self._is_journal_full = True

@@ -15,9 +15,8 @@ from ...base.properties import atomic_cached_property
 from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import LOCAL_PREFIX
 from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.declarations import (
-    STARTED_TEST,
-)
+from ...catalogue.records.declarations import STARTED_TEST
+from ...catalogue.records.journal_release import open_journal
 from ...catalogue.rotation import KeyringSource
 from ...catalogue.write_gate import WriteGate, build_closing_error
 from ...config.model import Config
@@ -111,7 +110,7 @@ class NodeBackups:
         # A program that embeds the node may change its working directory before a restore test.
         self._key_files = tuple(path.absolute() for path in config.backup.encryption_key_file)
         if self._has_continuous_backup(config):
-            replicator.machine.ensure_journal()
+            open_journal(replicator, [storage.name for storage in config.backup.storage])
 
     def _has_continuous_backup(self, config: Config) -> bool:
         block = config.backup

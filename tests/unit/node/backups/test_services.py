@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.records.backup_store import read_damage
@@ -65,3 +66,26 @@ def test_snapshot_that_fails_verification_is_replaced(tmp_path: Path) -> None:
         assert not plane.repository.verify().ok
         wait(lambda: snapshot.read_bytes() == data)
         wait(lambda: not read_damage(plane.backups, "far").findings)
+
+
+def test_replay_of_the_log_keeps_only_changes_that_await_upload(tmp_path, monkeypatch):
+    monkeypatch.setattr(SegmentWriter, "_release_uploaded_changes", lambda _: None)
+    generate_key_file(key := tmp_path / "key")
+    (far := tmp_path / "far").mkdir()
+    backup = {"continuous": {}, "storage": [str(far)]}
+    arguments = {"data_dir": tmp_path / "data", "key_file": key, "backup": backup}
+
+    def write_megabytes(plane):
+        for number in range(20):
+            plane.settings.put(f"row/{number}", "x" * 150_000 + str(plane.status().revision))
+
+    with ControlPlane.open(**arguments) as plane:
+        plane.backups.run()
+        write_megabytes(plane)
+        written = plane.status().revision
+        plane.backups.flush()
+        far.rename(tmp_path / "unmounted")
+        first_unsent = plane.settings.put("unsent", 1).revision
+        write_megabytes(plane)
+    with ControlPlane.open(**arguments) as plane:
+        assert written - 5 < plane._runtime.machine.journal.floor < first_unsent
