@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -22,6 +22,7 @@ from ...catalogue.records.backup_store import Backups
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
+    FileFault,
     HeroctlError,
     Interrupted,
     ObjectMissing,
@@ -34,6 +35,7 @@ from ...snapshot.archive import open_archive, outline
 from ..conflicts.collisions import CollisionCheck
 from ..naming.object_metadata import build_metadata
 from ..storage.base import BackupStorage
+from ..storage.free_space import is_short_of_space
 from ..storage.retry_delay import retry_delay_scope
 from .run import BackupCounters, check_copy_size_and_digest, format_error_for_record, record_copy
 from .scheduling import (
@@ -117,6 +119,10 @@ class SnapshotUploader:
         if not self._failures:
             return False
         wait_s = _HURRIED_RETRY_S if self._is_hurried() else retry_after_ms(self._failures) / 1000
+        with suppress(FileFault):
+            # After a long outage, only these uploads let a node with a full disk make room.
+            if is_short_of_space(self._directory, self._replicator.machine.size_bytes):
+                wait_s = min(wait_s, retry_after_ms(1) / 1000)
         return self._clock.monotonic_s() < self._tried_s + wait_s
 
     def _upload_snapshot_and_record_result(self, archive: Archive) -> bool:

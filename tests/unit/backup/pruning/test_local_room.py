@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from heroctl_core.backup.pruning import local_room
 from heroctl_core.backup.pruning.local_room import CopyHolder, LocalRoom
+from heroctl_core.backup.storage import free_space
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.errors import HeroctlError, Interrupted, PermissionMissing, StorageUnavailable
@@ -30,6 +30,8 @@ class SmallShop(Shop):
         for day in range(5):
             self.put(self.local, outline_of(day))
         self.capacity = 3
+        self.total_bytes = 200 * MIB
+        self.margin_bytes = 64 * MIB
         self.on_progress = lambda: None
         self.room = LocalRoom(
             self.replicator,
@@ -42,8 +44,9 @@ class SmallShop(Shop):
         )
 
     def measure_disk(self, _path):
-        enough = 3 * self.replicator.machine.size_bytes + 64 * MIB
-        return SimpleNamespace(free=enough + self.capacity - len(names_at(self.local)))
+        enough = 3 * self.replicator.machine.size_bytes + self.margin_bytes
+        free = enough + self.capacity - len(names_at(self.local))
+        return SimpleNamespace(free=free, total=self.total_bytes)
 
     def make_room(self):
         """Run the task, and return the ages of the remaining snapshots."""
@@ -57,7 +60,7 @@ class SmallShop(Shop):
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
     shop = SmallShop(tmp_path)
-    monkeypatch.setattr(local_room, "disk_usage", shop.measure_disk)
+    monkeypatch.setattr(free_space, "disk_usage", shop.measure_disk)
     return shop
 
 
@@ -67,6 +70,12 @@ def test_oldest_copies_go_until_there_is_room_but_never_the_newest(shop, capacit
     assert shop.make_room() == [*range(kept)]
     assert shop.list_recorded() == set(shop.names[:kept])
     assert names_at(shop.far) == set(shop.names)
+
+
+def test_room_is_made_before_a_large_disk_is_nearly_full(shop):
+    shop.total_bytes = 2000 * MIB
+    shop.margin_bytes = 200 * MIB
+    assert shop.make_room() == [0, 1, 2]
 
 
 def test_last_intact_copy_stays(shop):

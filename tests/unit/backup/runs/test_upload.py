@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from heroctl_core.backup.inventory.destination_contents import remove_copy_from_record
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.scheduler import UNREACHABLE_AFTER_S
+from heroctl_core.backup.storage import free_space
 from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
@@ -331,3 +333,18 @@ def test_local_copy_that_makes_room_during_an_upload_is_not_reported_as_lost(nod
     monkeypatch.setattr(node.stores["far"], "put", delete_then_fail)
     node.store()
     assert node.copies() == {"near": "ok"}
+
+
+def test_node_that_is_short_of_space_retries_every_minute(node, monkeypatch):
+    node.stores["far"].failures["put"] = DOWN
+    node.planner.run_due()
+    for _ in range(5):
+        node.clock.advance(3600)
+        node.store()
+    node.stores["far"].failures.clear()
+    node.clock.advance(60)
+    for free_bytes, state in ((10**12, "pending"), (0, "ok")):
+        disk = SimpleNamespace(free=free_bytes, total=10**12)
+        monkeypatch.setattr(free_space, "disk_usage", lambda _, disk=disk: disk)
+        node.store()
+        assert node.copies()["far"] == state

@@ -1,0 +1,24 @@
+"""The free space that a node keeps on the disk of its own backups."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from shutil import disk_usage
+from typing import Final
+
+from ...base.files import is_nearly_full, wrap_os_errors
+from ...limits import MIB
+
+_STATE_COPIES: Final = 3  # A snapshot is written twice, and Raft needs room for its own.
+_MARGIN_BYTES: Final = 64 * MIB  # The log grows meanwhile.
+
+
+def is_short_of_space(directory: Path, state_bytes: int) -> bool:
+    """Check whether a disk has too little free space for backups, Raft and restore tests.
+
+    On a large disk, the alert about a nearly full one comes first, so this keeps clear of that too.
+    """
+    with wrap_os_errors(directory):
+        disk = disk_usage(directory)
+    spare_bytes = disk.free - _STATE_COPIES * state_bytes
+    return spare_bytes < _MARGIN_BYTES or is_nearly_full(spare_bytes, disk.total)
