@@ -6,6 +6,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -60,6 +61,8 @@ def _age_service(scenario: EmbeddedScenario, day_count: int) -> list[Requirement
         figures = results.format_sample(samples[-1])
         print(f"{time.monotonic() - started_s:5.0f} s  {figures}  {note}".rstrip(), flush=True)
     memory = [results.judge_peak(samples), results.judge_growth(samples)] if samples else []
+    if problems:  # A run that ended early can miss a requirement, but cannot meet it.
+        memory = [replace(each, is_met=None) if each.is_met else each for each in memory]
     return [results.judge_operation(problems), *memory]
 
 

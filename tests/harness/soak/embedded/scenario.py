@@ -59,6 +59,7 @@ class EmbeddedScenario:
         if site.bucket.is_down:
             self._sit_out_outage(day)
         site.settle(lambda: self._check_backups(day))
+        self._report_backup_by_another_member()
         self._backup_count += 1
         site.settle(lambda: cluster_checks.check_changes(day, observer.read_lag_s()))
         self._write(workload.build_daily_rows(day.number))
@@ -219,6 +220,12 @@ class EmbeddedScenario:
             *cluster_checks.check_expiry(day, upload_times),
             *checks.check_volume_size(VOLUME_MIB * MIB, snapshot_bytes),
         ]
+
+    def _report_backup_by_another_member(self) -> None:
+        """Show a day on which the handover was late, so that the leader's count is too high."""
+        name = (self._find_newest(".tar.gz") or "none").rpartition("/")[2]
+        if not (self._site.nodes[self._leader].data_dir / "backups" / name).exists():
+            print(f"another member than {self._leader} took {name}", flush=True)
 
     def _check_rows(self) -> None:
         for machine in self._site.machines:
