@@ -141,13 +141,18 @@ class Alerts(Service):
         """Report the alerts of the service that this one replaces, until the first evaluation."""
         self._last_evaluation = replace(self._last_evaluation, alerts=previous.current)
 
-    def _start(self, *, _may_wait: bool = False) -> None:
+    def _start(self) -> None:
         """Start evaluating rules and sending notifications in the background.
 
         Each channel has its own thread, so a slow channel does not delay the others.
         """
         for thread in self._threads:
-            thread.start(may_wait=_may_wait)
+            thread.start()
+
+    def _start_when_possible(self) -> None:
+        """Start the background threads, waiting while the process has reached its limit."""
+        for thread in self._threads:
+            thread.start(may_wait=True)
 
     def _close(self) -> None:
         """Stop the background threads without waiting for a delivery in progress.

@@ -21,7 +21,9 @@ from typing import Final, TypeVar
 from weakref import WeakSet
 
 from .. import limits
-from . import portable
+from ..errors import HeroctlError
+from .deadlines import limit_wait
+from .forks import detect_fork, register_fork_cleanup
 from .thread_pool import DaemonThreadPool
 from .threads import is_library_thread
 
@@ -34,21 +36,36 @@ _IDLE_MAX: Final = 4
 _idle: Final[list[DaemonThreadPool]] = []
 _keepers: Final[WeakSet[object]] = WeakSet()
 
-portable.after_fork_in_child(_idle.clear)
-portable.after_fork_in_child(_keepers.clear)
+
+class _ForkCleanup:
+    def reset_after_fork(self) -> None:
+        _idle.clear()
+        _keepers.clear()
+
+
+_FORK_CLEANUP: Final = _ForkCleanup()
+register_fork_cleanup(_FORK_CLEANUP)
 
 
 @contextmanager
 def borrow_companion() -> Iterator[DaemonThreadPool]:
     """Yield a pool of one thread, which starts on demand, and which no other caller is using."""
+    detect_fork()
     try:
         companion = _idle.pop()  # The one that was used last is the likeliest to have buffers.
     except IndexError:
         companion = DaemonThreadPool(1, _THREAD_NAME)
+    is_reusable = False
     try:
         yield companion
+        is_reusable = True
+    except (HeroctlError, GeneratorExit):
+        # Any other error may come from a signal handler. If that has interrupted the start of the
+        # thread, the pool would start a second one, and run the steps of a stream out of order.
+        is_reusable = True
+        raise
     finally:
-        if len(_idle) < _IDLE_MAX:
+        if is_reusable and len(_idle) < _IDLE_MAX:
             _idle.append(companion)
         else:
             companion.shutdown(wait=False)
@@ -64,7 +81,8 @@ def run_on_companion(work: Callable[[], T], size_bytes: float = math.inf) -> T:
     """
     thread = threading.current_thread()
     is_node_thread = is_library_thread(thread) and not thread.name.startswith(_THREAD_NAME)
-    if size_bytes <= _SMALL_BYTES or not is_node_thread or not _keepers:
+    has_deadline = limit_wait(math.inf) < math.inf  # It applies only to this thread.
+    if size_bytes <= _SMALL_BYTES or not is_node_thread or not _keepers or has_deadline:
         return work()
     with borrow_companion() as companion:
         context = copy_context()  # The work may be cancellable.
@@ -73,6 +91,7 @@ def run_on_companion(work: Callable[[], T], size_bytes: float = math.inf) -> T:
 
 def keep_companions(keeper: object) -> None:
     """Keep returned companions until `release_companions` is called with `keeper`."""
+    detect_fork()
     _keepers.add(keeper)
 
 

@@ -49,4 +49,7 @@ def read_off_heap(path: Path) -> memoryview:
 def _allocate(size_bytes: int) -> memoryview:
     if size_bytes <= _HEAP_BYTES_MAX:
         return memoryview(bytearray(size_bytes))
-    return memoryview(mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY))
+    try:
+        return memoryview(mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY))
+    except OSError as error:  # Callers would take this for a fault of the file that they read.
+        raise MemoryError(f"cannot allocate {size_bytes} bytes") from error

@@ -252,7 +252,7 @@ class NodeRunner:
         node.alerts = alerts
         # If `close` gives up waiting after this check, it finds the new service and stops it.
         if not self._has_abandoned_reloads:
-            alerts._start(_may_wait=True)  # A lack of threads must not end alerting for good.
+            alerts._start_when_possible()  # A lack of threads must not end alerting for good.
 
     # -- Closing
 

@@ -202,7 +202,7 @@ class TaskRunner:
     def _start_run_thread(
         self, active: ActiveRun, results: list[str | None]
     ) -> threading.Thread | None:
-        """Start a claimed run, and outwait a brief lack of threads. Return None if that fails."""
+        """Start a claimed run, and wait out a brief lack of threads. Return None if that fails."""
         until_s = time.monotonic() + _THREAD_WAIT_S
 
         def create_thread() -> threading.Thread:

@@ -16,8 +16,10 @@ from shutil import disk_usage
 from typing import BinaryIO, Final
 
 from ... import limits
+from ...base.file_limit import EXHAUSTED
 from ...base.files import wrap_os_errors, write_atomic
 from ...base.mapped_buffer import read_off_heap
+from ...errors import FileFault
 from ..naming.names import parse_segment_name
 from ..storage.base import ListedObject, ProgressCallback
 from ..storage.directory import DirectoryStorage
@@ -86,6 +88,8 @@ class Spool:
         except OSError as error:
             if segment not in self.segments:  # Another thread has just deleted it as obsolete.
                 return None
+            if error.errno in EXHAUSTED:  # The file is fine, so the upload tries again.
+                raise FileFault(f"{self._segment_path(segment)}: {error.strerror}") from error
             log.warning("%s cannot be read: %s", self._segment_path(segment), error.strerror)
         else:
             if parsed is not None and sha256(data).hexdigest().startswith(parsed.sha256):

@@ -52,6 +52,13 @@ def test_companion_that_is_returned_after_the_node_closed_ends(keeper):
     assert wait(lambda: not thread.is_alive())
 
 
+def test_companion_of_an_interrupted_borrower_is_not_lent_again(keeper):
+    with pytest.raises(KeyboardInterrupt), borrow_companion() as first:
+        raise KeyboardInterrupt
+    with borrow_companion() as second:
+        assert second is not first
+
+
 def test_thread_of_the_host_does_its_own_work(keeper):
     assert run_on_companion(threading.current_thread) is threading.current_thread()
 

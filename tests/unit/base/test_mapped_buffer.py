@@ -26,3 +26,8 @@ def test_copy_of_a_file_survives_its_truncation(tmp_path, size_bytes):
     copy = read_off_heap(path)
     path.write_bytes(b"")
     assert copy == DATA[:size_bytes]
+
+
+def test_lack_of_memory_is_not_a_file_error():
+    with pytest.raises(MemoryError):
+        MappedBuffer(2**60)
