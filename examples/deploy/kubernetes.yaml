@@ -112,7 +112,8 @@ spec:
           readinessProbe:  # it fails until this member is a caught-up voter
             httpGet: {path: /readyz, port: api, scheme: HTTPS}
           resources:
-            requests: {cpu: 100m, memory: 256Mi}
+            # This suits 20 MB of state. See "What a container needs" in docs/how-to/install.md.
+            requests: {cpu: 100m, memory: 512Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/heroctl}
             - {name: tmp, mountPath: /tmp}

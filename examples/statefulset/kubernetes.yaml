@@ -86,7 +86,8 @@ spec:
           readinessProbe:  # it fails until this member is a caught-up voter
             httpGet: {path: /readyz, port: http}
           resources:
-            requests: {cpu: 100m, memory: 256Mi}
+            # This suits 20 MB of state. See "What a container needs" in docs/how-to/install.md.
+            requests: {cpu: 100m, memory: 512Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/app}
             - {name: tmp, mountPath: /tmp}

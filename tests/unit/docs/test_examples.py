@@ -16,7 +16,10 @@ from typing import Any
 
 import pytest
 
+from heroctl_core.alerts.limit_rules import WARNING_FRACTION
 from heroctl_core.config.documents import parse_values
+from heroctl_core.limits import MIB
+from heroctl_core.state.sizing import estimate_needed_bytes
 from tests.harness.in_memory.memory_node import serve
 from tests.harness.paths import ROOT
 
@@ -149,3 +152,13 @@ def test_stop_timeout_covers_the_shutdown(name: str) -> None:
     timeout = r"(?:terminationGracePeriodSeconds: |stop_grace_period: |TimeoutStopSec=)(\d+)(m?)"
     [(number, minutes)] = re.findall(timeout, (EXAMPLES / name).read_text())
     assert int(number) * (60 if minutes else 1) >= STOP_TIMEOUT_S
+
+
+@pytest.mark.parametrize("name", ["deploy/kubernetes.yaml", "statefulset/kubernetes.yaml"])
+def test_memory_suits_20_mb_of_small_rows_without_an_alert(name: str) -> None:
+    """The request counts too, because many clusters set the limit to it."""
+    state_bytes = 20_000_000
+    row_bytes = 80  # A setting with a short name and a number takes about 90.
+    needed_bytes = estimate_needed_bytes(state_bytes, state_bytes // row_bytes)
+    amounts_mib = re.findall(r"memory: (\d+)Mi", (EXAMPLES / name).read_text())
+    assert needed_bytes < WARNING_FRACTION * min(map(int, amounts_mib)) * MIB
