@@ -16,12 +16,12 @@ _SAMPLE_EVERY_S: Final = 0.025
 
 def resident_mb(pid: int | str = "self") -> float:
     """Return the current resident memory in megabytes (10^6 bytes)."""
-    return _read_status_mb(pid, "VmRSS")
+    return read_status_mb(pid, "VmRSS")
 
 
 def peak_mb(pid: int | str = "self") -> float:
     """Return the peak megabytes since the process started or `reset_peak` was called."""
-    return _read_status_mb(pid, "VmHWM")
+    return read_status_mb(pid, "VmHWM")
 
 
 def measure_peak_mb(command: Sequence[str | Path]) -> float:
@@ -82,14 +82,15 @@ def _sum_peaks_mb(pid: int) -> float:
     with suppress(OSError, LookupError):
         total_mb = peak_mb(pid)
         command = Path(f"/proc/{pid}/cmdline").read_bytes()
-        for child in _list_children(pid):
+        for child in list_children(pid):
             # Until a child runs its own program, it reports the memory of its parent.
             if Path(f"/proc/{child}/cmdline").read_bytes() != command:
                 total_mb += _sum_peaks_mb(child)
     return total_mb
 
 
-def _list_children(pid: int) -> list[int]:
+def list_children(pid: int) -> list[int]:
+    """Return the ids of the processes that any thread of a process has started."""
     children: list[int] = []
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(OSError):  # The thread has just ended.
@@ -97,7 +98,8 @@ def _list_children(pid: int) -> list[int]:
     return children
 
 
-def _read_status_mb(pid: int | str, name: str) -> float:
+def read_status_mb(pid: int | str, name: str) -> float:
+    """Return a size from /proc/PID/status in megabytes."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         key, _, value = line.partition(":")
         if key == name:

@@ -40,6 +40,7 @@ RUNS: Final = {
     "backup_run": SmallRun(),
     "calls": SmallRun("--seconds 1"),
     "clients": SmallRun(),
+    "container": SmallRun("--skip recovery", omitted="recovery"),
     "continuous": SmallRun(),
     "costs": SmallRun(),
     "diff": SmallRun(),

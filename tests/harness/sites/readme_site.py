@@ -8,7 +8,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -46,12 +46,12 @@ class Machine:
         self._environment = environment
         directory.mkdir()
 
-    def start(self, program: str) -> None:
-        """Start the program."""
+    def start(self, program: str, launcher: Sequence[str] = ()) -> None:
+        """Start the program, optionally through a command that replaces itself with it."""
         (self.directory / "service.py").write_text(program)
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "service.py", self.address],
+                [*launcher, sys.executable, "service.py", self.address],
                 cwd=self.directory,
                 env=self._environment,
                 stdout=log,
