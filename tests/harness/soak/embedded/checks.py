@@ -21,7 +21,8 @@ def list_caused_alerts(day: ServiceDay) -> set[str]:
     """Return the alerts that may fire at some time of the day."""
     by_deploy = _CAUSED_ALERTS.get(day.deploy, set())
     by_mishap = _CAUSED_ALERTS.get(day.mishap, set())
-    return list_explained_alerts(day) | by_deploy | by_mishap | _list_lasting_alerts(day)
+    by_jump = {"channel_failing"}  # A jump during a delivery to Slack makes that take hours.
+    return list_explained_alerts(day) | by_jump | by_deploy | by_mishap | _list_lasting_alerts(day)
 
 
 def check_remaining_alerts(day: ServiceDay, texts: Mapping[str, str]) -> list[str]:

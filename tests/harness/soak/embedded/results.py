@@ -47,7 +47,7 @@ class Requirement:
 
 
 def judge_operation(problems: Sequence[str]) -> Requirement:
-    """Judge the daily checks and the recovery. Nobody repairs anything, so a problem ends a run."""
+    """Judge the daily checks and the recovery. No operator repairs anything."""
     subject = "repairs needed, missed backups or runs, alerts without a cause, lost writes"
     return Requirement(subject, "none", "; ".join(problems) or "none", not problems)
 

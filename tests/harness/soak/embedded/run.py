@@ -63,7 +63,7 @@ def _age_service(scenario: EmbeddedScenario, day_count: int) -> list[Requirement
     memory = [results.judge_peak(samples), results.judge_growth(samples)] if samples else []
     if problems:  # A run that ended early can miss a requirement, but cannot meet it.
         memory = [replace(each, is_met=None) if each.is_met else each for each in memory]
-    return [results.judge_operation(problems), *memory]
+    return [results.judge_operation([*scenario.log_problems, *problems]), *memory]
 
 
 def _list_stages(

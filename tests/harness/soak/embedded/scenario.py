@@ -16,7 +16,7 @@ from heroctl_core.raft.generations.lock_pause import LOCK_PAUSE_S
 from .. import checks as cluster_checks
 from ..calendar import Day, SiteEvent
 from ..observer import ClusterObserver
-from ..site import SoakFailure
+from ..site import SoakFailure, describe_failure
 from . import checks, workload
 from .calendar import BackupMishap, Deploy, ServiceDay
 from .memory import measure_allocated_bytes
@@ -39,6 +39,7 @@ class EmbeddedScenario:
         self._leaders = cycle(site.nodes)
         self._leader = next(self._leaders)
         self._backup_count = 0
+        self.log_problems: list[str] = []  # These fail the run, but need not end it.
 
     def set_up(self) -> None:
         """Start the members, and import the state."""
@@ -72,7 +73,10 @@ class EmbeddedScenario:
         site.settle(lambda: cluster_checks.check_restore_tests(day, observer.list_restore_tests()))
         site.settle(lambda: checks.check_remaining_alerts(day, observer.read_alerts()))
         site.settle(observer.list_warnings)
-        observer.check_logs(checks.list_caused_alerts(day))
+        try:
+            observer.check_logs(checks.list_caused_alerts(day))
+        except SoakFailure as error:
+            self.log_problems += describe_failure(f"day {day.number}", error)
 
     def recover_from_disaster(self, next_day: ServiceDay) -> None:
         """Kill the members and delete their disks. They must recover, and run for another day."""
