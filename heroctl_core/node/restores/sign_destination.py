@@ -54,6 +54,9 @@ class SigningNode(Protocol):
     def describe_cluster(self) -> SignOfLife | None:
         """Return the current sign, or None unless the node is a member of a confirmed cluster."""
 
+    def describe_uploader(self) -> SignOfLife | None:
+        """Return the sign of the timeline whose backups the node may upload, or None."""
+
     def list_keys(self) -> Sequence[BackupKey]:
         """Return all keys. The first one seals the sign."""
 
@@ -155,7 +158,7 @@ class SignDestination:
         """
         if not (self._node.is_sole() and self._is_in_doubt()):
             return
-        sign = self._node.describe_cluster()
+        sign = self._node.describe_uploader()
         try:
             is_replaced = sign is None or self._may_be_replaced(sign)
         except StorageUnavailable:
@@ -163,7 +166,7 @@ class SignDestination:
         except HeroctlError:  # A denial does not end by itself, and must not stop the backups.
             return
         # Another thread may have given way during the requests.
-        if is_replaced or self._node.describe_cluster() is None:
+        if is_replaced or self._node.describe_uploader() is None:
             raise StorageUnavailable(
                 f"{self.name}: another node may have replaced this one", hint="run heroctl status"
             )

@@ -14,7 +14,7 @@ from ...base.thread_pool import DaemonThreadPool
 from ...base.threads import create_library_thread, join_threads
 from ...config.model import Config, Storage
 from ...raft.generations.rules import Hold
-from ...raft.interface import Replicator
+from ...raft.interface import RaftStatus, Replicator
 from ...recovery.automatic.sign_of_life import SignOfLife
 from ...values.timeline_ids import format_timeline_id
 from .sign_destination import SignDestination, SigningNode
@@ -191,6 +191,11 @@ def describe_cluster(replicator: Replicator) -> SignOfLife | None:
         or machine.is_rehearsal
     ):
         return None
+    return build_sign(replicator, status)
+
+
+def build_sign(replicator: Replicator, status: RaftStatus) -> SignOfLife:
+    """Return the sign of the generation in `status`, with the current time."""
     generation = status.lineage[-1]
     return SignOfLife(
         format_timeline_id(status.cluster_id, generation.number, generation.restore_id),

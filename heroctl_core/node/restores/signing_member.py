@@ -20,7 +20,7 @@ from ...recovery.facts import FinalState
 from ...tasks.records import LastLoss
 from .engine_calls import call_on_engine
 from .generation_conflicts import GenerationConflicts
-from .sign_writer import describe_cluster
+from .sign_writer import build_sign, describe_cluster
 
 if TYPE_CHECKING:
     from ...raft.runtime import Runtime
@@ -47,6 +47,18 @@ class SigningMember:
             return None
         return describe_cluster(self._runtime)
 
+    def describe_uploader(self) -> SignOfLife | None:
+        """Return the sign of the timeline whose backups the node may upload, or None.
+
+        A node whose log has filled the disk stores no sign. It must still upload its snapshots,
+        because it can delete them to make room only afterwards.
+        """
+        generations = self._generations
+        is_current = generations.confirmed and generations.contested is None
+        if is_current and self._runtime.is_disk_full:
+            return build_sign(self._runtime, self._runtime.status())
+        return self.describe_cluster()
+
     def list_keys(self) -> Sequence[BackupKey]:
         """Return all keys. The first one seals the sign."""
         return self._keys.all_keys
@@ -57,6 +69,8 @@ class SigningMember:
 
     def give_way(self, timeline: str) -> bool:
         """Become read-only, but only once for each successor, so that `cluster resume` lasts."""
+        if self._runtime.is_disk_full:
+            return True  # It is read-only already, and reads the sign again once it has room.
         with self._lock:
             header = self._generations.directory.header
             if header is not None and timeline not in self._successors:

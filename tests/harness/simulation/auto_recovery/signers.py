@@ -102,6 +102,9 @@ class MemberSigner:
     def is_sole(self) -> bool:
         return False
 
+    def describe_uploader(self) -> SignOfLife | None:
+        return self.describe_cluster()
+
     def has_final_marker(self) -> bool:
         return False
 

@@ -73,6 +73,7 @@ class Member:
         self.list_keys = lambda: self.keys
         self.has_final_marker = lambda: False
         self.describe_cluster = lambda: None if self.successor else OWN
+        self.describe_uploader = self.describe_cluster
         storages = [Storage("local", name, path=Path(name)) for name in destinations]
         backup = SimpleNamespace(storage=storages)
         config = SimpleNamespace(cluster=SimpleNamespace(name="shop"), backup=backup)
