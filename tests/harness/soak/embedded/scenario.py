@@ -178,6 +178,10 @@ class EmbeddedScenario:
 
     def _delete_newest(self, suffix: str) -> str:
         """Delete an object, skip the time until it must be noticed, and return its key."""
+        # A flush also records the upload. Without that record, the leader after the jump would
+        # simply upload a deleted segment's changes again.
+        with self._connect() as client:
+            self._site.advance_until(lambda: [client.backups.flush()], "the changes are flushed")
         self._wait_until_uploaded()
         key = self._find_newest(suffix)
         assert key is not None
