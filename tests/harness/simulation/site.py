@@ -28,6 +28,7 @@ from heroctl_cli.setup import node_options
 from heroctl_core import ControlPlane
 from heroctl_core.backup.storage import factory, watchdog
 from heroctl_core.backup.storage.base import BackupStorage
+from heroctl_core.base import companions
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import StorageUnavailable
@@ -281,6 +282,8 @@ def open_site(seed: str, directory: Path) -> Iterator[SimulatedSite]:
             simulate_threads(seed),
             patch.object(factory, "S3Storage", site.open_storage),
             patch.object(runtime, "Transport", _UnpluggedTransport),
+            # Simulated processes must share no thread, because a crash halts all of its own.
+            patch.multiple(companions, _IDLE_MAX=0, _idle=[]),
             patch.object(socket.socket, "connect", connect),
             patch.object(callers, "listen_for_caller", lambda *_: None),
             patch.object(node_options, "_check_can_listen", lambda _: None),
