@@ -1,4 +1,4 @@
-"""What a container needs for the README's program with 20 MB of state. Requires root.
+"""How much a container needs for the README's program with 20 MB of state. Requires root.
 
 Three members back up to a local S3 server over TLS. Each figure is that of the member that used
 most. The options set limits, which need cgroup v1. A step that fails ends the run with a note.
