@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from concurrent import futures
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from benchmarks.helpers.container import Container, ContainerLimits, ContainerUsage
 from benchmarks.helpers.report import Line, show
@@ -81,13 +81,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--skip", nargs="+", default=(), choices=["history", "recovery"])
 
 
-def main(as_json: bool, busy_threads: int, skip: Sequence[str], **limits: Any) -> int:
+def main(
+    as_json: bool,
+    millicores: int | None,
+    memory_mib: int | None,
+    pids: int | None,
+    tmp_mib: int,
+    busy_threads: int,
+    skip: Sequence[str],
+) -> int:
     """Print what each step used."""
+    limits = ContainerLimits(
+        millicores=millicores, memory_mib=memory_mib, pids=pids, tmp_mib=tmp_mib
+    )
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="heroctl-bench-")))
         server = stack.enter_context(s3_server(directory / "s3", "--etag-hash="))
         site = ReadmeSite(directory, server, stack.enter_context(run_webhook_receiver()).url)
-        containers = [Container(each, ContainerLimits(**limits), stack) for each in site.members]
+        containers = [Container(each, limits, stack) for each in site.members]
         stack.callback(site.close)
         trial = _Trial(containers, _BUSY_THREADS.format(count=busy_threads) + site.read_program())
         try:
