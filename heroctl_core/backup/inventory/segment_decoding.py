@@ -14,6 +14,7 @@ from ...snapshot.change_segment import ChangeSegment, decode_segment
 from ..naming.names import build_segment_name, strip_version
 
 _SUMMARIES_MAX: Final = 32
+_EXPANSION: Final = 100  # Rewrites compress well, so even a small segment may need large buffers.
 
 # The key is a segment's name, its whole digest, and the ids of the keys that were given.
 _summaries: Final[dict[tuple[str, ...], ChangeSegment]] = {}
@@ -29,7 +30,7 @@ def decode_named_segment(
 ) -> ChangeSegment:
     """Authenticate a segment whose SHA-256 is `digest`, and check its name. Raises ArchiveError."""
     decode = partial(decode_segment, data, keys, name, as_summary=as_summary)
-    segment = run_on_companion(decode, len(data)) if as_summary else decode()
+    segment = run_on_companion(decode, _EXPANSION * len(data)) if as_summary else decode()
     if build_segment_name(segment.head, digest) != strip_version(name):
         raise Damaged(f"{name} does not contain the changes that its name describes")
     return segment
