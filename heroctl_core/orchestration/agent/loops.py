@@ -64,6 +64,7 @@ class AgentLoops:
         self._ports = ports
         self._clock = clock
         self._published: set[str] | None = None  # the jobs that have a setting in RUNNING_PREFIX
+        self._restored_revision = 0  # as of the last report
         self._is_started = threading.Event()
         self._session = Session(session_id, clock.monotonic())
         self._unconfirmed = orders.list_jobs()  # The cluster may have moved these meanwhile.
@@ -179,7 +180,12 @@ class AgentLoops:
         except (Denied, NotFound):
             self._session.record_rejection()
             raise
-        is_restored = context.is_restored(node.status_revision or 0)
+        restored_revision = self._client.restored_revision()
+        is_restored = 0 < (node.status_revision or 0) <= restored_revision
+        # If a restore happened in the middle of the last report, the status does not show it.
+        if restored_revision != self._restored_revision:
+            self._restored_revision = restored_revision
+            self._published = None
         now_s = self._clock.monotonic()
         was_cut_off = context.failures > 0
         if self._session.claim(node, now_s, is_restored=is_restored, was_cut_off=was_cut_off):

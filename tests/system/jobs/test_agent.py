@@ -17,6 +17,7 @@ import pytest
 from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core import Client, Denied
 from heroctl_core.orchestration.drivers.interface import LOG_LIMIT_BYTES
+from heroctl_core.values.allocation import RUNNING_PREFIX
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
 from tests.harness.servers.proxies import wait_for_nginx_reload
@@ -266,6 +267,9 @@ def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
         run_cli(site, *restore, "--online")
         wait(lambda: {job.status["state"] for job in client.jobs.list()} == {"held"}, every_s=0.2)
         check_nothing_changed()
+        # An agent that was reporting during the restore offers its specs with its next report.
+        offers = {RUNNING_PREFIX + name for name in ("m1/web", "m2/web", "m2/db", "m1/new")}
+        wait(lambda: offers <= {row.name for row in client.settings.list(RUNNING_PREFIX)})
         for job, *instances in (("web", "m1 3", "m2 3"), ("db", "m2 1"), ("new", "m1 1")):
             run_cli(site, "job", "adopt", job, "--yes")
             site.wait_for(job, *instances)

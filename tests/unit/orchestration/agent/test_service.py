@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import Busy, ControlPlane, FileFault, NoLeader
+from heroctl_core import OPERATOR, Busy, Context, ControlPlane, FileFault, NoLeader, RestoreOptions
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.agent import replica, steps
 from heroctl_core.orchestration.agent.service import Agent
@@ -22,6 +22,7 @@ from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.values.allocation import (
     ALLOCATIONS_PREFIX,
     KEEP,
+    RUNNING_PREFIX,
     Allocation,
     JobVersion,
     SecretStamp,
@@ -226,6 +227,26 @@ def test_missing_malformed_restored_and_keeping_allocations_are_not_orders(
         machine.run(str(number), job="later")  # Orders are taken in sequence.
         assert order_file.read_text() == order
     assert machine.journal.read("web") == ["start web m1 1"]
+
+
+def test_running_version_is_published_after_a_restore_in_the_middle_of_a_report(
+    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cp = machine.cp
+    machine.run("1")
+    snapshots = [tmp_path / "snapshot.tar.gz"]
+    cp.snapshot.save(snapshots[0], encrypted=False)
+    report = Context.report
+
+    def restore_and_report(*arguments: Any) -> None:
+        if snapshots:
+            cp.lifecycle.restore_online(snapshots.pop(), RestoreOptions(encrypted=False), OPERATOR)
+        report(*arguments)
+
+    monkeypatch.setattr(Context, "report", restore_and_report)
+    wait(cp.restored_revision)
+    published = wait(lambda: cp.settings.get(f"{RUNNING_PREFIX}m1/web", default=None))
+    assert machine.read_reports()["web"].verify_version("web", published.value)
 
 
 def test_allocation_from_before_the_upgrade_is_not_an_order(machine: Machine) -> None:
