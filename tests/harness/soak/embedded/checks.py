@@ -22,16 +22,17 @@ def list_caused_alerts(day: ServiceDay) -> set[str]:
     by_deploy = _CAUSED_ALERTS.get(day.deploy, set())
     by_mishap = _CAUSED_ALERTS.get(day.mishap, set())
     by_jump = {"channel_failing"}  # A jump during a delivery to Slack makes that take hours.
-    return list_explained_alerts(day) | by_jump | by_deploy | by_mishap | _list_lasting_alerts(day)
+    return list_explained_alerts(day) | by_jump | by_deploy | by_mishap | list_lasting_alerts(day)
 
 
 def check_remaining_alerts(day: ServiceDay, texts: Mapping[str, str]) -> list[str]:
     """Check the alerts, by name, that are still active after the day's work."""
-    lasting = _list_lasting_alerts(day)
+    lasting = list_lasting_alerts(day)
     return check_active_alerts(day, {name: texts[name] for name in texts.keys() - lasting})
 
 
-def _list_lasting_alerts(day: ServiceDay) -> set[str]:
+def list_lasting_alerts(day: ServiceDay) -> set[str]:
+    """Return the alerts that an earlier mishap keeps active throughout the day."""
     return {"revisions_lost"} if day.has_gap else set()
 
 

@@ -74,5 +74,6 @@ def _list_stages(
     for day in plan_service_days(START, day_count):
         events = (day.deploy, day.mishap, "a restore test" if day.is_new_month else None)
         yield f"day {day.number}", ", ".join(filter(None, events)), partial(scenario.run_day, day)
-    next_day = plan_service_days(START, day_count + 1)[-1]
-    yield "recovery", "all disks deleted", partial(scenario.recover_from_disaster, next_day)
+    last_day, next_day = plan_service_days(START, day_count + 1)[-2:]
+    recover = partial(scenario.recover_from_disaster, last_day, next_day)
+    yield "recovery", "all disks deleted", recover

@@ -78,7 +78,7 @@ class EmbeddedScenario:
         except SoakFailure as error:
             self.log_problems += describe_failure(f"day {day.number}", error)
 
-    def recover_from_disaster(self, next_day: ServiceDay) -> None:
+    def recover_from_disaster(self, last_day: ServiceDay, next_day: ServiceDay) -> None:
         """Kill the members and delete their disks. They must recover, and run for another day."""
         site = self._site
         self._wait_until_uploaded()
@@ -89,7 +89,7 @@ class EmbeddedScenario:
         self._start_cluster()
         self._check_rows()
         site.advance(LOCK_PAUSE_S)
-        self._observer.check_logs({"key_not_copied"})
+        self._observer.check_logs({"key_not_copied", *checks.list_lasting_alerts(last_day)})
         self.run_day(next_day)
 
     def take_sample(self, stage: str) -> ServiceSample:
