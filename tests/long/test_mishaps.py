@@ -259,8 +259,10 @@ def test_daily_verification_finds_a_truncated_segment(site: ProtectedSite) -> No
     watch = start_and_await_check(site)
     site.offsite.edit_objects(site.offsite.list_keys(SEGMENTS)[-2:-1], halve)
     assert 0 < site.restore() < len(site.written_s)
+    watch.measure("found", lambda: is_logged(site, "are damaged"), VERIFICATION_MINUTES, step=485)
+    # A snapshot and a notification follow. A jump during either would add hours to the result.
     watch.measure(
-        "alerted", lambda: site.list_senders("revisions_lost"), VERIFICATION_MINUTES, step=485
+        "alerted", lambda: site.list_senders("revisions_lost"), VERIFICATION_MINUTES, step=None
     )
     check_protected(site)
 
