@@ -121,7 +121,9 @@ class SnapshotUploader:
         wait_s = _HURRIED_RETRY_S if self._is_hurried() else retry_after_ms(self._failures) / 1000
         with suppress(FileFault):
             # After a long outage, only these uploads let a node with a full disk make room.
-            if is_short_of_space(self._directory, self._replicator.machine.size_bytes):
+            # Other failures keep their backoff, because each round may send every snapshot again.
+            state_bytes = self._replicator.machine.size_bytes
+            if self._is_unavailable and is_short_of_space(self._directory, state_bytes):
                 wait_s = min(wait_s, retry_after_ms(1) / 1000)
         return self._clock.monotonic_s() < self._tried_s + wait_s
 

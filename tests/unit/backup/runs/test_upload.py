@@ -21,7 +21,7 @@ from heroctl_core.catalogue.records.backup_records import (
     replace_archive_copy,
 )
 from heroctl_core.config.retention_policy import RetentionPolicy
-from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
+from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
 from tests.harness.backups.backed_up import DAY_MS, BackedUp
 from tests.harness.in_memory.memory_storage import MemoryStorage
@@ -335,15 +335,20 @@ def test_local_copy_that_makes_room_during_an_upload_is_not_reported_as_lost(nod
     assert node.copies() == {"near": "ok"}
 
 
-def test_node_that_is_short_of_space_retries_every_minute(node, monkeypatch):
-    node.stores["far"].failures["put"] = DOWN
+@pytest.mark.parametrize(
+    ("error", "state_if_short"), [(DOWN, "ok"), (StorageError("far: wrong digest"), "pending")]
+)
+def test_node_that_is_short_of_space_retries_every_minute_in_an_outage(
+    node, monkeypatch, error, state_if_short
+):
+    node.stores["far"].failures["put"] = error
     node.planner.run_due()
     for _ in range(5):
         node.clock.advance(3600)
         node.store()
     node.stores["far"].failures.clear()
     node.clock.advance(60)
-    for free_bytes, state in ((10**12, "pending"), (0, "ok")):
+    for free_bytes, state in ((10**12, "pending"), (0, state_if_short)):
         disk = SimpleNamespace(free=free_bytes, total=10**12)
         monkeypatch.setattr(free_space, "disk_usage", lambda _, disk=disk: disk)
         node.store()
