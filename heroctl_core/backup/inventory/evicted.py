@@ -28,6 +28,16 @@ def infer_evicted_records(
         yield from infer_records_before(runs[-1].started_ms, destination, sizes, archives)
 
 
+def has_verdict(archive: Archive, destination: str) -> bool:
+    """Check whether a record says more about a destination's copy than its listing does.
+
+    A restored cluster adopts the older snapshots from the listings, and records them as unverified.
+    """
+    copy = archive.copies.get(destination)
+    is_only_listed = copy is None or (copy.state is CopyState.UNVERIFIED and copy.error is None)
+    return bool(archive.run) or not is_only_listed
+
+
 def infer_records_before(
     before_ms: int, destination: str, sizes: Mapping[str, int], archives: Iterable[Archive]
 ) -> Iterator[Archive]:

@@ -209,14 +209,20 @@ class Urgency:
 
     def __init__(self) -> None:
         self._until_s = 0.0  # This is a monotonic time.
+        self._is_closing = False
 
-    def extend(self, duration_s: float) -> None:
+    def extend(self, duration_s: float, *, is_closing: bool) -> None:
         """Make the period last for at least `duration_s` from now."""
+        self._is_closing |= is_closing
         self._until_s = max(self._until_s, time.monotonic() + duration_s)
 
     def is_active(self) -> bool:
         """Check whether the period has yet to end."""
         return time.monotonic() < self._until_s
+
+    def is_opening(self) -> bool:
+        """Check whether the period has yet to end, and the node has not begun to close."""
+        return self.is_active() and not self._is_closing
 
 
 class Scheduler:
@@ -278,11 +284,11 @@ class Scheduler:
         self.stop()
         join_threads(self._threads, _CLOSE_TIMEOUT_S)
 
-    def hurry(self, duration_s: float) -> None:
+    def hurry(self, duration_s: float, *, is_closing: bool = False) -> None:
         """Start due runs immediately and retry uploads every second, for at least `duration_s`."""
         was_active = self._urgency.is_active()
-        self._urgency.extend(duration_s)
-        if not was_active:
+        self._urgency.extend(duration_s, is_closing=is_closing)
+        if is_closing or not was_active:
             self._planner_wakeup.set()
             self._wake_destination_threads()
 
@@ -334,10 +340,11 @@ class Scheduler:
         changed = self._changed[destination.name]
         while not self._closing.is_set():
             changed.clear()
+            was_urgent = self._urgency.is_active()  # A task may then put off its work.
             for task in destination.tasks:
                 if not destination.has_moved():
                     _call_logging_errors(partial(self._run_task, task), destination.name)
-            changed.wait(_INTERVAL_S if self._urgency.is_active() else _RETRY_S)
+            changed.wait(_INTERVAL_S if was_urgent or self._urgency.is_active() else _RETRY_S)
 
     def _run_task(self, task: Callable[[], object]) -> None:
         try:

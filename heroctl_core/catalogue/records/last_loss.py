@@ -13,3 +13,9 @@ def read_last_loss(machine: StateMachine) -> LastLoss | None:
     if origin is None or origin.get("epoch") != machine.epoch or "intact_epoch" not in origin:
         return None
     return LastLoss(origin["intact_epoch"], origin["lost_until_ms"])
+
+
+def follows_final_sign(machine: StateMachine) -> bool:
+    """Check whether an automatic recovery began this epoch with the state of a final sign."""
+    loss = read_last_loss(machine)
+    return loss is not None and loss.intact_epoch < machine.epoch

@@ -281,7 +281,7 @@ class NodeBackups:
             return  # It has only what it has restored.
         from ...backup.continuous.final_upload import FinalUpload
 
-        services.scheduler.hurry(timeout_s)
+        services.scheduler.hurry(timeout_s, is_closing=True)
         self._final_upload = FinalUpload(self._replicator, self._backups, services.continuous)
         self._final_upload.wait(gate, timeout_s)
 

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from ...base.threads import create_library_thread, join_threads
-from ...catalogue.records.last_loss import read_last_loss
+from ...catalogue.records.last_loss import follows_final_sign, read_last_loss
 from ...errors import FileFault
 from ...raft.interface import Mode
 from ...recovery.automatic.sign_of_life import SignOfLife
@@ -141,6 +141,10 @@ class Handover:
         if is_fenced or runtime.fault or runtime.machine.is_paused or runtime.machine.is_rehearsal:
             return True
         if (sign := self._member.describe_cluster()) is None:
+            if follows_final_sign(runtime.machine):
+                # The backup threads begin to work as soon as the node confirms. By then, they must
+                # know that the snapshot comes before the checks that read every generation.
+                self._backups.request_first_snapshot()
             return False
         self._signs.store_if_due()
         has_snapshot = self._backups.request_first_snapshot()

@@ -8,11 +8,23 @@ from typing import Final
 from ...base.clock import rfc3339
 from ...base.codec import unpack
 from ...catalogue.records.backup_records import RetentionHold
-from ...catalogue.records.declarations import HOLD, KEY_COPIES, MISSED_WRITES, ORIGIN, REHEARSAL
-from ...catalogue.records.record_types import KeyCopy, MissedWrites, RestoreOrigin
+from ...catalogue.records.declarations import (
+    HOLD,
+    KEY_COPIES,
+    MISSED_WRITES,
+    ORIGIN,
+    REHEARSAL,
+    REPLACES,
+)
+from ...catalogue.records.record_types import (
+    KeyCopy,
+    MissedWrites,
+    ReplacedTimelines,
+    RestoreOrigin,
+)
 from ...state.machine import View
 from ...state.rows import BACKUPS
-from ...values.timeline_ids import shorten_id
+from ...values.timeline_ids import format_timeline_id, shorten_id
 from .copies import is_copy
 from .plan import RestorePlan
 
@@ -48,6 +60,8 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
     for key_id in plan.options._copied_key_ids:
         copy = KeyCopy(copied_at=rfc3339(plan.now_ms), by=plan.options.by)
         records[KEY_COPIES[key_id].name] = KEY_COPIES[key_id].encode(copy)
+    if plan.options._final is not None:
+        records[REPLACES.name] = REPLACES.encode(_inherit_replaced_timelines(plan))
     if plan.is_rehearsal:
         records[REHEARSAL.name] = REHEARSAL.encode({"since_ms": plan.now_ms})
     if replaced is None or plan.cluster_id != plan.present.cluster_id:
@@ -58,6 +72,21 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
     elif (row := replaced.get(BACKUPS, HOLD.name)) is not None:
         records[HOLD.name] = unpack(row)["record"]
     return records
+
+
+def _inherit_replaced_timelines(plan: RestorePlan) -> ReplacedTimelines:
+    """Return the timelines that the predecessor has replaced, and the predecessor itself.
+
+    A start after a final sign does not read the older timelines. If its snapshots did not name
+    them, they would count as superseded, and an old disk's late writes would raise no alert.
+    """
+    head = plan.archive.header
+    predecessor = format_timeline_id(head.cluster_id, *head.lineage[-1])
+    return {
+        "timeline": format_timeline_id(plan.cluster_id, *plan.lineage[-1]),
+        "epoch": head.epoch,  # The old epoch makes the first backup run complete the record.
+        "replaces": {**dict(head.replaces), predecessor: head.revision},
+    }
 
 
 def _choose_missed_writes_record(plan: RestorePlan, replaced: View | None) -> MissedWrites | None:

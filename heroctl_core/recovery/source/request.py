@@ -42,6 +42,8 @@ class RecoveryRequest:
     allow_older: bool = False
     # Whether the archive is only for a restore, whose load verifies every row.
     _is_loaded_next: bool = field(default=False, compare=False, repr=False, kw_only=True)
+    # Whether to read only the recent generations, because a final sign names the state.
+    _recent_only: bool = field(default=False, compare=False, repr=False, kw_only=True)
 
     def __post_init__(self) -> None:
         for names, types, expected in _REQUEST_TYPES:

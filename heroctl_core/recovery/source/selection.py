@@ -132,11 +132,12 @@ class SnapshotSelector:
         """
         if self._query.timeline == base.snapshot:
             return False
-        others = (
+        others = [
             self._catalog.snapshots[str(point.snapshot)]
             for point in filter_requested_points(self._catalog.snapshot_points, self._query)
             if point != base and self._query.includes(point)
-        )
+        ]
+        others += self._catalog._list_omitted_snapshots()  # All recent generations may be forged.
         key_ids = outline(download.path).key_ids
         newer = find_snapshot_with_newer_key(self._keys, key_ids, others, self._downloader)
         if newer is None:

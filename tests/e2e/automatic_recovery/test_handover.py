@@ -228,10 +228,10 @@ def test_failed_listing_during_the_restore_does_not_make_the_predecessor_a_rival
             raise StorageUnavailable(f"{storage.name}: no response")
         return iter(listed)
 
-    def find_ends_without_segments(*arguments):
+    def find_ends_without_segments(*arguments, **options):
         with monkeypatch.context() as patch:
             patch.setattr(DirectoryStorage, "list", list_unless_segments)
-            return find_stored_ends(*arguments)
+            return find_stored_ends(*arguments, **options)
 
     monkeypatch.setattr(stored_ends, "find_stored_ends", find_ends_without_segments)
     node = site.open("third", wait_s=0)
