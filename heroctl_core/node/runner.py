@@ -387,7 +387,8 @@ class NodeRunner:
     def _stop_recovery(self, since_s: float) -> None:
         """Stop recovering, and withdraw a claim unless acknowledged writes need it.
 
-        A claim without a snapshot blocks the next recovery, and the time may not suffice for one.
+        A claim without a snapshot delays or blocks the next recovery, and the time may not suffice
+        for one.
         """
         node = self._wiring
         confirmer = node.lifecycle._confirmer

@@ -158,10 +158,10 @@ def _choose_remedy(forecast: RecoveryForecast, timeline: str | None) -> str:
     if (
         latest
         and latest.timeline == timeline
-        and latest.claimed_timelines
+        and forecast.lasting_claims
         and not latest.possible_loss
     ):
-        claims = f"{CLAIMS}heroctl-*-{latest.claimed_timelines[0]}.*.claim"
+        claims = f"{CLAIMS}heroctl-*-{forecast.lasting_claims[0].timeline}.*.claim"
         return f"if that recovery's machine is permanently gone, delete {claims} everywhere"
     return _BACK_UP
 

@@ -19,6 +19,7 @@ from ...recovery.automatic.destinations import read_destinations
 from ...recovery.automatic.latest_state import fetch_latest_state
 from ...recovery.automatic.observations import DestinationReading, LatestState, list_sources
 from ...recovery.automatic.rules import PeerSurvey, RecoveryAction, RecoveryDecision, RecoveryInputs
+from ...recovery.facts import Claim
 from ...recovery.source.downloads import temporary_directory
 
 
@@ -29,6 +30,7 @@ class RecoveryForecast:
     decision: RecoveryDecision
     readings: Sequence[DestinationReading]
     latest: LatestState | None = None
+    lasting_claims: Sequence[Claim] = ()
 
 
 def forecast_recovery(
@@ -77,7 +79,9 @@ def _decide(
     signed = {voter: voter for each in readings if each.sign for voter in each.sign.voters}
     survey = survey_replacements(cluster, members or signed or {"": ""}, {})
     inputs = RecoveryInputs(survey, readings, silent_s=math.inf, latest=latest)
-    return RecoveryForecast(rules.decide_recovery(inputs), readings, latest)
+    return RecoveryForecast(
+        rules.decide_recovery(inputs), readings, latest, rules.list_lasting_claims(inputs)
+    )
 
 
 def survey_replacements(

@@ -21,6 +21,8 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
+from ..facts import Claim
+from ..source.claims import list_claims
 from .observations import DestinationReading
 from .sign_of_life import SIGN_BYTES_MAX, build_sign_name, open_sign
 
@@ -53,6 +55,17 @@ def read_destination(
     assert location.claims is not None
     read = partial(_read_what_is_allowed, location, cluster, keys)
     return location.write_only_check.read_partly(location.claims, read, lambda each: [each.error])
+
+
+def list_readable_claims(locations: Sequence[Location], cluster: str) -> list[Claim]:
+    """List the claims in parallel, and leave out those of a destination that fails."""
+    calls = {}
+    for location in locations:
+        claims = location.guard(Watchdog()).claims
+        assert claims is not None
+        calls[location.name] = partial(list_claims, claims, cluster)
+    listings = call_in_parallel(calls).values()
+    return [claim for each in listings if not isinstance(each, HeroctlError) for claim in each]
 
 
 def _read_what_is_allowed(

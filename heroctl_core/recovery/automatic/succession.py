@@ -13,7 +13,7 @@ from typing import Final
 from ...values.timeline_ids import parse_timeline_id
 from ..facts import FinalState, RestoreRefusal
 from ..planning.confirmation_rules import CONFIRM_COMMAND
-from .observations import DestinationReading, find_final_state
+from .observations import DestinationReading, find_final_state, list_unreadable
 
 SIGN_REPLACED: Final = RestoreRefusal(
     "another node has started with this destination during the recovery",
@@ -50,6 +50,29 @@ def find_objection_to_succession(
     names = ", ".join(reading.name for reading in readings if reading.sealed is None)
     return RestoreRefusal(
         f"the old node may have started again: its final sign cannot be read at {names}",
+        f"restore access, or make sure that it has not and run: {CONFIRM_COMMAND}",
+    )
+
+
+def find_objection_to_lapse(
+    parent_timeline: str, readings: Sequence[DestinationReading]
+) -> RestoreRefusal | None:
+    """Return why a restore that took a claim for lapsed must not confirm itself, or None.
+
+    The claimant may have been suspended, and have signed since the restore of `parent_timeline`.
+    """
+    signed = (reading.sign.timeline for reading in readings if reading.sign is not None)
+    if any(is_successor(timeline, parent_timeline) for timeline in signed):
+        return RestoreRefusal(
+            SIGN_REPLACED.message,
+            f"{SIGN_REPLACED.hint}; or, if its machine is permanently gone, run: {CONFIRM_COMMAND}",
+        )
+    unknown = list_unreadable(readings) or [each for each in readings if each.sign_error]
+    if not unknown:
+        return None
+    names = ", ".join(reading.name for reading in unknown)
+    return RestoreRefusal(
+        f"an earlier start may have continued: the sign of life cannot be read at {names}",
         f"restore access, or make sure that it has not and run: {CONFIRM_COMMAND}",
     )
 

@@ -120,7 +120,7 @@ class Process:
         self.started_s = world.now_s
         self.confirmed_s: float | None = None  # Since when it has been a confirmed member.
         self.is_busy = False  # Its recovery thread is in the middle of a restore.
-        self._procedure = RecoveryProcedure(self, world)
+        self._procedure = RecoveryProcedure(self, world, started_s=world.now_s)
         self._read_due_s = 0.0
         self._signs_read: dict[str, bytes] = {}
         self._claimed_s: float | None = None
@@ -208,6 +208,9 @@ class Process:
                 self.disk.has_seen_change |= first != reading.sealed
         return readings
 
+    def list_claims(self) -> list[Claim]:
+        return [claim for each in self.buckets for claim in each.list_for_confirmation().claims]
+
     def has_copy_marker(self) -> bool:
         return self.disk.read_marker(markers.COPY) is not None
 
@@ -230,7 +233,7 @@ class Process:
         state = self.select_latest(buckets)
         claims = _list_open_claims(state, buckets)
         loss = ("a change segment is damaged",) if state.is_damaged else ()
-        latest = LatestState(state.timeline, state.time_ms, loss, tuple(c.timeline for c in claims))
+        latest = LatestState(state.timeline, state.time_ms, loss, claims)
         self._stay_busy(_DOWNLOAD_S, buckets)
         approve(latest)
         self.generations.is_restoring = True

@@ -21,7 +21,7 @@ def test_only_a_newly_restored_peer_gets_time_to_elect_itself(is_confirmed: bool
     node = Mock(EmptyNode)
     node.survey_peers.return_value = PeerSurvey(situation(hello("a"), peer), {})
     clock = ManualClock()
-    procedure = RecoveryProcedure(node, clock)
+    procedure = RecoveryProcedure(node, clock, started_s=clock.monotonic_s())
     clock.advance(90)
     for _ in range(3):
         assert ("--force-bootstrap" in str(procedure.advance().hold)) is is_confirmed

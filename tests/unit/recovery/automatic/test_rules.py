@@ -34,6 +34,7 @@ from heroctl_core.recovery.automatic.rules import (
     decide_recovery,
 )
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign, seal_sign
+from heroctl_core.recovery.facts import Claim
 from heroctl_core.recovery.planning.confirmation_rules import (
     DestinationListing,
     has_destination_quorum,
@@ -75,7 +76,7 @@ def test_restore_needs_the_whole_silence() -> None:
     [
         (replace(LATEST, timeline="abc-g2-s"), "the latest backup is of abc-g2-s"),
         (replace(LATEST, time_ms=SIGN.time_ms + 90_001), "after its last sign of life"),
-        (replace(LATEST, claimed_timelines=("abc-g2-s",)), "an earlier recovery"),
+        (replace(LATEST, claims=(Claim("abc-g2-s", 2, "claims/c", "far"),)), "an earlier recovery"),
         (replace(LATEST, possible_loss=("a gap",)), "--allow-older"),
     ],
 )
