@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import asdict, dataclass, fields
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, Final
 
 from .. import limits
@@ -20,6 +21,8 @@ from ..version import __version__
 from .strict_json import dump_json, load_json, read_list, read_object, read_text, read_uint
 
 FORMAT: Final = 1
+_LINEAGE_MAX: Final = 10_000
+_SHARED_ID_LENGTH: Final = 64  # The long ids of a forged manifest must not stay in memory.
 # The newest schema version that this release reads for each section, in archive order.
 SECTIONS: Final = {
     "keyring": 1,
@@ -251,7 +254,7 @@ def read_writer_version(tree: dict[str, Any], location: str, newest_format: int)
 
 def read_lineage(tree: dict[str, Any]) -> tuple[tuple[int, str], ...]:
     """Return the (generation, restore id) pairs in `lineage`, or raise ValueError."""
-    return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", 10_000))
+    return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", _LINEAGE_MAX))
 
 
 def check_section_names_and_order(names: list[str]) -> None:
@@ -370,8 +373,15 @@ def _parse_lineage_pair(item: object) -> tuple[int, str]:
     if isinstance(item, list) and len(item) == 2:
         generation, restore_id = item
         if type(generation) is int and generation >= 1 and isinstance(restore_id, str):
-            return generation, restore_id
+            is_usual = len(restore_id) <= _SHARED_ID_LENGTH
+            return _share_pair(generation, restore_id) if is_usual else (generation, restore_id)
     raise ValueError("lineage is not a list of pairs of generation and restore id")
+
+
+@lru_cache(maxsize=_LINEAGE_MAX)
+def _share_pair(generation: int, restore_id: str) -> tuple[int, str]:
+    """Return one object for equal pairs, because hundreds of manifests name the same ancestors."""
+    return generation, restore_id
 
 
 def _parse_time_ms(tree: dict[str, Any], key: str) -> int:

@@ -36,7 +36,7 @@ authenticated; recovery/source/selection.py verifies the snapshots on which the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final
@@ -52,6 +52,7 @@ from ...values.timeline_ids import (
 
 # After a forced bootstrap, the old partition may keep writing until it notices.
 TAKEOVER_GRACE_MS: Final = 5 * 60_000
+_REPLACES_MAX: Final = 100  # One backup record has room for this many entries.
 
 
 def read_replaced_timelines(
@@ -65,6 +66,23 @@ def read_replaced_timelines(
     if record is None or record["timeline"] != timeline_id:
         return ()
     return tuple(sorted(record["replaces"].items()))
+
+
+def add_replaced_timelines(
+    recorded: Iterable[tuple[str, int]], ends: Iterable[tuple[str, int, int]]
+) -> dict[str, int]:
+    """Return the `recorded` entries together with `ends`, each an id, a revision and a time.
+
+    After many deploys, the record is full. The timelines that wrote last then take precedence, or
+    `--accept-older` could not give up a rival with a low revision.
+    """
+    replaces = dict(recorded)
+    ended_ms = {}
+    for timeline_id, revision, time_ms in ends:
+        replaces[timeline_id] = max(revision, replaces.get(timeline_id, 0))
+        ended_ms[timeline_id] = time_ms
+    oldest_first = sorted(replaces, key=lambda key: (ended_ms.get(key, 0), replaces[key]))
+    return {key: replaces[key] for key in oldest_first[-_REPLACES_MAX:]}
 
 
 @dataclass(frozen=True, slots=True)

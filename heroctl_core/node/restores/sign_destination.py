@@ -36,7 +36,7 @@ from ...recovery.automatic.sign_of_life import (
 )
 from ...recovery.automatic.succession import is_successor
 from ...recovery.facts import Claim
-from ...recovery.source.claims import list_claims
+from ...recovery.source.claims import list_claims, list_recent_claims
 
 SIGN_INTERVAL_S: Final = 30.0
 READ_TIMEOUT_S: Final = 3.0
@@ -184,7 +184,7 @@ class SignDestination:
         if needs_claims:
             return self._find_later_claim(sign) is not None
         # A successor signs only after its claim, and this node reads that up to 30 s later.
-        return not self._has_given_way and any(map(self._is_recent, self._list_later_claims(sign)))
+        return not self._has_given_way and self._has_new_later_claim(sign)
 
     def _read_and_overwrite(self, sign: SignOfLife, *, is_retry: bool = False) -> bool:
         """Return True once the sign is current, or False if this node has given way."""
@@ -293,11 +293,13 @@ class SignDestination:
             self._known = sealed
 
     def _find_later_claim(self, sign: SignOfLife) -> str | None:
-        return next((claim.timeline for claim in self._list_later_claims(sign)), None)
+        timelines = (claim.timeline for claim in list_claims(self._storage, self._cluster))
+        return next((each for each in timelines if is_successor(each, sign.timeline)), None)
 
-    def _list_later_claims(self, sign: SignOfLife) -> list[Claim]:
-        claims = list_claims(self._storage, self._cluster)
-        return [claim for claim in claims if is_successor(claim.timeline, sign.timeline)]
+    def _has_new_later_claim(self, sign: SignOfLife) -> bool:
+        claims = list_recent_claims(self._storage, self._cluster, [sign.timeline])
+        later = (claim for claim in claims if is_successor(claim.timeline, sign.timeline))
+        return any(map(self._is_recent, later))
 
     def _is_recent(self, claim: Claim) -> bool:
         stored_ms = self._storage.head(claim.path.removeprefix(CLAIMS)).modified_ms

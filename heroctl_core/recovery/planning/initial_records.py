@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ...backup.naming.timelines import add_replaced_timelines
 from ...base.clock import rfc3339
 from ...base.codec import unpack
 from ...catalogue.records.backup_records import RetentionHold
@@ -75,17 +76,20 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
 
 
 def _inherit_replaced_timelines(plan: RestorePlan) -> ReplacedTimelines:
-    """Return the timelines that the predecessor has replaced, and the predecessor itself.
+    """Return the timelines that the predecessor has replaced, and those that the restore read.
 
     A start after a final sign does not read the older timelines. If its snapshots did not name
     them, they would count as superseded, and an old disk's late writes would raise no alert.
     """
-    head = plan.archive.header
-    predecessor = format_timeline_id(head.cluster_id, *head.lineage[-1])
+    ends = (
+        (end.timeline, end.revision, end.time_ms)
+        for end in plan.stored.ends
+        if end.timeline.startswith(shorten_id(plan.cluster_id))
+    )
     return {
         "timeline": format_timeline_id(plan.cluster_id, *plan.lineage[-1]),
-        "epoch": head.epoch,  # The old epoch makes the first backup run complete the record.
-        "replaces": {**dict(head.replaces), predecessor: head.revision},
+        "epoch": plan.epoch,
+        "replaces": add_replaced_timelines(plan.archive.header.replaces, ends),
     }
 
 
