@@ -37,6 +37,17 @@ def raise_if_cancelled() -> None:
     _CHECK.get()()
 
 
+def inherit_cancellation(call: Callable[[], T]) -> Callable[[], T]:
+    """Return `call` for another thread, where the current `cancellation_scope` then applies too."""
+    check = _CHECK.get()
+
+    def call_in_scope() -> T:
+        with cancellation_scope(check):
+            return call()
+
+    return call_in_scope
+
+
 def iter_cancellable(items: Iterable[T]) -> Iterator[T]:
     """Yield `items`, periodically calling the check of the enclosing `cancellation_scope`."""
     check = _CHECK.get()

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
+from ...base.cancellation import inherit_cancellation, raise_if_cancelled
 from ...base.clock import rfc3339
 from ...base.thread_pool import DaemonThreadPool
 from ...catalogue.records.backup_records import RetentionHold
@@ -120,6 +121,7 @@ def delete_within_time_limit(
 
     def delete_until_deadline() -> None:
         while not errors and time.monotonic() < deadline_s:
+            raise_if_cancelled()
             try:
                 name = names.popleft()
             except IndexError:
@@ -132,8 +134,9 @@ def delete_within_time_limit(
             else:
                 deleted.append(name)
 
+    delete = inherit_cancellation(delete_until_deadline)
     with DaemonThreadPool(DELETE_THREADS, "heroctl-prune") as pool:
-        for worker in [pool.submit(delete_until_deadline) for _ in range(DELETE_THREADS)]:
+        for worker in [pool.submit(delete) for _ in range(DELETE_THREADS)]:
             worker.result()
     if errors:
         raise errors[0]

@@ -36,6 +36,7 @@ from .scheduling import (
     plan_key_change_run,
     plan_run_after_restore,
 )
+from .urgency import Urgency
 
 _INTERVAL_S: Final = 1.0
 _HURRIED_INTERVAL_S: Final = 0.05
@@ -202,27 +203,6 @@ class DestinationTasks:
     name: str
     tasks: Sequence[Callable[[], object]]
     has_moved: Callable[[], bool] = lambda: False
-
-
-class Urgency:
-    """The period in which a node that opens or closes is waiting for a snapshot."""
-
-    def __init__(self) -> None:
-        self._until_s = 0.0  # This is a monotonic time.
-        self._is_closing = False
-
-    def extend(self, duration_s: float, *, is_closing: bool) -> None:
-        """Make the period last for at least `duration_s` from now."""
-        self._is_closing |= is_closing
-        self._until_s = max(self._until_s, time.monotonic() + duration_s)
-
-    def is_active(self) -> bool:
-        """Check whether the period has yet to end."""
-        return time.monotonic() < self._until_s
-
-    def is_opening(self) -> bool:
-        """Check whether the period has yet to end, and the node has not begun to close."""
-        return self.is_active() and not self._is_closing
 
 
 class Scheduler:

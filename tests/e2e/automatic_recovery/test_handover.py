@@ -219,6 +219,8 @@ def test_restart_of_an_unconfirmed_recovery_waits_for_the_confirmation(
 def test_failed_listing_during_the_restore_does_not_make_the_predecessor_a_rival(site, monkeypatch):
     run_release(site, "first")
     run_release(site, "second")
+    site.replace_final_sign()  # Only then does the restore list the segments a second time.
+    monkeypatch.setattr(rules, "SILENCE_S", 0.0)
     find_stored_ends = stored_ends.find_stored_ends
     list_objects = DirectoryStorage.list
 

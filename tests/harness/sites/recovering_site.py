@@ -56,7 +56,11 @@ class RecoveringSite:
             node.acl.tokens.put("deploy", ["all"])
             self.store_greeting(node)
             wait((self.bucket / SIGN).exists)
-        sign = replace(self.read_sign(), final=None)
+        self.replace_final_sign()
+
+    def replace_final_sign(self, **changes: Any) -> None:
+        """Make the last stop look like a crash."""
+        sign = replace(self.read_sign(), final=None, **changes)
         (self.bucket / SIGN).write_bytes(seal_sign(sign, "heroctl", load_key_file(self.key)))
 
     def read_sign(self) -> SignOfLife:

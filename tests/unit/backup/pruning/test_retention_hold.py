@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,12 @@ from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.pruning.retention import get_policy_in_force
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import RetentionHold
+from heroctl_core.catalogue.records.backup_records import (
+    Copy,
+    CopyState,
+    RetentionHold,
+    replace_archive_copy,
+)
 from heroctl_core.catalogue.records.declarations import HOLD, ORIGIN
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
@@ -152,3 +158,22 @@ def test_segments_expire_although_every_deploy_restores(
     plan = shop.retention(far, changes=changes, changes_days=2).plan_all().segments
     assert plan is not None
     assert bool(plan.deletes) is is_deleted
+
+
+@pytest.mark.parametrize(
+    ("state", "is_base"), [(CopyState.UNVERIFIED, True), (CopyState.FAILED, False)]
+)
+def test_snapshot_adopted_after_a_deploy_is_the_base_unless_it_is_bad(shop, state, is_base):
+    far = MemoryStorage("far")
+    shop.put(far, outline_of(3))
+    (name,) = (listed.name for listed in far.list())
+    shop.fill(far, [0])
+    restored = outline_of(0.5).manifest.header
+    policy = RetentionPolicy(5, 3, changes_days=2)
+    HOLD.write(shop.backups, RetentionHold(1, restored.revision, restored.created_ms, policy))
+    ORIGIN.write(shop.backups, {"epoch": 1, "intact_epoch": 1})
+    retention = shop.retention(far, changes_days=2)
+    retention.reconcile_records()
+    assert name in {archive.name for archive in shop.backups.archives()}
+    shop.backups._change_archive(name, partial(replace_archive_copy, "far", Copy(state, NOW_MS)))
+    assert retention.plan().base == (name if is_base else None)

@@ -15,7 +15,7 @@ from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.state.commands import PutNode
-from tests.harness.in_memory.bucket import Bucket
+from tests.harness.in_memory.bucket import Bucket, restore
 from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
 
 KIT = combine_keys(BackupKey(b"n" * 32), [KEY])
@@ -40,6 +40,9 @@ class History:
         assert self._cluster.apply_command(PutNode(row, "10.0.0.1", {}, {}))
         store = self._bucket.store_segment if is_segment else self._bucket.store_snapshot
         return store(self._cluster)
+
+    def begin_generation(self, seed: int) -> None:
+        self._cluster = restore(self._cluster, seed, self._cluster.machine.revision + 1000)
 
     def recover(self, **request: Any) -> set[str]:
         repository = BackupRepository([self._bucket.location], "shop", [KIT], is_continuous=True)
@@ -83,3 +86,11 @@ def test_skipped_snapshot_does_not_decide_the_ca_or_the_destinations(history: Hi
     assert history.discover_key_ids(allow_older=True) == [KIT.key_id]
     assert history.discover_key_ids(before=history.old_revision + 1) == [KIT.key_id]
     assert history.discover_key_ids(timeline=forged) == [KEY.key_id]
+
+
+def test_forged_generations_do_not_hide_the_newer_key_from_a_start(history: History) -> None:
+    for seed in (1, 2):
+        history.begin_generation(seed)
+        history.store(f"forged-{seed}", KEY)
+    with pytest.raises(RecoveryError, match="has a retired key"):
+        history.recover(_recent_only=True)

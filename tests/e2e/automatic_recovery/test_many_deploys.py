@@ -1,0 +1,127 @@
+"""Earlier deploys of one node with `recover=True` do not burden the next one."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from heroctl_core import ControlPlane
+from heroctl_core.backup.inventory import catalog
+from heroctl_core.backup.naming.names import parse_archive_name
+from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.catalogue.records.declarations import CONFLICT
+from heroctl_core.errors import StorageUnavailable
+from heroctl_core.node.backups import services
+from heroctl_core.recovery.automatic import procedure
+from heroctl_core.recovery.planning import ancestors
+from heroctl_core.recovery.source import stored_ends
+from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_site import open_site
+
+DEPLOYS = 4
+
+
+@pytest.fixture(scope="module")
+def history(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("history")
+    with pytest.MonkeyPatch.context() as patch, open_site(directory, patch) as site:
+        for generation in range(1, DEPLOYS + 1):
+            with site.open(f"disk-{generation}", wait_s=DEADLINE_S) as node:
+                node.settings.put(f"row-{generation}", generation)
+                wait_for_next_second(node)
+    return site
+
+
+def wait_for_next_second(node):
+    """Give the next snapshot a later name, because names have whole seconds."""
+    clock_ms = node._runtime.clock_ms
+    second = clock_ms() // 1000
+    wait(lambda: clock_ms() // 1000 > second)
+
+
+@pytest.fixture
+def site(history, tmp_path, monkeypatch):
+    with open_site(tmp_path, monkeypatch) as site:
+        site.key = history.key
+        shutil.copytree(history.bucket, site.bucket, dirs_exist_ok=True)
+        yield site
+
+
+@pytest.fixture
+def read_generations(monkeypatch):
+    """Return the set of generations whose manifests have been read."""
+    generations = set()
+    read_header = catalog.read_header
+
+    def record(storage, name):
+        generations.add(parse_archive_name(name).generation)
+        return read_header(storage, name)
+
+    monkeypatch.setattr(catalog, "read_header", record)
+    return generations
+
+
+def deploy(site, name="new", **arguments):
+    node = site.open(name, wait_s=DEADLINE_S, **arguments)
+    assert len(node.settings.list()) == DEPLOYS
+    return node
+
+
+def test_start_after_a_final_sign_reads_two_generations(site, read_generations, monkeypatch):
+    monkeypatch.setattr(services, "_HURRY_S", DEADLINE_S)
+    deploy(site)
+    assert read_generations == {3, 4}
+
+
+def test_retry_reads_every_generation(site, read_generations, monkeypatch):
+    def fail(*_):
+        raise StorageUnavailable("backup: no response")
+
+    monkeypatch.setattr(services, "_HURRY_S", DEADLINE_S)
+    monkeypatch.setattr(procedure, "_FETCH_DELAY_S", (0.0, 0.0))
+    monkeypatch.setattr(stored_ends, "refresh_claims", fail)
+    deploy(site)
+    assert read_generations == {1, 2, 3, 4}
+
+
+def test_late_write_of_an_old_disk_raises_an_alert_after_every_deploy(history, site, tmp_path):
+    disk = shutil.copytree(history.directory / "disk-1", tmp_path / "old")
+    before = {*site.bucket.glob("*.tar.gz")}
+    with ControlPlane.open(data_dir=disk, key_file=site.key, backup=site.bucket) as old:
+        old.settings.put("late", 1)
+        wait(lambda: not old.continuous_backup.flush().behind)
+    for snapshot in {*site.bucket.glob("*.tar.gz")} - before:  # It would block the start.
+        snapshot.unlink()
+    for name in ("next", "after-next"):
+        with deploy(site, name) as node:
+            assert "-g1-" in wait(lambda: CONFLICT.read(node.backups))["text"]
+
+
+@pytest.mark.parametrize(
+    ("setting", "lineage"),
+    [("standalone", [1, 4, 5]), ("listening", [1, 2, 3, 4, 5]), ("unlisted", [1, 2, 3, 4, 5])],
+)
+def test_only_a_standalone_node_forgets_ancestors(site, monkeypatch, setting, lineage):
+    find_stored_ends = stored_ends.find_stored_ends
+
+    def fail(*_):
+        raise StorageUnavailable("backup: no response")
+
+    def find_ends_in_outage(*arguments, **options):
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryStorage, "list", fail)
+            return find_stored_ends(*arguments, **options)
+
+    monkeypatch.setattr(ancestors, "RECENT_ANCESTORS", 1)
+    for snapshot in site.bucket.glob("*-g[23]-*.tar.gz"):
+        snapshot.unlink()
+    if setting == "unlisted":
+        site.replace_final_sign()
+        monkeypatch.setattr(stored_ends, "find_stored_ends", find_ends_in_outage)
+    listen = None
+    if setting == "listening":
+        listen = site.addresses[0]
+        site.replace_final_sign(voters=(listen,))
+    node = deploy(site, listen=listen)
+    assert [entry.number for entry in node.status().raft.lineage] == lineage
