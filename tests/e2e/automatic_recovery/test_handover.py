@@ -255,13 +255,31 @@ def test_lock_that_outlives_the_node_keeps_the_pause_over_two_deploys(site):
     with Client(node.address, fail_fast=True) as client:
         client.lock("migration", ttl_s=120)
         node.close()
-    assert site.read_sign().final.has_locks
+    assert site.read_sign().final.lock_pause_ms == 120_000
     with deploy(site, "second") as node:
         assert get_lock_pause_s(node) > 0
     final = site.read_sign().final
     assert not final.has_locks
     assert 0 < final.lock_pause_ms < 120_000
     assert 0 < get_lock_pause_s(deploy(site, "third")) <= final.lock_pause_ms / 1000 + 1
+
+
+def test_successor_pauses_locks_only_for_the_longest_held_ttl(site):
+    with deploy(site, "first") as node:
+        node.lock("released", ttl_s=120).release()
+        node.lock("short", ttl_s=5)
+        node.lock("broken", ttl_s=60)
+        node.locks.drop("broken")  # Its holder may not have noticed yet.
+    assert site.read_sign().final.lock_pause_ms == 60_000
+    assert 0 < get_lock_pause_s(deploy(site, "second")) <= 60
+
+
+def test_hold_with_a_shortened_ttl_keeps_the_whole_pause(site):
+    with deploy(site, "first") as node:
+        node.locks.hold("migration", holder="job", ttl_s=120)
+        node.locks.hold("migration", holder="job", ttl_s=30)
+    assert site.read_sign().final.has_locks
+    assert get_lock_pause_s(deploy(site, "second")) > 30
 
 
 def test_overlapping_successor_waits_but_is_not_a_copy(site, monkeypatch):
