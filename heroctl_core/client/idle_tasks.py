@@ -31,6 +31,7 @@ class IdleTasks:
         self._idle: dict[str, tuple[int, float]] = {}  # The record's revision, and until when.
         self._changed: dict[str, int] = {}  # The latest revision that the watch has reported.
         self._watch: Watch | None = None
+        self._has_watch_ended = False
         self._thread: threading.Thread | None = None
         self._lock = threading.Lock()
         self._closed = threading.Event()
@@ -39,6 +40,17 @@ class IdleTasks:
         """Return whether the task is known to have no run due, so that it need not be polled."""
         revision, until_s = self._idle.get(name, (0, 0.0))
         return seconds_since_boot() < until_s and self._changed.get(name, 0) <= revision
+
+    def has_changed(self, name: str) -> bool:
+        """Return whether the task may have changed since `mark_idle`, as for a manual run.
+
+        This includes a task that was marked before the watch opened. It is False while the watch is
+        broken, which may last forever.
+        """
+        if (idle := self._idle.get(name)) is None:
+            return self._watch is not None or not self._has_watch_ended
+        revision, _ = idle
+        return self._changed.get(name, 0) > revision
 
     def mark_idle(self, name: str, revision: int, seconds: float) -> None:
         """Record that the task has no run due for `seconds`, unless it changes after `revision`.
@@ -74,6 +86,7 @@ class IdleTasks:
             finally:
                 with self._lock:
                     self._watch = None
+                    self._has_watch_ended = True
                     self._idle = {}
                     self._changed = {}
             self._closed.wait(_REOPEN_DELAY_S)

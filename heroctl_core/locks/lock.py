@@ -12,6 +12,7 @@ from ..base.deprecation import DeprecatedAlias
 from ..base.forks import detect_fork
 from ..base.portable import seconds_since_boot
 from ..base.quoting import quote
+from ..base.signal_safe import Wakeup
 from ..errors import LockLost, UsageError
 from ..values.rows import HeldLock
 
@@ -74,6 +75,7 @@ class Lock(BlockingLockHandle):
         *,
         owner: object = None,
         strict: bool = False,
+        _request_renewal: Callable[[float], None] = lambda _: None,
     ) -> None:
         """Create the lock. `sent_s` is its request time, by `clock.seconds_since_boot`."""
         self.name = name
@@ -84,6 +86,9 @@ class Lock(BlockingLockHandle):
         self.until_s = sent_s + ttl_s * USABLE_TTL_FRACTION
         self.renew_s = sent_s + self.renewal_interval_s
         self._on_release = give_back
+        self._request_renewal = _request_renewal
+        self._renewed_s = sent_s  # When the latest confirmed request was sent.
+        self._renewal_listeners: set[Callable[[], object]] = set()
         self._is_released = False
         self._loss_reason = ""
         self._is_strict = strict
@@ -190,6 +195,31 @@ class Lock(BlockingLockHandle):
         """
         if self.is_held:
             self.until_s = max(self.until_s, sent_s + self.ttl_s * USABLE_TTL_FRACTION)
+            self._renewed_s = max(self._renewed_s, sent_s)
+            for listener in self._renewal_listeners.copy():
+                listener()
+
+    def _wait_for_renewal(
+        self, within_s: float, wakeup: Wakeup, keep_waiting: Callable[[], bool]
+    ) -> bool:
+        """Block until a renewal that is sent from now on succeeds, and return whether one did.
+
+        An additional renewal is sent only if no regular one is due in the next `within_s` seconds.
+        To cancel the wait, make `keep_waiting` return False and set `wakeup`.
+        """
+        started_s = seconds_since_boot()
+        self._renewal_listeners.add(wakeup.set)
+        self.loss_listeners.add(wakeup.set)
+        try:
+            self._request_renewal(started_s + within_s)
+            while self.is_held and keep_waiting():
+                if self._renewed_s >= started_s:
+                    return True
+                wakeup.wait(self.until_s - seconds_since_boot())
+            return False
+        finally:
+            self._renewal_listeners.discard(wakeup.set)
+            self.loss_listeners.discard(wakeup.set)
 
     def lose(self, why: str) -> None:
         """Mark the lock as lost, with `why` as the reason in later LockLost errors."""

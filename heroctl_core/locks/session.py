@@ -162,6 +162,8 @@ class LockSession:
         self._lock = threading.RLock()  # It is reentrant, because a signal handler may release.
         self._wake = Wakeup()
         self._held_by_name: dict[str, Lock] = {}
+        self._requested_s = math.inf  # The time by which a holder wants the next renewal.
+        self._pending_renewal: Future[Renewal] | None = None  # The latest one, until it completes.
         self._queue: dict[bytes, LocalWaiter] = {}
         self._listen_s = -math.inf  # When to ask for a turn; infinite while a request is pending.
         self._all_have_turns = False  # No request is pending or needed until `enqueue` is called.
@@ -198,7 +200,16 @@ class LockSession:
         request_id = self._service.new_request_id()
         sent_s = seconds_since_boot()
         release = partial(self._release, min(request.timeout_s, _RELEASE_TIMEOUT_S))
-        lock = Lock(name, lease, ttl_s, sent_s, release, owner=owner, strict=request.strict)
+        lock = Lock(
+            name,
+            lease,
+            ttl_s,
+            sent_s,
+            release,
+            owner=owner,
+            strict=request.strict,
+            _request_renewal=self._request_renewal,
+        )
         may_be_held = False
         left_s = request.timeout_s
         while True:
@@ -275,6 +286,12 @@ class LockSession:
         if getattr(outcome, "reason", None) == "not_found":  # No renewal had noticed it yet.
             lock.lose(_REVOKED)
 
+    def _request_renewal(self, due_s: float) -> None:
+        """Bring the next renewal of all locks forward to `due_s`, unless it is due earlier."""
+        with self._lock:
+            self._requested_s = min(self._requested_s, due_s)
+            self._schedule_wakeup(due_s)
+
     def _schedule_wakeup(self, due_s: float) -> None:
         """Make the renewal thread wake up by `due_s`, starting it if necessary.
 
@@ -301,7 +318,7 @@ class LockSession:
                 if is_polling and (seen := self._service.count_changes()) != changes:
                     changes = seen
                     self._reported_s = -math.inf
-                due_s = min([lock.renew_s for lock in held], default=math.inf)
+                due_s = self._find_next_renewal_s(held)
                 unparked = [waiter for waiter in queued if waiter.waiter not in self._parked]
                 if self._may_park and listen_s <= now_s:
                     self._reported_s = now_s  # The long poll that is about to start reports them.
@@ -309,6 +326,7 @@ class LockSession:
                     due_s = min(due_s, self._reported_s + WAITER_REPORT_INTERVAL_S)
                 if due_s <= now_s:
                     due_s = now_s
+                    self._requested_s = math.inf
                     self._reported_s = now_s
                 # Also wake up when a lock expires, because a caller may be waiting on `lost`.
                 expiry_s = min([lock.until_s for lock in held], default=math.inf)
@@ -326,6 +344,14 @@ class LockSession:
             else:
                 self._wake.wait(self._next_wakeup_s - now_s)
         self._wake.set()  # An interrupted start can have left a second thread, which must end too.
+
+    def _find_next_renewal_s(self, held_locks: Sequence[Lock]) -> float:
+        regular_s = min([lock.renew_s for lock in held_locks], default=math.inf)
+        if self._pending_renewal is not None:
+            # Many tasks can be due at the same time. Their requests share the next renewal, instead
+            # of queueing up in front of the regular ones.
+            return regular_s
+        return min(regular_s, self._requested_s)
 
     def _start_lock_turn_long_poll(
         self, name: str, waiters: Sequence[LocalWaiter], now_s: float
@@ -399,6 +425,16 @@ class LockSession:
             log.info("locks could not be renewed: %s", error)
             return
         response.add_done_callback(partial(self._handle_renewal_response, held_locks, now_s))
+        if held_locks:
+            self._pending_renewal = response
+            response.add_done_callback(self._clear_pending_renewal)
+
+    def _clear_pending_renewal(self, response: Future[Renewal]) -> None:
+        # This may run on the engine's thread, which must not wait for `_lock`.
+        if self._pending_renewal is response:
+            self._pending_renewal = None
+        if self._requested_s < math.inf:
+            self._wake.set()
 
     def _handle_renewal_response(
         self, held_locks: Sequence[Lock], sent_s: float, response: Future[Renewal]

@@ -10,8 +10,9 @@ A scheduled run
 1. A program declares the task (`catalogue/coordination/api.py`, `task`). This validates its
    schedule and options (`tasks/declaration.py`, `build_declared_task_plan`), and joins the election
    for its lock (`locks/election.py`).
-2. The holder checks for a due run about once a second (`tasks/runner.py`, `run_while_held`). A node
-   answers, in the same process or over HTTP (`catalogue/coordination/tasks.py`, `_claim`).
+2. The holder checks for a due run about once a second (`tasks/runner.py`, `run_while_held`). If one
+   may be due, it renews the lock, so that it claims nothing during an outage. It then asks a node,
+   in the same process or over HTTP (`catalogue/coordination/tasks.py`, `_claim`).
 3. A pure function returns the record with the due run marked as running, or as missed if it is too
    late (`tasks/scheduling.py`, `claim_next_run`). Several overdue times become one run.
 4. The node proposes that record. The state machine accepts it only if the stored record and the

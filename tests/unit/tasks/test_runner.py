@@ -45,6 +45,9 @@ class FakeLock:
     def lose(self, _why: str) -> None:
         self.lost.set()
 
+    def _wait_for_renewal(self, *_: object) -> bool:
+        return self.is_held
+
 
 class FakeTaskService:
     """A task service that hands out runs and records results, after raising any `faults`."""
@@ -54,6 +57,9 @@ class FakeTaskService:
         self._runs = [*runs]
         self.faults: list[HeroctlError] = []
         self.ends: list[tuple[TaskRunState, str | None]] = []
+
+    def _plan_claim(self, *_: object) -> float:
+        return 0.0
 
     def _claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
         assert (name, plan, holder) == ("invoices", PLAN, TaskHolder("n1", 5))

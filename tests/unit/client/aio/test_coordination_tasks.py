@@ -91,9 +91,9 @@ def test_idle_task_sends_no_claims_but_notices_a_manual_run(
 ) -> None:
     polls = []
     claims = []
-    poll = RemoteTasks._claim
+    poll = RemoteTasks._plan_claim
     claim = served.node.tasks.claim
-    monkeypatch.setattr(RemoteTasks, "_claim", lambda *args: polls.append(1) or poll(*args))
+    monkeypatch.setattr(RemoteTasks, "_plan_claim", lambda *args: polls.append(1) or poll(*args))
     monkeypatch.setattr(
         served.node.tasks, "claim", lambda *args, **how: claims.append(1) or claim(*args, **how)
     )
