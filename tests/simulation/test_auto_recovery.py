@@ -13,7 +13,11 @@ import pytest
 
 from tests.harness.simulation.auto_recovery.deploys import DEPLOYS
 from tests.harness.simulation.auto_recovery.real_nodes import EPISODES
-from tests.harness.simulation.auto_recovery.weakened import DEPLOY_WITHOUT, RECOVERY_WITHOUT
+from tests.harness.simulation.auto_recovery.weakened import (
+    DEPLOY_WITHOUT,
+    OPERATOR_WITHOUT,
+    RECOVERY_WITHOUT,
+)
 from tests.harness.simulation.simulate import main, run_deploy, run_real_recovery, run_recover
 
 pytestmark = pytest.mark.slow
@@ -60,7 +64,25 @@ DEPLOY_FAILURES = {
     "recover-late-upload": ("late return", 4, "conflicting timelines"),
     "recover-recent-claim": ("suspension", 15, "conflicting timelines"),
     "recover-second-read": ("late return", 0, "has not given way"),
+    "recover-recent-generations": ("weeks of deploys", 1, "growing start"),
+    "recover-inheritance": ("late write", 0, "silent loss"),
+    "recover-short-lineage": ("weeks of deploys", 1, "growing lineage"),
+    "recover-stored-ancestors": ("weeks of deploys", 1, "lost ancestor"),
+    "recover-lapse": ("kills after claims", 0, "no recovery"),
+    "recover-lapse-silence": ("kills after claims", 0, "a recent claim"),
+    "recover-lapse-listing": ("kills after claims", 0, "silent for 90 s"),
+    "recover-lapse-final": ("kills after claims", 0, "a recent claim"),
+    "recover-lapse-generation": ("kills after claims", 0, "without a higher generation"),
+    "recover-signed-claim": ("kill after a sign", 1, "a signed claim"),
+    "recover-overlap": ("eviction", 0, "no recovery"),
+    "recover-overlap-end": ("copy", 1, "has lost its marker"),
+    "recover-restarted-copy": ("copy", 0, "the restarted copy"),
 }
+OPERATOR_FAILURES = {
+    "recover-manual-claim": ("lost manual recovery", "takeover"),
+    "recover-manual-generation": ("two lost recoveries", "no recovery"),
+}
+LONG_DEPLOYS = {"late write", "weeks of deploys", "kill after a sign", "suspended claimant", "copy"}
 needs_epoll = pytest.mark.skipif(
     sys.platform != "linux", reason="the simulated threads wait with epoll"
 )
@@ -104,7 +126,9 @@ def test_seed_is_deterministic() -> None:
     assert run_recover(0).digest == run_once(0).digest
 
 
-@pytest.mark.parametrize("rule", sorted(RECOVERY_WITHOUT.keys() - DEPLOY_WITHOUT.keys()))
+@pytest.mark.parametrize(
+    "rule", sorted(RECOVERY_WITHOUT.keys() - {*DEPLOY_WITHOUT, *OPERATOR_WITHOUT})
+)
 def test_removing_a_rule_is_caught(rule: str) -> None:
     start, words = FAILURES[rule]
     runs = (run_recover(seed, rule) for seed in range(start, start + 300))
@@ -135,6 +159,15 @@ def test_real_node_recovers(worker: Executor, episode: str) -> None:
     assert worker.submit(run_real_recovery, 0, None, episode).result().violation is None
 
 
+@pytest.mark.long
+@pytest.mark.process
+@needs_epoll
+@pytest.mark.parametrize("rule", OPERATOR_WITHOUT)
+def test_removing_a_rule_of_manual_restores_is_caught(worker: Executor, rule: str) -> None:
+    episode, words = OPERATOR_FAILURES[rule]
+    assert words in (worker.submit(run_real_recovery, 0, rule, episode).result().violation or "")
+
+
 def find_deploy_failure(rule: str, episode: str, start: int, words: str) -> bool:
     runs = (run_deploy(seed, rule, (episode, seed)) for seed in range(start, start + 15))
     return any(words in (run.violation or "") for run in runs)
@@ -142,7 +175,13 @@ def find_deploy_failure(rule: str, episode: str, start: int, words: str) -> bool
 
 @pytest.mark.process
 @needs_epoll
-@pytest.mark.parametrize("episode", DEPLOYS)
+@pytest.mark.parametrize(
+    "episode",
+    [
+        pytest.param(name, marks=pytest.mark.long if name in LONG_DEPLOYS else ())
+        for name in DEPLOYS
+    ],
+)
 def test_deploy_keeps_the_invariants(worker: Executor, episode: str) -> None:
     step = DEPLOYS[episode][1] // 2
     assert worker.submit(run_deploy, step, None, (episode, step)).result().violation is None

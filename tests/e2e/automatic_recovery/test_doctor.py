@@ -14,7 +14,7 @@ from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import StorageDenied
 from heroctl_core.node.backups import recovery_doctor
 from heroctl_core.node.backups.doctor import examine_backup_setup
-from heroctl_core.recovery.source.claims import build_claim_name
+from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.polling import wait
 from tests.harness.sites.recovering_site import SIGN, RecoveringSite, open_site, wait_for_warning
@@ -119,6 +119,8 @@ def test_open_claim_is_named_without_the_advice_to_restore(
     [finding] = examine(node)
     assert finding.startswith("fail") and f"has claimed timeline {timeline}" in finding
     assert "--force-bootstrap" not in finding and f"delete claims/heroctl-*-{timeline}" in finding
+    claim.write_bytes(AUTOMATIC_CLAIM)  # This one lapses.
+    assert examine(node)[0].startswith(RECOVERS)
     claim.unlink()
     assert examine(node)[0].startswith(RECOVERS)
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from .buckets import Bucket, StoredState
+from heroctl_core.recovery.automatic.sign_of_life import open_sign
+from heroctl_core.recovery.facts import Claim
+
+from .buckets import CLUSTER, Bucket, StoredState
 from .machines import Process
 
 if TYPE_CHECKING:
@@ -85,6 +89,16 @@ class RecoveryChecks:
         if voters.isdisjoint(deployment.addresses):
             world.fail(f"takeover: {subject} the backups of other machines")
         world.stats[f"automatic restores of {deployment.name}"] += 1
+
+    def check_lapsed_claims(self, process: Process, claims: Sequence[Claim]) -> None:
+        """Check the open claims that a node passes over when it restores by itself."""
+        if not claims:
+            return
+        sealed = filter(None, (reading.sealed for reading in process.read_destinations()))
+        signed = {open_sign(each, CLUSTER, self._world.kit).timeline for each in sealed}
+        if any(claim.timeline in signed or not claim.is_automatic for claim in claims):
+            self._world.fail("takeover: a signed or manual claim has lapsed")
+        self._world.stats["restores after a lapsed claim"] += 1
 
     def _check_no_cluster_runs(self, process: Process, subject: str) -> None:
         world = self._world

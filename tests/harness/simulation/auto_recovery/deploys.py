@@ -1,13 +1,13 @@
 """Deploy a real sole node on temporary disks, with crashes, suspensions and returning disks.
 
 platform.py checks that no lock has two holders, and that an ordinary sign enforces the silence.
+start_checks.py has further invariants, and starts.py the episodes that aim at them.
 Most episodes end with a clean stop, after which an empty node must recover every write by itself.
 """
 
 from __future__ import annotations
 
 import time
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
@@ -18,36 +18,17 @@ from heroctl_core.node.restores.sign_writer import describe_cluster
 from heroctl_core.recovery.automatic.sign_of_life import build_sign_name, seal_sign
 from heroctl_core.values.timeline_ids import format_timeline_id
 
-from ..site import SimulatedSite
-from ..threads import resume_process, suspend_process
+from ..threads import suspend_process
+from .deploy_steps import NOTICED_S, QUICK_S, SLOW_S, is_about_claims, is_change
 from .instances import Instance
-from .platform import Platform
+from .starts import StartEpisodes
 
-_QUICK_S: Final = 10.0
-_SLOW_S: Final = 130.0
-_NOTICED_S: Final = 40.0  # By then, each running node has read the sign again.
-# The holds after a kill between the claim and the first snapshot, which need an operator.
+# The holds after a kill between the sign and the first snapshot, which need an operator.
 _UNFINISHED_RECOVERY: Final = ("an earlier recovery has claimed", "the last sign of life is of")
 
 
-def _is_change(step: str) -> bool:
-    """Return whether a crash at this step leaves something else than one at the step before."""
-    return step.startswith(("at a sync", "after put", "after delete"))
-
-
-def _is_about_claims(step: str) -> bool:
-    return step.endswith((".alive", ".claim", CLAIMS))
-
-
-class DeployHistory:
+class DeployHistory(StartEpisodes):
     """A first start, and one episode."""
-
-    def __init__(self, site: SimulatedSite, rng: Random, stats: Counter[str]) -> None:
-        self._site = site
-        self._rng = rng
-        self._stats = stats
-        self._step = 0
-        self._platform = Platform(site, rng, stats)
 
     def run(self, episode: str, step: int) -> None:
         """Run the named episode. `step` says where it interrupts a process, if it does."""
@@ -58,105 +39,8 @@ class DeployHistory:
             self._count("with a second destination")
         with self._platform.connect():
             first = self._platform.start()
-            self._expect_open(first, set(), _QUICK_S)
+            self._expect_open(first, set(), QUICK_S)
             DEPLOYS[episode][0](self, first)
-
-    # -- Steps
-
-    def _count(self, situation: str) -> None:
-        self._stats[f"deploys: {situation}"] += 1
-
-    def _describe_hold(self, instance: Instance) -> str:
-        assert instance.node is not None
-        return "; ".join(instance.node._runtime.status().warnings)
-
-    def _expect_open(self, instance: Instance, writes: set[str], seconds: float) -> None:
-        platform = self._platform
-        is_timely = platform.run_until(lambda: instance.is_open, seconds)
-        if not platform.run_until(lambda: instance.is_open, _SLOW_S):
-            self._site.fail(f"no recovery: {self._describe_hold(instance)}")
-        if lost := writes - instance.writes:
-            self._site.fail(f"lost writes: {instance.name} is missing {len(lost)}")
-        if not is_timely:
-            self._site.fail(f"slow start: {instance.name} took more than {seconds:g} s")
-
-    def _redeploy(self, old: Instance) -> Instance:
-        """Stop an instance while the buckets work, and return its successor with every write."""
-        old.stop()
-        self._count("clean stops")
-        if old.has_final_sign and not old.has_started_empty:
-            self._site.fail("takeover: the final sign of a restarted node invites a copy")
-        new = self._platform.start()
-        is_quick = old.has_started_empty and not old.is_old_release
-        self._expect_open(new, old.writes, _QUICK_S if is_quick else _SLOW_S)
-        return new
-
-    def _expect_lock(self, instance: Instance, seconds: float) -> None:
-        if not self._platform.run_until(lambda: instance.has_lock, seconds):
-            self._site.fail(f"no lock: {instance.name} grants none within {seconds:g} s")
-
-    def _run_to_step(self, instance: Instance, counts_step: Callable[[str], bool]) -> None:
-        """Let an instance open until it is suspended at the step of this history."""
-        instance.suspend_at(self._step, counts_step)
-        self._platform.run_until(lambda: instance.suspended_at or instance.is_open, _SLOW_S)
-        instance.cancel_suspension()
-        self._count("starts interrupted" if instance.suspended_at else "beyond the last step")
-
-    def _disturb_requests(self, instance: Instance) -> None:
-        """Give some instances one problem with their requests."""
-        chance = self._rng.random()
-        bucket = self._rng.choice(self._platform.buckets)
-        if chance < 0.25:
-            instance.failure_rate = 0.3
-        elif chance < 0.4:
-            self._site.record(f"{instance.name} cannot reach {bucket}")
-            self._count("outages")
-            instance.fails = lambda where, *_: where == bucket
-        elif chance < 0.55:
-            self._site.record(f"the network of {instance.name} is down until its first upload")
-            self._count("outages that end between a read and an upload")
-            instance.fails = self._fail_until_upload
-
-    def _fail_until_upload(self, _bucket: str, operation: str, _kind: str) -> bool:
-        if operation.startswith("put"):
-            self._repair_requests()
-        return not operation.startswith("put")
-
-    def _repair_requests(self) -> None:
-        for instance in self._platform.instances.values():
-            instance.failure_rate = 0.0
-            instance.fails = lambda *_: False
-
-    def _settle_rivals(self, old: Instance, new: Instance) -> None:
-        """Check that exactly one of two instances keeps serving, and that it can be recovered."""
-        platform = self._platform
-        platform.run_for(self._rng.choice((0, 0.5, 4, 8)))
-        resume_process(new.name)
-        platform.run_for(6)
-        self._repair_requests()
-        platform.run_for(12)
-        if "contested" not in (old.fencing, new.fencing):
-            platform.run_for(_NOTICED_S)
-        serving = [each for each in (old, new) if each.fencing == "serving"]
-        if len(serving) != 1:
-            self._site.fail(f"split brain or no service: {old.fencing} and {new.fencing}")
-        winner = serving[0]
-        self._count("old nodes that continued" if winner is old else "old nodes that gave way")
-        if winner is old:
-            new.kill()
-            self._expect_lock(old, _SLOW_S)
-        else:
-            old.stop()
-        self._expect_open(winner, set(), _SLOW_S)
-        self._redeploy(winner)
-
-    def _wake(self, instance: Instance) -> None:
-        has_clock_stopped = self._rng.random() < 0.5
-        situation = f"wakes with a {'stopped' if has_clock_stopped else 'running'} clock"
-        self._site.record(f"{instance.name} {situation}")
-        self._count(situation)
-        instance.is_unfenced = True
-        resume_process(instance.name, has_clock_stopped=has_clock_stopped)
 
     # -- Episodes
 
@@ -171,13 +55,15 @@ class DeployHistory:
             instance = self._redeploy(old)
             if old.has_lock:
                 self._count("final signs with a held lock")
-                pause_ends_s = time.time() + _SLOW_S
+                pause_ends_s = time.time() + SLOW_S
         self._expect_lock(instance, max(3, pause_ends_s - time.time() + 10 * bool(pause_ends_s)))
 
     def crash_after_opening(self, first: Instance) -> None:
         second = self._redeploy(first)
+        if not self._platform.checks.has_signed_or_stored(second):  # Its claim would lapse.
+            self._site.fail(f"early open: {second.name} serves, and has stored no snapshot")
         second.kill()
-        self._expect_open(self._platform.start(), first.writes, _SLOW_S)
+        self._expect_open(self._platform.start(), first.writes, SLOW_S)
 
     def crash_while_opening(self, first: Instance) -> None:
         platform = self._platform
@@ -185,14 +71,15 @@ class DeployHistory:
         first.keeps_lock = self._rng.random() < 0.5
         first.stop()
         crashed = platform.start()
-        self._run_to_step(crashed, _is_change)
+        self._run_to_step(crashed, is_change)
         crashed.kill()
+        may_have_served = platform.checks.has_signed_or_stored(crashed)
         keeps_disk = self._rng.random() < 0.6
         last = platform.start(crashed.disk if keeps_disk else None)
-        platform.run_until(lambda: last.is_open, _SLOW_S)
+        platform.run_until(lambda: last.is_open, SLOW_S)
         is_unfinished = any(words in self._describe_hold(last) for words in _UNFINISHED_RECOVERY)
-        if is_unfinished and not (keeps_disk or crashed.is_open):
-            self._count("kills after a claim that need an operator")
+        if is_unfinished and may_have_served and not (keeps_disk or crashed.is_open):
+            self._count("kills after a sign that need an operator")
             return
         self._expect_open(last, first.writes, 0)
         platform.run_for(12)
@@ -201,7 +88,7 @@ class DeployHistory:
 
     def crash_while_closing(self, first: Instance) -> None:
         self._platform.run_for(self._rng.uniform(1, 4))
-        first.suspend_at(self._step, _is_change)
+        first.suspend_at(self._step, is_change)
         self._stop_badly(first)
         self._count("stops interrupted" if first.suspended_at else "beyond the last step")
 
@@ -221,11 +108,11 @@ class DeployHistory:
         first.kill()
         if self._rng.random() < 0.3:
             restarted = platform.start(first.disk)
-            self._expect_open(restarted, first.writes, _QUICK_S)
-            self._expect_lock(restarted, _QUICK_S)
+            self._expect_open(restarted, first.writes, QUICK_S)
+            self._expect_lock(restarted, QUICK_S)
             return
         promised = first.writes if first.has_final_sign else set()
-        self._expect_open(platform.start(), promised, _SLOW_S)
+        self._expect_open(platform.start(), promised, SLOW_S)
         if first.has_final_sign:
             platform.start(first.disk).fails = lambda *_: True
         platform.run_for(5)
@@ -235,7 +122,7 @@ class DeployHistory:
         platform.run_for(1)
         first.stop()
         new = platform.start()
-        self._run_to_step(new, _is_about_claims)
+        self._run_to_step(new, is_about_claims)
         old = platform.start(first.disk)
         self._disturb_requests(self._rng.choice((old, old, new)))
         self._settle_rivals(old, new)
@@ -246,7 +133,7 @@ class DeployHistory:
         suspend_process(old.name)
         new = platform.start()
         platform.run_for(88)
-        self._run_to_step(new, _is_about_claims)
+        self._run_to_step(new, is_about_claims)
         self._disturb_requests(old)
         self._wake(old)
         self._settle_rivals(old, new)
@@ -258,7 +145,7 @@ class DeployHistory:
             platform.run_for(self._rng.choice((3, 100)))
             suspend_process(old.name)
             new = platform.start()
-            self._expect_open(new, set(), _SLOW_S)
+            self._expect_open(new, set(), SLOW_S)
         else:
             new = self._redeploy(old)
         platform.run_for(1)
@@ -270,11 +157,11 @@ class DeployHistory:
         self._disturb_requests(old)
         platform.run_for(12)
         self._repair_requests()
-        if not platform.run_until(lambda: old.is_open and old.fencing == "contested", _NOTICED_S):
+        if not platform.run_until(lambda: old.is_open and old.fencing == "contested", NOTICED_S):
             self._site.fail(f"split brain: {old.name} has not given way")
         self._count("old nodes that gave way")
         old.stop()
-        self._expect_open(platform.start(), new.writes, _SLOW_S)
+        self._expect_open(platform.start(), new.writes, SLOW_S)
 
     def overlap(self, old: Instance) -> None:
         """Start the successor first, so that it reads an ordinary sign and then the final one."""
@@ -282,7 +169,7 @@ class DeployHistory:
         new = platform.start()
         platform.run_for(self._rng.uniform(2, 20))
         old.stop()
-        self._expect_open(new, old.writes, _SLOW_S)
+        self._expect_open(new, old.writes, SLOW_S)
 
     def roll_back_to_old_release(self, first: Instance) -> None:
         platform = self._platform
@@ -296,10 +183,10 @@ class DeployHistory:
         waiting.kill()
         old = platform.start(self._rng.choice((first.disk, None)))
         old.is_old_release = True
-        self._expect_open(old, first.writes, _SLOW_S)
+        self._expect_open(old, first.writes, SLOW_S)
         platform.run_for(20)
         old.stop()
-        self._expect_open(platform.start(), first.writes, _SLOW_S)
+        self._expect_open(platform.start(), first.writes, SLOW_S)
 
     def sign_as_restore_test(self, established: Instance) -> None:
         """Store the sign of a later generation beside a node that has signed without a gap."""
@@ -314,7 +201,7 @@ class DeployHistory:
         sealed = seal_sign(replace(sign, timeline=timeline), cluster, node._keys.all_keys[0])
         self._site.storages["main", CLAIMS].put_bytes(build_sign_name(cluster), sealed)
         established.failure_rate = 0.1
-        platform.run_for(_NOTICED_S)
+        platform.run_for(NOTICED_S)
         if established.fencing != "serving":
             self._site.fail("no service: an established node has given way")
 
@@ -332,6 +219,13 @@ DEPLOYS: Final[dict[str, tuple[Callable[[DeployHistory, Instance], None], int]]]
     "overlap": (DeployHistory.overlap, 4),
     "0.9.0": (DeployHistory.roll_back_to_old_release, 4),
     "restore test": (DeployHistory.sign_as_restore_test, 4),
+    "weeks of deploys": (DeployHistory.deploy_for_weeks, 12),
+    "late write": (DeployHistory.store_late_write, 32),
+    "kills after claims": (DeployHistory.kill_after_claims, 15),
+    "kill after a sign": (DeployHistory.kill_after_sign, 10),
+    "suspended claimant": (DeployHistory.wake_claimant, 52),
+    "eviction": (DeployHistory.evict, 10),
+    "copy": (DeployHistory.stop_beside_copy, 12),
 }
 
 

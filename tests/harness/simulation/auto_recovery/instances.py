@@ -36,6 +36,7 @@ class Instance:
     Attributes:
         node: The node, from the moment at which it starts to open.
         writes: The settings that it had when it opened, and those that it has acknowledged.
+        stored_revision: The highest revision in the backups that it has uploaded.
         lock_until_s: The wall time until which its client may rely on the lock.
         is_unfenced: Whether it was silent without a final sign, so that its locks may overlap.
         ordinary_sign_read_s: When it first read a sign that is not final.
@@ -51,6 +52,7 @@ class Instance:
         self.started_s = time.time()
         self.node: ControlPlane | None = None
         self.writes = set[str]()
+        self.stored_revision = 0
         self.lock_until_s = -math.inf
         self.ordinary_sign_read_s: float | None = None
         self.failure_rate = 0.0
@@ -72,6 +74,12 @@ class Instance:
     @property
     def fencing(self) -> str:
         return "starting" if self.node is None else self.node._runtime.status().fencing
+
+    @property
+    def lineage(self) -> list[int]:
+        """The numbers of its ancestors and its own generation, or nothing while it is empty."""
+        header = None if self.node is None else self.node._runtime.header
+        return [] if header is None else [entry.number for entry in header.lineage]
 
     @property
     def has_lock(self) -> bool:

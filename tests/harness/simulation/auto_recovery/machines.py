@@ -29,6 +29,7 @@ from heroctl_core.recovery.automatic.rules import PeerSurvey
 from heroctl_core.recovery.facts import Claim, StoredEnds
 from heroctl_core.recovery.planning.confirmation_rules import (
     RestoredTimeline,
+    find_lowest_generation,
     find_objection,
     find_open_claims,
 )
@@ -241,6 +242,7 @@ class Process:
             self._stay_busy(_PREPARE_S, [])
             approve(latest)
             world.checks.check_automatic_restore(self, state)
+            world.checks.check_lapsed_claims(self, claims)
             self.restore(state, buckets, others_destroyed=True)
         finally:
             if self.is_running:
@@ -274,6 +276,9 @@ class Process:
         """Start a new generation with this state."""
         ends = [end for bucket in buckets for end in bucket.list_ends()]
         generation = max(state.position[0], *(end.generation for end in ends), 0) + 1
+        claims = _list_open_claims(state, buckets)
+        # In this world, only an automatic restore declares the others destroyed.
+        generation = max(generation, find_lowest_generation(claims, is_automatic=others_destroyed))
         lineage = (*state.lineage, (generation, self.disk.new_id()[:16]))
         spec = MemberSpec(self.machine.name, self.machine.address, voter=True)
         header = Header(
@@ -285,9 +290,17 @@ class Process:
             "2026-01-01T00:00:00Z",
         )
         seen = {end.timeline: end.revision for end in sorted(ends)}
-        named = frozenset(claim.path for claim in _list_open_claims(state, buckets))
+        named = frozenset(claim.path for claim in claims)
         now_ms = self._world.time_ms()
-        timeline = RestoredTimeline(CLUSTER, state.cluster_id, lineage, now_ms, seen, named)
+        timeline = RestoredTimeline(
+            CLUSTER,
+            state.cluster_id,
+            lineage,
+            now_ms,
+            seen,
+            named,
+            is_automatic_and_sole=others_destroyed and not self.settings.peers,
+        )
         self.disk.make_current(header)
         self.disk.receipt = RestoreReceipt(timeline, others_destroyed)
         self.confirmed_s = None
@@ -305,7 +318,7 @@ class Process:
             self._claimed_s = None
             return
         if self._claimed_s is None:
-            self._store_claim(timeline)
+            self._store_claim(timeline, is_automatic=timeline.is_automatic_and_sole)
             self._claimed_s = now_s
         else:
             markers.confirm_generation(self.disk, "the restore declared the others destroyed")
@@ -319,7 +332,7 @@ class Process:
         if self.disk.receipt is not None:
             timeline = self.disk.receipt.timeline
         self._check_destinations(timeline, is_attended=True)
-        self._store_claim(timeline)
+        self._store_claim(timeline, is_automatic=False)
         markers.confirm_generation(self.disk, "the other nodes were declared destroyed")
 
     def _check_destinations(self, timeline: RestoredTimeline, *, is_attended: bool) -> None:
@@ -327,12 +340,12 @@ class Process:
         if objection := find_objection(timeline, listings, is_attended=is_attended):
             raise RecoveryError(objection.message, hint=objection.hint)
 
-    def _store_claim(self, timeline: RestoredTimeline) -> None:
+    def _store_claim(self, timeline: RestoredTimeline, *, is_automatic: bool) -> None:
         name = timeline.ancestry[-1]
         for bucket in self.buckets:
             if not bucket.is_down:
                 bucket.claims.append(
-                    Claim(name, timeline.generation, f"claims/{name}", bucket.name)
+                    Claim(name, timeline.generation, f"claims/{name}", bucket.name, is_automatic)
                 )
 
 

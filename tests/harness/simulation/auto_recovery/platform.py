@@ -14,6 +14,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core.backup.naming.names import parse_archive_name, parse_segment_name
 from heroctl_core.backup.storage import factory
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.config.model import Storage
@@ -28,9 +29,9 @@ from ..site import SimulatedSite
 from ..threads import get_process, let_time_pass, slow_down_polling, wait_until
 from .instances import Instance
 from .old_release import imitate_old_release
+from .start_checks import SILENCE_S, StartChecks
 
 _OPERATIONS: Final = ("put", "put_bytes", "get", "read_start", "head", "list", "delete")
-_SILENCE_S: Final = 90.0
 _LATENCY_S: Final = 0.03
 _SLOW_POLL_S: Final = 0.5
 
@@ -46,6 +47,8 @@ class Platform:
         generate_key_file(self.key_file)
         self.buckets = ["main", "second"] if rng.random() < 0.3 else ["main"]
         self.backup = {
+            "retention_days": 8,
+            "keep_at_least": 1,
             "continuous": {"every_s": rng.choice((5, 20, 60))},
             "storage": [{"type": "s3", "name": name, "bucket": name} for name in self.buckets],
         }
@@ -53,6 +56,7 @@ class Platform:
         self._final_signs = set[bytes]()
         self._failed_readers = set[Instance]()
         self._violations: list[str] = []  # A node's thread would catch an exception.
+        self.checks = StartChecks(site, stats, self._violations)
 
     @contextmanager
     def connect(self) -> Iterator[None]:
@@ -108,10 +112,11 @@ class Platform:
                 self._violations.append(f"two holders: {holder.name} and {other.name}")
 
     def _check_silence(self, instance: Instance, _: object) -> None:
+        self.checks.check_restore(instance)
         read_s = instance.ordinary_sign_read_s
-        if read_s is not None and time.time() - read_s < _SILENCE_S:
+        if read_s is not None and time.time() - read_s < SILENCE_S:
             self._violations.append(f"takeover: {instance.name} skipped the silence")
-        is_quick = time.time() - instance.started_s < _SILENCE_S
+        is_quick = time.time() - instance.started_s < SILENCE_S
         self._stats[f"deploys: restores {'without' if is_quick else 'after'} the silence"] += 1
 
     # -- Observation and faults
@@ -163,11 +168,28 @@ class Platform:
         if (operation, kind) == ("put_bytes", ".alive") and arguments[0] in self._final_signs:
             instance.has_final_sign = True
             self._stats["deploys: final signs"] += 1
+        self._record_request(instance, config.name, operation, name)
         instance.pass_step(f"after {operation} {kind}")
         self._inject_fault(instance, f"after {operation} {config.name} {kind}")
         if (operation, kind) == ("read_start", ".alive") and result not in self._final_signs:
             instance.ordinary_sign_read_s = instance.ordinary_sign_read_s or time.time()
+        if (operation, kind) == ("read_start", ".alive"):
+            is_final = result in self._final_signs
+            self.checks.record_sign_read(instance, config.name, result, is_final=is_final)
         return result
+
+    def _record_request(self, instance: Instance, bucket: str, operation: str, name: str) -> None:
+        match operation, Path(name).suffix:
+            case "put_bytes", ".alive":
+                self.checks.record_sign(instance)
+            case "put_bytes", ".claim":
+                self.checks.record_claim(instance, bucket, name)
+            case "delete", ".claim":
+                self.checks.record_withdrawal(bucket, name)
+            case "get" | "read_start" | "head", _:
+                self.checks.record_read(instance, name)
+            case "put" | "put_bytes", _:
+                instance.stored_revision = max(instance.stored_revision, _parse_revision(name))
 
     def _inject_fault(self, instance: Instance, step: str) -> None:
         if not instance.failure_rate or self._rng.random() >= instance.failure_rate / 2:
@@ -183,6 +205,12 @@ class Platform:
         self.site.record(f"{instance.name} is delayed {step}")
         self._stats["deploys: slow requests"] += 1
         let_time_pass(self._rng.uniform(0.5, 6))
+
+
+def _parse_revision(name: str) -> int:
+    """Return the last revision in a backup, or 0 for any other object."""
+    parsed = parse_archive_name(name) or parse_segment_name(name)
+    return 0 if parsed is None else parsed.revision
 
 
 def _attach_node(instance: Instance, runner: NodeRunner) -> None:

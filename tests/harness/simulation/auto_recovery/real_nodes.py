@@ -20,6 +20,7 @@ from heroctl_core.backup.storage import factory
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import NotApplied, PermissionMissing
+from heroctl_core.recovery.automatic.rules import MANUAL_HINT
 
 from ..outages import intercept_requests
 from ..site import CLUSTER, YES, SimulatedSite, SiteMachine
@@ -167,6 +168,41 @@ class RealNodeHistory:
         self._run_printed_commands(third, self._expect_hold(third, 70, "an earlier recovery"))
         self._expect_recovery(third, {"first"})
 
+    def lose_manual_recovery_before_its_sign(self, production: SiteMachine) -> None:
+        """Check that an operator's claim never lapses, although it has no sign and no backup."""
+        production.kill()
+        self._site.refuses_upload = lambda name: not name.endswith(".claim")
+        second = self._start_new_machine()
+        if self._rng.random() < 0.5:
+            self._run_printed_commands(second, MANUAL_HINT)
+        else:
+            second.kill()
+            second.require(f"snapshot restore --latest --others-destroyed {YES}")
+            second.start()
+        self._replace_claimant_manually(second)
+
+    def lose_recoveries_before_and_after_sign(self, production: SiteMachine) -> None:
+        """Let one claim lapse, so that the operator meets a sign that is two generations ahead."""
+        production.kill()
+        self._site.refuses_upload = lambda name: not name.endswith(".claim")
+        second = self._start_new_machine()
+        self._expect_recovery(second, {"first"})
+        second.kill()
+        self._site.refuses_upload = lambda name: name.endswith((".tar.gz", ".piece"))
+        self._replace_claimant_manually(self._start_new_machine())
+
+    def _replace_claimant_manually(self, claimant: SiteMachine) -> None:
+        self._expect_recovery(claimant, {"first"})
+        let_time_pass(2)
+        claimant.kill()
+        self._site.refuses_upload = lambda _: False
+        machine = self._start_new_machine()
+        self._run_printed_commands(machine, self._expect_hold(machine, 170, "an earlier recovery"))
+        let_time_pass(5)
+        self._expect_recovery(machine, {"first"})
+        self._write(machine, "second")
+        self._redeploy(machine, {"first", "second"})
+
     def start_during_outage(self, production: SiteMachine) -> None:
         production.kill()
         self._site.down.add("main")
@@ -240,6 +276,8 @@ EPISODES: Final[dict[str, Callable[[RealNodeHistory, SiteMachine], None]]] = {
     "write-only": RealNodeHistory.lose_disk,
     "restart": RealNodeHistory.restart_during_recovery,
     "lost recovery": RealNodeHistory.lose_recovery_before_its_snapshot,
+    "lost manual recovery": RealNodeHistory.lose_manual_recovery_before_its_sign,
+    "two lost recoveries": RealNodeHistory.lose_recoveries_before_and_after_sign,
     "outage": RealNodeHistory.start_during_outage,
     "damage": RealNodeHistory.damage_segment,
     "key change": RealNodeHistory.change_key,

@@ -11,6 +11,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from heroctl_core.backup.continuous.final_upload import FinalProgress
+from heroctl_core.backup.inventory import catalog
 from heroctl_core.catalogue.write_gate import WriteGate
 from heroctl_core.node.backups.services import NodeBackups
 from heroctl_core.node.restores import sign_destination, signing_member
@@ -18,16 +19,24 @@ from heroctl_core.node.restores.handover import Handover
 from heroctl_core.node.restores.sign_destination import SignDestination
 from heroctl_core.node.restores.sign_writer import SignWriter
 from heroctl_core.raft.generations.actions import GenerationActions
+from heroctl_core.recovery.applying import confirmation
 from heroctl_core.recovery.automatic import observations, rules, succession
+from heroctl_core.recovery.automatic import procedure as procedure_module
 from heroctl_core.recovery.automatic.observations import DestinationReading, LatestState
 from heroctl_core.recovery.automatic.procedure import RecoveryProcedure
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife
 from heroctl_core.recovery.facts import FinalState
+from heroctl_core.recovery.planning import ancestors, initial_records, plan
+from heroctl_core.recovery.planning.confirmation_rules import find_lowest_generation
+from heroctl_core.recovery.source import claims
+from heroctl_core.values.timeline_ids import Lineage
 
 from .old_release import do_nothing, imitate_old_release, sign_blindly
 
 _approve: Final = RecoveryProcedure._approve
 _find_short_silence: Final = rules.find_short_silence
+_init_procedure: Final = RecoveryProcedure.__init__
+_inherit_replaced_timelines: Final = initial_records._inherit_replaced_timelines
 _store: Final = SignDestination.store
 _find_doubt_about_state: Final = rules.find_doubt_about_state
 
@@ -68,6 +77,21 @@ def _override_final_state(**fields: Any) -> tuple[object, str, object]:
     return signing_member, "FinalState", lambda *values: replace(FinalState(*values), **fields)
 
 
+def _inherit_nothing(restore: plan.RestorePlan) -> object:
+    return {**_inherit_replaced_timelines(restore), "replaces": {}}
+
+
+def _keep_only_recent_ancestors(lineage: Lineage, _: object) -> Lineage:
+    return ancestors.shorten_lineage(lineage, ())
+
+
+def _let_any_process_clear_marker(
+    procedure: RecoveryProcedure, *arguments: Any, started_s: float
+) -> None:
+    _init_procedure(procedure, *arguments, started_s=started_s)
+    procedure._overlap_ends_s = started_s + rules.OVERLAP_S
+
+
 _Replacement = tuple[object, str, object]
 
 # The rules that only deploys.py reaches. None stands for all rules that 0.9.0 does not have.
@@ -102,6 +126,31 @@ DEPLOY_WITHOUT: Final[dict[str, _Replacement | None]] = {
         "_read_and_overwrite",
         partialmethod(SignDestination._read_and_overwrite, is_retry=True),
     ),
+    "recover-recent-generations": (catalog, "find_first_recent_generation", lambda _: 0),
+    "recover-inheritance": (initial_records, "_inherit_replaced_timelines", _inherit_nothing),
+    "recover-short-lineage": (plan, "shorten_lineage", lambda lineage, _: lineage),
+    "recover-stored-ancestors": (plan, "shorten_lineage", _keep_only_recent_ancestors),
+    "recover-lapse": (confirmation, "AUTOMATIC_CLAIM", b""),
+    "recover-lapse-silence": (RecoveryProcedure, "_restart_silence_for_new_claims", do_nothing),
+    "recover-lapse-listing": (RecoveryProcedure, "_list_claims_before_silence", do_nothing),
+    "recover-lapse-final": (procedure_module, "is_successor", _find_nothing),
+    "recover-lapse-generation": (plan, "find_lowest_generation", lambda *_, **__: 0),
+    "recover-signed-claim": (succession, "find_objection_to_lapse", _find_nothing),
+    "recover-overlap": (rules, "OVERLAP_S", 0.0),
+    "recover-overlap-end": (rules, "OVERLAP_S", math.inf),
+    "recover-restarted-copy": (RecoveryProcedure, "__init__", _let_any_process_clear_marker),
+}
+
+# The rules that only real_nodes.py reaches, because they need an operator.
+OPERATOR_WITHOUT: Final[dict[str, _Replacement]] = {
+    "recover-manual-claim": (claims, "AUTOMATIC_CLAIM", b""),
+    "recover-manual-generation": (
+        plan,
+        "find_lowest_generation",
+        lambda found, is_automatic: (
+            is_automatic and find_lowest_generation(found, is_automatic=True)
+        ),
+    ),
 }
 
 RECOVERY_WITHOUT: Final[dict[str, _Replacement | None]] = {
@@ -121,6 +170,7 @@ RECOVERY_WITHOUT: Final[dict[str, _Replacement | None]] = {
     "recover-old-renewal": (sign_destination, "_LATE_S", math.inf),
     "recover-last-sign": (SignWriter, "stop", do_nothing),
     **DEPLOY_WITHOUT,
+    **OPERATOR_WITHOUT,
 }
 
 
