@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
 from heroctl_core import ControlPlane
+from heroctl_core.backup.conflicts.timeline_survey import TimelineSurvey, TimelineSurveyor
 from heroctl_core.backup.inventory import catalog
 from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.storage.directory import DirectoryStorage
@@ -16,6 +18,8 @@ from heroctl_core.node.backups import services
 from heroctl_core.recovery.automatic import procedure
 from heroctl_core.recovery.planning import ancestors
 from heroctl_core.recovery.source import stored_ends
+from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
+from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.recovering_site import open_site
 
@@ -83,6 +87,36 @@ def test_retry_reads_every_generation(site, read_generations, monkeypatch):
     monkeypatch.setattr(stored_ends, "refresh_claims", fail)
     deploy(site)
     assert read_generations == {1, 2, 3, 4}
+
+
+def test_start_reads_every_generation_if_it_has_nothing_to_inherit(
+    site, read_generations, monkeypatch
+):
+    monkeypatch.setattr(services, "_HURRY_S", DEADLINE_S)
+    site.replace_final_sign()
+    outage = TimelineSurvey([], frozenset(), [StorageUnavailable("backup: no response")])
+    with monkeypatch.context() as patch:
+        patch.setattr(TimelineSurveyor, "survey", lambda *_, **__: outage)
+        deploy(site, "after-crash").close()
+    assert site.read_sign().final is not None
+    read_generations.clear()
+    deploy(site)
+    assert read_generations == {1, 2, 3, 4, 5}
+
+
+def test_lapsed_claim_is_exceeded_although_the_plan_cannot_list_it(site, monkeypatch):
+    find_stored_ends = stored_ends.find_stored_ends
+
+    def find_no_claims(*arguments, **options):
+        return replace(find_stored_ends(*arguments, **options), claims=())
+
+    monkeypatch.setattr(stored_ends, "find_stored_ends", find_no_claims)
+    monkeypatch.setattr(procedure, "_FETCH_DELAY_S", (0.0, 0.0))
+    killed = format_timeline_id(site.read_sign().timeline, 5, "a" * 16)
+    (site.bucket / "claims" / build_claim_name("heroctl", killed)).write_bytes(AUTOMATIC_CLAIM)
+    node = site.open("new", wait_s=0)
+    assert wait(lambda: node.status().raft.lineage)[-1].number == 6
+    wait(lambda: node.status().is_ready)
 
 
 def test_late_write_of_an_old_disk_raises_an_alert_after_every_deploy(history, site, tmp_path):

@@ -150,6 +150,7 @@ def test_requests_during_a_renewal_share_the_next_one(node, monkeypatch):
     pending = withhold_renewals(node, monkeypatch)
     locks[0]._request_renewal(0)
     [(leases, response)] = wait(lambda: pending)
+    wait(lambda: node._get_lock_session()._pending_renewal is response)
     for lock in locks:
         lock._request_renewal(0)
     assert node._get_lock_session()._find_next_renewal_s(locks) == locks[0].renew_s
