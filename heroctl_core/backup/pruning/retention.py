@@ -7,9 +7,9 @@ bucket, or the newest name is not the newest state.
 `plan_retention` has three steps. `find_kept` applies the rules that keep a snapshot, and all others
 have expired. `find_veto` looks for a reason to distrust that result. `build_plan` combines the two.
 
-After an automatic recovery, change segments expire as usual unless `keep_days` has become shorter.
-An older snapshot with an intact manifest then counts as verified, because every recovery starts
-without backup records.
+After an automatic recovery, change segments expire with the old or the new `keep_days`, whichever
+is longer. An older snapshot with an intact manifest then counts as verified, because every recovery
+starts without backup records.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ def test_invalid_stored_policy_is_rejected(change: dict[str, object]) -> None:
 
 @pytest.mark.parametrize(
     ("is_automatic", "stored_days", "is_deleted"),
-    [(True, 2, True), (True, 7, False), (False, 2, False)],
+    [(True, 2, True), (True, 3, True), (True, 7, False), (False, 2, False)],
 )
 def test_segments_expire_although_every_deploy_restores(
     shop: Shop, stored_days: int, *, is_automatic: bool, is_deleted: bool
