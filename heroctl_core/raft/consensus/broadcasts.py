@@ -63,7 +63,7 @@ class Broadcasts:
         elif has_new_reads:
             asked = replication.get_fastest_quorum(node.configuration) or node.connected
             self._ask_all_at_s = min(self._ask_all_at_s, now_s + ASK_ALL_DELAY_S)
-        replication.broadcast_append(node.connected, heartbeat_to=asked)
+        replication.broadcast_append(node.connected, node.configuration.voters, heartbeat_to=asked)
         if node.core.commit_index > self._commit_index:
             self._handle_commit(now_s)
         if now_s >= self._notify_all_at_s:

@@ -109,7 +109,9 @@ def test_leader_does_not_blame_followers_for_its_own_slow_syncs(bench: RaftBench
     leader = bench.nodes["a"]
     follower = bench.nodes["b"]
     for _ in range(6):
-        leader.replication.broadcast_append(leader.connected, heartbeat_to=leader.connected)
+        leader.replication.broadcast_append(
+            leader.connected, leader.configuration.voters, heartbeat_to=leader.connected
+        )
         bench.clock.advance(1.4)  # The leader reads nothing between its sync and its report.
         leader.latency.sample_if_due(bench.clock.monotonic_s(), lambda _: NEAR)
         frames = bench.sent
