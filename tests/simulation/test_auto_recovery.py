@@ -136,7 +136,7 @@ def test_removing_a_rule_is_caught(rule: str) -> None:
 
 
 def test_command_prints_how_to_repeat_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seeds", "1", "--without", "recover-hold"]) == 1
+    assert main(["--seeds", "1", "--start", "0", "--without", "recover-hold"]) == 1
     command = "scripts/simulate --seeds 1 --start 0 --recover --without recover-hold"
     assert capsys.readouterr().out.splitlines()[0].endswith(command)
 

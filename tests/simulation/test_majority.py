@@ -66,6 +66,6 @@ def test_removing_a_rule_is_caught(rule: str) -> None:
 
 
 def test_command_prints_how_to_repeat_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seeds", "1", "--without", "majority-stale-reads"]) == 1
+    assert main(["--seeds", "1", "--start", "0", "--without", "majority-stale-reads"]) == 1
     command = "scripts/simulate --seeds 1 --start 0 --majority --without majority-stale-reads"
     assert capsys.readouterr().out.splitlines()[0].endswith(command)

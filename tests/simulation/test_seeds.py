@@ -25,11 +25,13 @@ run_once = cache(run_seed)
 
 SEEDS = 40
 CI_SEEDS = 20
-RECORDED = [
-    int(line.split()[0])
-    for line in (Path(__file__).parent / "recorded_seeds.txt").read_text().splitlines()
-    if not line.startswith("#")
-]
+
+
+def read_recorded_seeds() -> list[tuple[int, str]]:
+    """Return each regression seed with the name of its simulation, which is empty for Raft."""
+    lines = (Path(__file__).parent / "recorded_seeds.txt").read_text().splitlines()
+    rows = [line.split() for line in lines if not line.startswith("#")]
+    return [(int(seed), word[2:] if word.startswith("--") else "") for seed, word, *_ in rows]
 
 
 @pytest.mark.parametrize(
@@ -45,9 +47,9 @@ def test_seed_keeps_all_invariants(seed: int) -> None:
     assert run.violation is None, run.command()
 
 
-@pytest.mark.parametrize("seed", RECORDED)
-def test_regression_seed_passes(seed: int) -> None:
-    run = run_once(seed)
+@pytest.mark.parametrize(("seed", "world"), read_recorded_seeds())
+def test_regression_seed_passes(seed: int, world: str) -> None:
+    [run] = run_seeds([seed], world=world)
     assert run.violation is None, run.command()
 
 
@@ -145,6 +147,21 @@ def test_command_prints_how_to_repeat_a_failure(capsys: pytest.CaptureFixture[st
     assert line == f"seed {broken.seed}: {broken.violation} | {broken.command('sync')}"
     assert main(arguments) == 0
     assert "1 seeds, 0 failed" in capsys.readouterr().out
+
+
+def test_command_prints_its_random_first_seed(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The seeds are not run, because the tests must give the same result each time."""
+    run = Mock(return_value=[])
+    monkeypatch.setattr("tests.harness.simulation.simulate.run_seeds", run)
+    starts = set()
+    for _ in range(3):
+        main(["--seeds", "5"])
+        start = int(capsys.readouterr().out.splitlines()[0].rpartition("--start ")[2])
+        assert run.call_args.args[0] == range(start, start + 5)
+        starts.add(start)
+    assert len(starts) > 1
 
 
 @pytest.mark.long

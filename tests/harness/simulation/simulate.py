@@ -4,7 +4,8 @@ Usage: python -m tests.harness.simulation.simulate --seeds 500
 
 The seed determines everything: whether there are one, three or five nodes, whether the log is in
 memory or on real files (every fifth seed), and every fault. A seed that violates a guarantee is
-printed with the command that reproduces it, and the exit code is 1.
+printed with the command that reproduces it, and the exit code is 1. Without `--start`, the first
+seed is random, so that each run tries new histories.
 
 `--without guard` or `--without sync` removes a safeguard, to show that the simulator detects the
 result. `--generations` and `--without fencing` simulate restores and returning old nodes
@@ -38,7 +39,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from random import Random
+from random import Random, SystemRandom
 from typing import Final
 from unittest.mock import patch
 
@@ -73,6 +74,7 @@ LOCKS_VOTERS: Final = (3, 5, 3, 1)
 VOTERS: Final = (1, 3, 5)
 FENCING: Final = "fencing"  # The safeguard that the generations simulation can remove.
 FILE_LOG_INTERVAL: Final = 5  # Every n-th seed uses real log files.
+_RANDOM_START_MAX: Final = 10**9
 _SNAPSHOTS_ONLY_INTERVAL: Final = 5
 _SITE_INTERVAL: Final = 8
 _SITE_WORLDS: Final = {1: "agreement", 2: "operations", 3: "requests"}  # By the seed's remainder.
@@ -360,7 +362,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         prog="scripts/simulate", description="Run the deterministic simulation of a cluster."
     )
     parser.add_argument("--seeds", type=int, default=100, metavar="N", help="seed count (100)")
-    parser.add_argument("--start", type=int, default=0, metavar="S", help="first seed (0)")
+    parser.add_argument("--start", type=int, metavar="S", help="first seed (random)")
     parser.add_argument(
         "--without",
         choices=sorted(
@@ -368,7 +370,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             | {*OPERATIONS_WITHOUT, *REQUESTS_WITHOUT, *MAJORITY_WITHOUT}
             | {*RECOVERY_WITHOUT, *JOINS_WITHOUT}
         ),
-        help="remove a safeguard",
+        metavar="PROTECTION",
+        help="remove a safeguard: %(choices)s",
     )
     parser.add_argument(
         "--generations", dest="world", action="store_const", const="generations",
@@ -432,7 +435,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     started_s = time.monotonic()
     stats: Counter[str] = Counter()
     failed = 0
-    seeds = range(options.start, options.start + options.seeds)
     safeguard_world = "generations" if options.without == FENCING else "locks"
     safeguard_world = "backups" if options.without in BACKUPS_WITHOUT else safeguard_world
     safeguard_world = "calls" if options.without in CALLS_WITHOUT else safeguard_world
@@ -449,6 +451,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "" if options.without in WITHOUT else safeguard_world
     ):
         parser.error(f"--without {options.without} is for another world: leave --{world} out")
+    start = options.start
+    if start is None:
+        start = SystemRandom().randrange(_RANDOM_START_MAX)
+        print(f"starting at seed {start}; repeat this run with --start {start}", flush=True)
+    seeds = range(start, start + options.seeds)
     jobs = min(options.jobs, options.seeds)
     for run in run_seeds(seeds, options.without, jobs, world=world):
         stats.update(run.stats)
