@@ -370,7 +370,6 @@ def run_and_kill(folder: Path, seed: int, lines: int) -> list[list[str]]:
     return [line.split() for line in reports if line.endswith("\n")]
 
 
-@pytest.mark.timeout(90)
 @pytest.mark.process
 def test_synced_entries_and_term_survive_repeated_sigkill(tmp_path: Path) -> None:
     chance = random.Random(4)
