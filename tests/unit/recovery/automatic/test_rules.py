@@ -34,7 +34,7 @@ from heroctl_core.recovery.automatic.rules import (
     decide_recovery,
 )
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign, seal_sign
-from heroctl_core.recovery.facts import Claim
+from heroctl_core.recovery.facts import Claim, FinalState
 from heroctl_core.recovery.planning.confirmation_rules import (
     DestinationListing,
     has_destination_quorum,
@@ -45,6 +45,8 @@ from tests.harness.in_memory.memory_storage import MemoryStorage
 KEY = BackupKey(bytes(32))
 SIGN = SignOfLife("abc-g1-r", ("a:1", "b:1"), 1_000_000)
 SIGNED = DestinationReading("main", True, b"sealed", SIGN)
+FINAL = FinalState(40, has_locks=False, lock_pause_ms=0, intact_epoch=1, lost_until_ms=0)
+STOPPED = replace(SIGNED, sign=replace(SIGN, final=FINAL))
 WRITE_ONLY = DestinationReading("drop", error=PermissionMissing("drop: access denied"))
 LATEST = LatestState(SIGN.timeline, SIGN.time_ms)
 
@@ -82,6 +84,64 @@ def test_restore_needs_the_whole_silence() -> None:
 )
 def test_doubtful_state_is_left_to_an_operator(latest: LatestState, words: str) -> None:
     assert words in find_wait(replace(build_inputs(), latest=latest))
+
+
+def test_backups_that_end_before_the_final_sign_are_left_to_an_operator() -> None:
+    inputs = replace(build_inputs(), readings=[STOPPED], latest=replace(LATEST, revision=39))
+    assert "stored revision 40, but the backups end at 39" in find_wait(inputs)
+
+
+def test_final_sign_does_not_skip_the_silence_beside_a_disk_that_may_be_unmounted() -> None:
+    inputs = RecoveryInputs(build_inputs().survey, [STOPPED], may_skip_silence=True)
+    assert decide_recovery(inputs).action is RecoveryAction.FETCH
+    readings = [STOPPED, DestinationReading("disk")]
+    assert "silent for 90 s" in find_wait(replace(inputs, readings=readings))
+
+
+def test_sign_without_a_snapshot_prevents_a_new_cluster() -> None:
+    inputs = replace(build_inputs(), readings=[replace(SIGNED, has_snapshot=False)])
+    assert "there is no snapshot of it" in find_wait(inputs)
+
+
+@pytest.mark.parametrize(
+    ("error", "words"),
+    [
+        (WrongKey("another key sealed it"), "restart with the cluster's newest key file"),
+        (Damaged("it was modified"), "far: it was modified"),
+    ],
+)
+def test_one_undecryptable_sign_blocks_the_restore(error: WrongKey | Damaged, words: str) -> None:
+    far = DestinationReading("far", True, b"other", sign_error=error)
+    assert words in find_wait(replace(build_inputs(), readings=[SIGNED, far]))
+
+
+@pytest.mark.parametrize(
+    ("other", "is_suggested"),
+    [
+        (SIGNED, True),
+        (DestinationReading("main"), False),
+        (replace(WRITE_ONLY, has_snapshot=True), False),
+    ],
+)
+def test_outage_suggests_a_manual_restore_only_with_a_readable_snapshot(
+    other: DestinationReading, is_suggested: bool
+) -> None:
+    far = DestinationReading("far", error=StorageUnavailable("far: no response", hint="check DNS"))
+    wait = find_wait(replace(build_inputs(), readings=[far, other]))
+    assert "check DNS" in wait
+    assert ("--force-bootstrap" in wait) is is_suggested
+
+
+@pytest.mark.parametrize(
+    ("voters", "is_early", "may_end"),
+    [(("a:1",), True, True), (("a:1",), False, False), (SIGN.voters, True, False)],
+)
+def test_copy_mentions_a_final_sign_only_if_one_can_end_its_wait(
+    voters: tuple[str, ...], is_early: bool, may_end: bool
+) -> None:
+    reading = replace(SIGNED, sign=replace(SIGN, voters=voters))
+    inputs = replace(build_inputs(), readings=[reading], is_copy=True, may_be_replacement=is_early)
+    assert ("this wait ends if" in find_wait(inputs)) is may_end
 
 
 def test_half_of_the_old_voters_is_not_enough() -> None:
@@ -149,6 +209,27 @@ def test_snapshots_that_can_only_be_listed_prevent_a_new_cluster() -> None:
 def read_inputs(snapshots: MemoryStorage, cluster: str = "shop") -> RecoveryInputs:
     location = Location(snapshots, claims=MemoryStorage(snapshots.name))
     return replace(build_inputs(), readings=read_destinations([location], cluster, [KEY]))
+
+
+def test_unrelated_file_allows_a_new_cluster() -> None:
+    snapshots = MemoryStorage("main")
+    snapshots.put_bytes("notes.txt", b"")
+    assert decide_recovery(read_inputs(snapshots)).action is RecoveryAction.FOUND
+
+
+def test_outage_of_the_version_listing_does_not_hide_a_current_snapshot() -> None:
+    snapshots = MemoryStorage("main")
+    snapshots.put_bytes(build_archive_name("shop", "a" * 32, 1, 5, 10**12, "0" * 8), b"")
+    snapshots.failures["list_versions"] = StorageUnavailable("main: no response")
+    assert read_inputs(snapshots).readings == [DestinationReading("main", has_snapshot=True)]
+
+
+def test_write_only_destination_does_not_need_its_version_listing() -> None:
+    snapshots = MemoryStorage("drop")
+    snapshots.failures["list"] = PermissionMissing("drop: access denied")
+    snapshots.failures["list_versions"] = StorageUnavailable("drop: no response")
+    [reading] = read_inputs(snapshots).readings
+    assert reading.is_write_only
 
 
 def test_deleted_snapshot_holds_only_its_cluster_even_if_it_is_unreadable() -> None:
