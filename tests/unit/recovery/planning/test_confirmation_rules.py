@@ -35,6 +35,7 @@ from heroctl_core.recovery.planning.confirmation_rules import (
     has_destination_quorum,
     is_other_cluster_running,
 )
+from heroctl_core.recovery.source.claims import list_claims
 
 RESTORED_MS = 1_800_000_000_000
 CLUSTER_ID = "c" * 32
@@ -267,6 +268,41 @@ def test_only_an_operator_overrides_and_only_a_named_claim(tmp_path: Path) -> No
     with pytest.raises(RecoveryError, match="has claimed") as refusal:
         open_attempt(own, tmp_path, is_attended=True).check()
     assert "snapshot restore --latest" in str(refusal.value.hint)
+
+
+def test_named_claim_lapses_only_if_both_recoveries_are_automatic() -> None:
+    def may_confirm(own: RestoredTimeline, claim: Claim) -> bool:
+        listing = DestinationListing("far", claims=(claim,))
+        return find_objection(own, [listing], is_attended=False) is None
+
+    claim = replace(build_claim(build_end(2, "e")), is_automatic=True)
+    own = replace(OWN, named_claims=frozenset({claim.path}), is_automatic_and_sole=True)
+    assert may_confirm(own, claim)
+    assert not may_confirm(own, replace(claim, is_automatic=False))
+    assert not may_confirm(replace(own, is_automatic_and_sole=False), claim)
+    assert not may_confirm(replace(own, named_claims=frozenset()), claim)
+
+
+@pytest.mark.parametrize(
+    ("is_sole", "is_attended", "is_automatic"),
+    [(True, False, True), (True, True, False), (False, False, False)],
+)
+def test_only_an_unattended_sole_node_stores_a_claim_that_can_lapse(
+    tmp_path: Path, is_sole: bool, is_attended: bool, is_automatic: bool
+) -> None:
+    own = replace(OWN, is_automatic_and_sole=is_sole)
+    open_attempt(own, tmp_path, is_attended=is_attended).publish()
+    destination = open_claim_destination(Storage("local", "far", path=tmp_path))
+    [claim] = list_claims(destination.claims, "prod")
+    assert claim.is_automatic is is_automatic
+
+
+def test_only_an_unattended_attempt_with_named_claims_relies_on_their_lapse() -> None:
+    sole = replace(OWN, is_automatic_and_sole=True)
+    named = replace(sole, named_claims=frozenset({"claims/x"}))
+    assert open_attempt(named).find_parent_of_lapsed_claims() == OWN.ancestry[0]
+    assert open_attempt(named, is_attended=True).find_parent_of_lapsed_claims() is None
+    assert open_attempt(sole).find_parent_of_lapsed_claims() is None
 
 
 def test_claim_with_backups_is_not_overridden() -> None:

@@ -16,7 +16,7 @@ from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.state.acl_commands import Bootstrap, DeleteToken, PutPolicy
 from heroctl_core.state.commands import AppendMetrics, PutKeyring
 from tests.harness.backups.restores import build_plan, restore
-from tests.harness.backups.stopped_nodes import KEY, T0, StoppedNode, opened_secret, token
+from tests.harness.backups.stopped_nodes import KEY, T0, StoppedNode, job, opened_secret, token
 
 
 def test_plan_and_result_name_each_revoked_token(
@@ -72,6 +72,18 @@ def test_revocations_are_unknown_without_the_current_state(
     repeated = build_plan(archive, node.local())
     for plan in (empty, forced, repeated):
         assert [each.reason for each in plan.revived] == ["unknown"] * 2
+
+
+def test_tokens_that_another_cluster_never_had_do_not_count_as_deleted(
+    archive: Path, tmp_path: Path
+) -> None:
+    other = StoppedNode(tmp_path / "other").begin()
+    other.write(*(job("web", replicas) for replicas in range(20)))  # Its revision is higher.
+    revived = build_plan(archive, other.local()).revived
+    assert [(each.reason, each.command) for each in revived] == [
+        ("unknown", "heroctl acl token put ci --replace"),
+        ("unknown", "heroctl acl token put old --replace"),
+    ]
 
 
 def test_retired_data_key_does_not_become_active_again(node: StoppedNode, archive: Path) -> None:

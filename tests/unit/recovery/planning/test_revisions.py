@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.backup.naming.names import build_segment_name
+from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
 from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.recovery.facts import GENERATION_MAX
 from heroctl_core.recovery.planning.plan import RestorePlan
 from heroctl_core.recovery.planning.revisions import ORIGIN_MS
 from heroctl_core.recovery.source.stored_ends import find_stored_ends
@@ -74,6 +75,13 @@ def test_impossible_revision_at_a_destination_is_ignored(archive: Path, far: Sto
     plan = plan_new_directory(archive, far)
     assert (plan.generation, plan.revision) == (2, 1 + LATER.time_ms() - ORIGIN_MS)
     assert any("impossible revision" in text for text in plan.warnings)
+
+
+def test_impossible_generation_at_a_destination_is_ignored(archive: Path, far: Storage) -> None:
+    cluster_id = outline(archive).manifest.header.cluster_id
+    name = build_archive_name(CLUSTER, cluster_id, GENERATION_MAX, 5, LATER.time_ms(), "0" * 8)
+    open_storage(far).put_bytes(name, b"")
+    assert plan_new_directory(archive, far).generation == 2
 
 
 @pytest.mark.process

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
-from threading import Barrier, BrokenBarrierError, Event, Thread
+from threading import Barrier, BrokenBarrierError, Event, Thread, current_thread
 from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
+from heroctl_core.catalogue.records import backup_records
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Verdict
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.config.model import Backup, NamedCluster, RestoreTest, Storage
 from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.node.backups import assembly
 from heroctl_core.recovery.applying.online_target import StagingCluster
+from heroctl_core.recovery.selftest import restore_tests
 from heroctl_core.recovery.selftest.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.selftest.restore_tests import RestoreTests
 from tests.harness.in_memory.memory_node import MemoryNode
+from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.samples.prepared_backups import KEY, build_small_state, write_prepared_backup
 
 
@@ -48,6 +52,47 @@ def test_close_ends_a_restore_test_that_is_still_starting(tmp_path: Path) -> Non
     tests.start()
     tests.close()
     assert starting.ended.is_set()
+
+
+def test_next_test_can_start_after_the_last_one_has_ended(tmp_path: Path) -> None:
+    node = MemoryNode(tmp_path)
+    threads: list[Thread] = []
+    fake = SimpleNamespace(run=lambda *_: threads.append(current_thread()), close=lambda: None)
+    runner = cast(RestoreTestRunner, fake)
+    with closing(RestoreTests(node.replicator, node.backups, Backup(), lambda: runner)) as tests:
+        tests.start()
+        wait(lambda: threads)[0].join(DEADLINE_S)
+        tests.start()
+        assert wait(lambda: len(threads) == 2)
+
+
+def test_next_test_can_start_as_soon_as_the_last_result_is_visible(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first test's thread outlives its result until a caller waits for it."""
+    node = MemoryNode(tmp_path)
+    may_exit = Event()
+    results = []
+    join = Thread.join
+
+    def record_and_linger(started_ms: int, *_: object) -> None:
+        result = backup_records.RestoreTest(started_ms, started_ms, Verdict.PASSED)
+        RESTORE_TESTS[result.name].write(node.backups, result)
+        results.append(result)
+        may_exit.wait(DEADLINE_S)
+
+    def release_and_join(thread: Thread, timeout: float | None = None) -> None:
+        may_exit.set()
+        join(thread, timeout)
+
+    monkeypatch.setattr(Thread, "join", release_and_join)
+    monkeypatch.setattr(restore_tests, "_CLOSE_TIMEOUT_S", DEADLINE_S)
+    runner = cast(RestoreTestRunner, SimpleNamespace(run=record_and_linger, close=may_exit.set))
+    with closing(RestoreTests(node.replicator, node.backups, Backup(), lambda: runner)) as tests:
+        tests.start()
+        wait(tests.list)
+        tests.start()
+    assert len(results) == 2
 
 
 def test_close_does_not_wait_for_the_staging_cluster(tmp_path: Path) -> None:

@@ -42,3 +42,13 @@ def test_one_successor_reveals_all_of_them(own, step):
 
 def test_destination_without_the_known_claim_is_listed_completely():
     assert list_timelines(store_claims([name_timeline(20_000)]), 3650) == {name_timeline(20_000)}
+
+
+def test_timelines_of_two_clusters_are_listed_completely():
+    known = [name_timeline(3650), format_timeline_id("d" * 12, 3650, "a" * 16)]
+    claims = list_recent_claims(store_claims(known), "shop", known)
+    assert [claim.timeline for claim in claims] == known
+
+
+def test_all_claims_are_listed_if_no_timeline_is_known():
+    assert list_timelines(store_claims([name_timeline(2)])) == {name_timeline(2)}
