@@ -10,11 +10,11 @@ from zoneinfo import ZoneInfo
 import pytest
 import pytz
 
-from heroctl_core import Invalid
+from heroctl_core import Invalid, UsageError
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.base.schedule import Schedule, find_cron_error
-from heroctl_core.tasks.declaration import build_declared_task_plan
-from heroctl_core.tasks.records import TaskRecord, TaskRunState
+from heroctl_core.tasks.declaration import build_declared_task_plan, parse_time_limits
+from heroctl_core.tasks.records import PLACEHOLDER_CRON, TaskRecord, TaskRunState
 from heroctl_core.tasks.scheduling import (
     TaskHolder,
     TaskPlan,
@@ -78,11 +78,29 @@ def live(
         ({"cron": "@daily", "late_s": 2**63}, "late_s is 9223372036854775808"),
         ({"cron": "@daily", "zone": timezone(timedelta(hours=2))}, "a name or a ZoneInfo"),
         ({"cron": "@daily", "backoff_s": float("nan")}, "backoff_s is nan"),
+        ({"cron": "@daily", "backoff_s": 3601}, "backoff_s is 3601"),
+        ({"cron": "@daily", "retries": 1.5}, "retries is 1.5"),
+        ({"cron": "@daily", "late_s": "60"}, "late_s is '60'"),
+        ({"cron": timedelta(hours=1)}, "it is not text"),
+        ({"at": "2027-01-01T00:00:00Z"}, "must be a datetime"),
+        ({"at": START.replace(year=1999)}, "in the years 2000 to 2998"),
     ],
 )
 def test_misuse_is_rejected_at_declaration(options: dict[str, Any], message: str) -> None:
     with pytest.raises(Invalid, match=message):
         declare(**options)
+
+
+@pytest.mark.parametrize("option", ["max_s", "grace_s"])
+@pytest.mark.parametrize("seconds", [-1, float("nan"), "60"])
+def test_invalid_time_limit_is_rejected(option: str, seconds: object) -> None:
+    with pytest.raises(UsageError, match=f"{option} is .*, not a number of seconds"):
+        parse_time_limits(**{"max_s": None, "grace_s": 0, option: seconds})
+
+
+def test_node_rejects_a_schedule_that_is_not_text() -> None:
+    with pytest.raises(Invalid, match="it is not text"):
+        build_plan(30, "UTC", None, "leave")
 
 
 def test_nicknames_and_zone_objects_become_ordinary_schedules() -> None:
@@ -102,6 +120,7 @@ def test_nicknames_and_zone_objects_become_ordinary_schedules() -> None:
         ("backoff_s", timedelta(milliseconds=500), 0.5),
         ("zone", pytz.timezone("Europe/Berlin"), "Europe/Berlin"),
         ("zone", pytz.utc, "UTC"),
+        ("zone", UTC, "UTC"),
     ],
 )
 def test_equivalent_options_give_one_plan(option: str, given: object, meant: object) -> None:
@@ -129,6 +148,30 @@ def test_single_time_runs_once_even_if_it_has_passed(offset_s: int, second: int)
     # A rolling update may bring back the schedule after another one was in effect.
     record, _ = live(declare(cron="@yearly"), range(40, 42), record=record)
     assert live(plan, range(42, 50), record=record)[1] == []
+
+
+def test_single_time_that_another_schedule_displaced_still_runs() -> None:
+    """During a rolling update, a process of the old release may hold the task at that time."""
+    plan = declare(at=START + timedelta(seconds=5))
+    record, _ = live(plan, range(3))
+    record, _ = live(declare(cron="@yearly"), range(10, 12), record=record)
+    assert [run.state for run in record.runs] == [TaskRunState.MISSED]
+    assert live(plan, range(12, 20), record=record)[1] == [(12, 1)]
+
+
+def test_new_single_time_in_the_past_runs_after_an_earlier_one() -> None:
+    record, _ = live(declare(at=START), range(3))
+    plan = declare(at=START + timedelta(seconds=5))
+    assert live(plan, range(10, 20), record=record)[1] == [(10, 1)]
+
+
+@pytest.mark.parametrize(
+    ("old_cron", "options"),
+    [("@yearly", {"every": 60}), (PLACEHOLDER_CRON, {"cron": "* * * * *"})],
+)
+def test_new_schedule_does_not_catch_up(old_cron: str, options: dict[str, Any]) -> None:
+    record, _ = live(declare(cron=old_cron), range(1))
+    assert live(declare(**options), range(115, 125), record=record)[1] == [(120, 1)]
 
 
 def test_retries_back_off_and_end() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import threading
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
@@ -19,7 +20,7 @@ from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan
 from tests.harness.injectors.refused_threads import refuse_threads
-from tests.harness.polling import wait
+from tests.harness.polling import DEADLINE_S, wait
 
 PLAN = build_plan("0 3 * * *", "Europe/Berlin", None, "leave")
 DUE_MS = 1_792_882_800_000
@@ -52,9 +53,11 @@ class FakeLock:
 class FakeTaskService:
     """A task service that hands out runs and records results, after raising any `faults`."""
 
-    def __init__(self, lock: FakeLock, *runs: TaskRun) -> None:
+    def __init__(self, lock: FakeLock, *runs: TaskRun, plan: TaskPlan = PLAN) -> None:
         self._lock = lock
         self._runs = [*runs]
+        self.plan = plan
+        self.stopping: list[TaskRun] = []
         self.faults: list[HeroctlError] = []
         self.ends: list[tuple[TaskRunState, str | None]] = []
 
@@ -62,7 +65,7 @@ class FakeTaskService:
         return 0.0
 
     def _claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
-        assert (name, plan, holder) == ("invoices", PLAN, TaskHolder("n1", 5))
+        assert (name, plan, holder) == ("invoices", self.plan, TaskHolder("n1", 5))
         if not self._runs:
             self._lock.lose("nothing is left to do")
             return None
@@ -73,6 +76,9 @@ class FakeTaskService:
         if self.faults:
             raise self.faults.pop()
         self.ends.append((state, error))
+
+    def _record_stopping(self, _: str, run: TaskRun) -> None:
+        self.stopping.append(run)
 
 
 @pytest.fixture(autouse=True)
@@ -93,7 +99,7 @@ def run_task(
     work: Callable[[ActiveRun], object],
     max_s: float | None = None,
 ) -> list[tuple[TaskRunState, str | None]]:
-    TaskRunner("invoices", work, PLAN, max_s, service, "n1").run_while_held(lock)
+    TaskRunner("invoices", work, service.plan, max_s, service, "n1").run_while_held(lock)
     return service.ends
 
 
@@ -182,6 +188,69 @@ def test_run_that_finishes_after_losing_the_lock_is_recorded(lock: FakeLock) -> 
     assert run_task(lock, service, lambda _: lock.lose("cut off")) == [(TaskRunState.DONE, None)]
 
 
+def test_run_that_fails_after_losing_the_lock_is_recorded(lock: FakeLock) -> None:
+    def work(_: ActiveRun) -> None:
+        lock.lose("cut off")
+        raise ValueError("no such customer")
+
+    ends = run_task(lock, FakeTaskService(lock, RUN), work)
+    assert ends == [(TaskRunState.FAILED, "ValueError: no such customer")]
+
+
+@pytest.mark.parametrize(
+    ("is_repeated", "is_closing", "announced"),
+    [(True, True, [RUN]), (True, False, []), (False, True, [])],
+)
+def test_attempt_is_spared_only_if_a_shutdown_ends_a_repeatable_run(
+    lock: FakeLock, is_repeated: bool, is_closing: bool, announced: list[TaskRun]
+) -> None:
+    """A run that crashes its process must use up its attempts."""
+
+    def work(run: ActiveRun) -> None:
+        if is_closing:
+            task.begin_shutdown()
+        lock.lose("cut off")
+        run.check()
+
+    service = FakeTaskService(lock, RUN, plan=replace(PLAN, is_repeated=is_repeated))
+    task = TaskRunner("invoices", work, service.plan, None, service, "n1")
+    task.run_while_held(lock)
+    assert service.stopping == announced
+
+
+def test_shutdown_does_not_take_a_pending_result_for_running_code(
+    lock: FakeLock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """During an outage, closing would otherwise wait for the whole grace period."""
+    threads = []
+
+    def close_during_the_request(*_: object) -> None:
+        threads.append(task.begin_shutdown().list_threads())
+
+    service = FakeTaskService(lock, RUN)
+    monkeypatch.setattr(service, "_record_end", close_during_the_request)
+    task = TaskRunner("invoices", lambda _: None, PLAN, None, service, "n1")
+    task.run_while_held(lock)
+    assert threads == [[]]
+    assert task.begin_shutdown().list_threads() == []
+
+
+def test_stopped_runner_starts_no_further_run(lock: FakeLock) -> None:
+    service = FakeTaskService(lock, RUN, RUN)
+    task = TaskRunner("invoices", lambda _: task.stop(), PLAN, None, service, "n1")
+    task.run_while_held(lock)
+    assert service.ends == [(TaskRunState.DONE, None)]
+
+
+def test_parent_of_a_reloader_starts_no_run(
+    lock: FakeLock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "django.utils.autoreload", sys)
+    monkeypatch.setattr(sys, "argv", ["manage.py", "runserver"])
+    monkeypatch.delenv("RUN_MAIN", raising=False)
+    assert run_task(lock, FakeTaskService(lock, RUN), lambda _: None) == []
+
+
 def test_heroctl_error_is_logged_with_its_traceback(
     lock: FakeLock, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -206,3 +275,21 @@ def test_run_that_never_gets_a_thread_fails_and_frees_the_task(
     with refuse_threads():
         ends = run_task(lock, FakeTaskService(lock, RUN, RUN), lambda _: None)
     assert ends == [(TaskRunState.FAILED, "the process cannot start another thread")]
+
+
+@pytest.mark.parametrize("cause", ["shutdown", "lost lock"])
+def test_run_stops_waiting_for_a_thread_when_it_may_no_longer_start(
+    lock: FakeLock, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    monkeypatch.setattr(runner, "_THREAD_WAIT_S", math.inf)
+    service = FakeTaskService(lock, RUN)
+    task = TaskRunner("invoices", lambda _: None, PLAN, None, service, "n1")
+    with ThreadPoolExecutor() as pool, refuse_threads("heroctl-task") as refused:
+        running = pool.submit(task.run_while_held, lock)
+        wait(lambda: refused)
+        if cause == "shutdown":
+            task.begin_shutdown()
+        else:
+            lock.lose("cut off")
+        running.result(DEADLINE_S)
+    assert service.ends == [(TaskRunState.FAILED, "the process cannot start another thread")]

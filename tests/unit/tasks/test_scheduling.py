@@ -77,6 +77,11 @@ def test_each_due_time_runs_once(ran: TaskRecord) -> None:
     assert get_next_due_ms(ran) == ms("24 03:00")
 
 
+def test_record_keeps_the_end_of_the_last_successful_run(ran: TaskRecord) -> None:
+    task = finish_run(claim_at(ran, "24 03:00"), TaskRunState.FAILED)
+    assert task.done_ms == ran.runs[0].ended_ms
+
+
 def test_several_missed_times_are_coalesced_into_one_run(ran: TaskRecord) -> None:
     task = claim_at(ran, "28 09:00")
     assert list_runs(task) == [("28 03:00", "running"), *list_runs(ran)]
@@ -131,6 +136,12 @@ def test_lost_run_is_repeated_up_to_the_attempt_limit() -> None:
     assert list_runs(task)[:2] == [("27 03:00", "running"), ("23 03:00", "lost")]
 
 
+def test_lost_run_is_not_repeated_while_the_task_is_paused(ran: TaskRecord) -> None:
+    paused = replace(claim_at(ran, "24 03:00", AGAIN), paused_by="ann")
+    task = claim_at(paused, "24 03:01", AGAIN, OTHER)
+    assert list_runs(task) == [("24 03:00", "lost"), *list_runs(ran)]
+
+
 def test_manual_run_starts_while_paused_and_keeps_the_schedule(ran: TaskRecord) -> None:
     requested = request_manual_run(replace(ran, paused_by="ann"), "ann", ms("24 02:00"))
     assert list_runs(requested) == [("24 02:00", "requested"), *list_runs(ran)]
@@ -149,6 +160,15 @@ def test_repeated_manual_request_adds_no_run(ran: TaskRecord) -> None:
         assert request_manual_run(task, "ann", ms("24 02:02"), request_id) == task
         assert task.find_requested_run(request_id) == task.runs[0]
     assert request_manual_run(task, "ann", ms("24 02:02"), b"third").requested is not None
+
+
+def test_request_id_finds_its_own_run_among_later_ones(ran: TaskRecord) -> None:
+    task = request_manual_run(ran, "ann", ms("24 03:00"), b"first")
+    task = finish_run(claim_at(task, "24 03:00"))
+    own = task.runs[0]
+    task = claim_at(task, "24 03:01")  # This scheduled run has the same due time.
+    task = request_manual_run(task, "ann", ms("24 03:02"), b"second")
+    assert task.find_requested_run(b"first") == own
 
 
 def test_resumed_task_skips_the_times_of_its_pause(ran: TaskRecord) -> None:
@@ -193,6 +213,12 @@ def test_manual_run_that_was_requested_in_the_lock_pause_starts(ran: TaskRecord)
     assert list_runs(task)[0] == ("23 12:01", "running")
 
 
+def test_manual_run_that_the_lost_cluster_may_have_started_is_unknown(ran: TaskRecord) -> None:
+    task = request_manual_run(ran, "operator", ms("23 11:59"))
+    task = claim_next_run(task, AGAIN, OTHER, ms("23 12:02"), 2, LastLoss(2, ms("23 12:00")))
+    assert list_runs(task) == [("23 11:59", "unknown"), *list_runs(ran)]
+
+
 def test_no_time_is_unknown_in_a_chain_of_lossless_restores(ran: TaskRecord) -> None:
     task = claim_next_run(ran, AGAIN, OTHER, ms("24 03:01"), 4, LastLoss(1, ms("24 03:01")))
     assert list_runs(task) == [("24 03:00", "running"), *list_runs(ran)]
@@ -225,6 +251,25 @@ def test_run_started_late_by_a_wrong_clock_is_not_repeated() -> None:
     task = finish_run(claim_at(claim_at(None, "22 12:00"), "24 02:30"))
     assert list_runs(task) == [("23 03:00", "done")]
     assert list_runs(claim_at(task, "23 03:30")) == list_runs(task)
+
+
+def test_manual_run_that_was_requested_on_a_wrong_clock_still_starts(ran: TaskRecord) -> None:
+    task = claim_at(request_manual_run(ran, "ann", ms("28 12:00")), "23 13:00")
+    assert list_runs(task) == [("28 12:00", "running"), *list_runs(ran)]
+    assert get_next_due_ms(task) == ms("24 03:00")
+
+
+def test_manual_run_on_a_wrong_clock_does_not_postpone_the_schedule(ran: TaskRecord) -> None:
+    task = request_manual_run(ran, "ann", ms("28 12:00"))
+    task = finish_run(claim_at(task, "28 12:00"))
+    assert get_next_due_ms(claim_at(task, "23 13:00")) == ms("24 03:00")
+
+
+def test_clock_correction_does_not_revive_a_time_from_before_a_restore(ran: TaskRecord) -> None:
+    restored = claim_at(replace(ran, epoch=0), "24 12:00")
+    wrong = finish_run(claim_at(restored, "28 12:00"))
+    task = claim_at(wrong, "24 13:00")
+    assert list_runs(task) == [("28 03:00", "done"), ("24 03:00", "unknown"), *list_runs(ran)]
 
 
 def test_small_clock_skew_does_not_repeat_a_run(ran: TaskRecord) -> None:
@@ -299,3 +344,9 @@ def test_manual_run_keeps_waiting_behind_many_attempts(ran: TaskRecord) -> None:
         task = hand_over(task, is_clean=True)
     assert len(task.runs) == RUNS_KEPT
     assert claim_at(finish_run(task), "24 03:05", AGAIN).runs[0].by == "operator"
+
+
+def test_manual_run_that_waits_behind_an_attempt_displaces_no_other(ran: TaskRecord) -> None:
+    task = request_manual_run(claim_at(ran, "24 03:00", AGAIN), "operator", ms("24 03:00") + 1)
+    task = hand_over(task, is_clean=True)
+    assert [run.state for run in task.runs] == ["running", "requested", "lost", "done"]
