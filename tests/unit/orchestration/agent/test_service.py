@@ -130,6 +130,7 @@ def test_port_that_was_taken_while_the_job_was_down_is_replaced(machine: Machine
     with socket.create_server(("127.0.0.1", port)):
         machine.agent = machine.start_agent()
         machine.wait_for(lambda report: report.is_ready and report.endpoints[0].host_port != port)
+    assert machine.journal.read().count("start web m1 1") == 2  # No start tried the taken port.
 
 
 def test_exits_are_counted_without_output_until_a_new_put(machine: Machine) -> None:
@@ -282,10 +283,12 @@ def test_deleted_directory_of_one_job_affects_no_other(machine: Machine) -> None
     machine.wait_for(lambda report: report.failures)
     (directory,) = (machine.data_dir / "processes").iterdir()
     shutil.rmtree(directory.rename(machine.data_dir / "deleted"))
-    machine.run("1", job="other")
+    before = machine.run("1", job="other")
     machine.wait_for(lambda report: "is missing or damaged" in str(report.error))
     machine.order(None)
     machine.wait_for(lambda report: report.is_gone and report.error is None)
+    assert machine.read_reports()["other"].endpoints == before.endpoints
+    assert machine.journal.read("other") == ["start other m1 1"]
 
 
 def test_data_directory_belongs_to_one_agent_and_one_machine(machine: Machine) -> None:
