@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.backup.naming.names import build_archive_name
-from heroctl_core.backup.naming.ownership import Owner
+from heroctl_core.backup.naming.ownership import Owner, TimelineCheck
 from heroctl_core.backup.pruning.retention import (
     RetentionFacts,
     RetentionPlan,
@@ -109,6 +109,30 @@ def test_failed_restore_test_holds_a_later_state_despite_an_earlier_date() -> No
     assert "until a restore test passes" in reason(found, backdated)
 
 
+def test_failed_restore_test_holds_a_later_date_despite_an_earlier_state() -> None:
+    """The cluster was rolled back after the last test that passed."""
+    names = daily(60)
+    rolled_back = archive(35.5, revision=9_505)
+    tests = [
+        make_restore_test(Verdict.FAILED, names[0]),
+        make_restore_test(Verdict.PASSED, names[40], 40),
+    ]
+    assert plan([*names, rolled_back], tests=tests).deletes == tuple(reversed(names[41:]))
+
+
+@pytest.mark.parametrize(("passed_days_ago", "base_days_ago"), [(10, 10), (2, 7)])
+def test_base_snapshot_precedes_both_the_window_and_the_suspect_backups(
+    passed_days_ago: int, base_days_ago: int
+) -> None:
+    names = daily(12)
+    tests = [
+        make_restore_test(Verdict.FAILED, names[0]),
+        make_restore_test(Verdict.PASSED, names[passed_days_ago], passed_days_ago),
+    ]
+    policy = RetentionPolicy(30, 3, changes_days=7)
+    assert plan(names, policy, tests=tests).base == names[base_days_ago]
+
+
 @pytest.mark.parametrize("verdict", [Verdict.ERROR, Verdict.CANNOT_TEST])
 def test_inconclusive_restore_test_is_ignored(verdict: Verdict) -> None:
     names = daily(40)
@@ -135,6 +159,26 @@ def test_noncurrent_versions_follow_the_same_policy() -> None:
     assert {verdict.name for verdict in found.verdicts} == set(versions)
     blocked = plan_versions(plan([*present, *versions], verified=()), versions, present)
     assert blocked.blocked and not blocked.deletes
+
+
+def test_noncurrent_version_of_a_foreign_object_is_kept() -> None:
+    present = daily(3)
+    version = "notes.txt?versionId=1"
+    found = plan_versions(plan([*present, version]), [version], present)
+    assert found.deletes == ()
+    assert reason(found, version) == "not a HeroCtl snapshot"
+
+
+def test_only_an_unexpired_version_needs_its_copy_verified() -> None:
+    """A damaged copy must not keep an expired version alive."""
+    names = daily(32)
+    present = [name.replace("-00000000.tar.gz", "-ffffffff.tar.gz") for name in names]
+    recent = f"{names[2]}?versionId=1"
+    expired = f"{names[31]}?versionId=2"
+    found = plan_versions(plan([*present, recent, expired]), [recent, expired], present)
+    assert found.deletes == (expired, recent)
+    required_copies = {verdict.name: verdict.instead for verdict in found.verdicts}
+    assert required_copies == {recent: present[2], expired: None}
 
 
 def test_snapshot_with_the_same_id_and_another_name_does_not_count() -> None:
@@ -177,6 +221,31 @@ def test_unverified_newest_copy_blocks_deletion() -> None:
     assert nothing.blocked == "no backup has been verified at this destination yet"
 
 
+def test_verified_backups_expire_without_the_record_of_a_run() -> None:
+    names = daily(31)
+    assert plan(names, last_run=None).deletes == (names[30],)
+
+
+def test_plan_is_not_blocked_while_nothing_has_expired() -> None:
+    found = plan(daily(5), last_run=run(None))
+    assert (found.blocked, found.doubt, found.base) == (None, None, None)
+
+
+@pytest.mark.parametrize(
+    "timelines", [TimelineCheck(other_history="see far"), TimelineCheck(outage="see far")]
+)
+def test_possible_timeline_conflict_blocks_deletion(timelines: TimelineCheck) -> None:
+    found = plan(daily(32), timelines=timelines)
+    assert (found.deletes, found.base) == ((), None)
+    assert "see far" in str(found.blocked)
+
+
+def test_future_date_of_the_newest_state_blocks_deletion() -> None:
+    found = plan([archive(-2), *daily(32)])
+    assert found.deletes == ()
+    assert found.blocked == "a clock is wrong: the newest backup is dated 2026-12-18T03:00:00Z"
+
+
 def test_keep_at_least_prefers_verified_backups() -> None:
     names = [archive(30 * month) for month in range(6)]
     found = plan(names, RetentionPolicy(7, 3), verified={names[0], names[3], names[4]})
@@ -197,6 +266,13 @@ def test_much_shorter_policy_needs_confirmation() -> None:
         "27 of 30 backups would be deleted in one pass, which suggests a changed retention policy "
         "or a wrong clock; retention resumes by itself after 3 days of regular backups"
     )
+
+
+def test_expired_backups_of_another_node_do_not_delay_a_small_deletion() -> None:
+    """A former leader that is offline cannot prune its directory."""
+    names = daily(31)
+    found = plan(names, other_nodes=[daily(60, newest=31)])
+    assert (found.deletes, found.doubt) == ((names[30],), None)
 
 
 def test_clock_jump_forward_needs_confirmation() -> None:
@@ -259,6 +335,16 @@ def test_last_backup_of_each_period_is_kept() -> None:
         "20251231": "yearly: the last backup of 2025",
         "20241231": "yearly: the last backup of 2024",
     }
+
+
+@pytest.mark.parametrize(("verified_ages", "kept_age"), [([21, 22], 21), ([], 20)])
+def test_period_keeps_its_last_verified_backup_or_else_its_last(
+    verified_ages: list[int], kept_age: int
+) -> None:
+    names = [archive(0), *daily(3, newest=20)]
+    verified = {archive(age) for age in (0, *verified_ages)}
+    found = plan(names, RetentionPolicy(1, 1, Keep(monthly=2)), verified=verified)
+    assert set(names) - set(found.deletes) == {archive(0), archive(kept_age)}
 
 
 def test_week_that_spans_the_new_year_counts_once() -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from heroctl_core.backup.naming.names import SkipMarker, build_archive_name, build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record
+from heroctl_core.backup.naming.ownership import SegmentOwnership
 from heroctl_core.backup.pruning.segment_retention import (
     delete_within_time_limit,
     plan_segment_deletion,
@@ -18,7 +19,7 @@ from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.records.backup_records import RetentionHold
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.change_segment import SegmentHeader
-from heroctl_core.values.timeline_ids import format_timeline_id
+from heroctl_core.values.timeline_ids import format_timeline_id, shorten_id
 from tests.harness.backups.shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
@@ -113,9 +114,35 @@ def test_only_old_skip_markers_of_this_cluster_are_deleted() -> None:
         ListedObject(skip_marker_name(9_970), 0, since_ms),
         ListedObject(skip_marker_name(9_950, THEIRS), 0, since_ms),
         ListedObject(skip_marker_name(9_950, generation=2), 0, since_ms),
+        ListedObject(f"{expired}.txt", 0, since_ms),
     ]
     plan = plan_segment_deletion([], base, since_ms, OURS, skip_markers=markers)
     assert plan.deletes == (expired,)
+
+
+def test_segments_of_clusters_listed_before_and_after_this_one_are_kept() -> None:
+    ours = "55" * 16
+    base = build_archive_name("shop", ours, 1, 9_970, NOW_MS, "ab" * 32)
+    names = [segment_name(5, cluster_id) for cluster_id in ("44" * 16, ours, "66" * 16)]
+    listed = [ListedObject(name, 1, 0) for name in names]
+    assert plan_segment_deletion(listed, base, NOW_MS, ours).deletes == (segment_name(5, ours),)
+
+
+def test_segments_and_skip_markers_of_a_cluster_with_the_same_id_are_kept() -> None:
+    """Staging was seeded from production, which is still in its first generation."""
+    base = build_archive_name("staging", OURS, 2, 9_970, NOW_MS, "ab" * 32)
+    ownership = SegmentOwnership(
+        other_ids=frozenset({shorten_id(OURS)}),
+        own_timelines=frozenset({format_timeline_id(OURS, 2, "ab" * 8)}),
+    )
+    own_segment = segment_name(5, generation=2)
+    own_marker = skip_marker_name(9_950, generation=2)
+    listed = [ListedObject(name, 1, 0) for name in (segment_name(5), own_segment)]
+    markers = [ListedObject(name, 0, 0) for name in (skip_marker_name(9_950), own_marker)]
+    plan = plan_segment_deletion(
+        listed, base, NOW_MS, OURS, ownership=ownership, skip_markers=markers
+    )
+    assert plan.deletes == (own_segment, own_marker)
 
 
 def test_hold_keeps_the_skip_markers_from_before_a_restore() -> None:
