@@ -8,12 +8,23 @@ import ssl
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Raft, Tls
-from heroctl_core.crypto.derived_ca import export_ca_certificate, parse_derived_certificate
+from heroctl_core.crypto.derived_ca import (
+    VALIDITY,
+    export_ca_certificate,
+    parse_derived_certificate,
+)
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.crypto.pki import create_ca, issue_certificate
+from heroctl_core.crypto.pki import (
+    build_ca_certificate,
+    build_node_certificate,
+    create_ca,
+    issue_certificate,
+)
 from heroctl_core.errors import ConfigError
 from heroctl_core.node.keys.loading import read_credentials
 from heroctl_core.raft.network.credentials import TlsCredentials
@@ -76,3 +87,12 @@ def test_explicit_certificate_is_not_parsed_as_derived(tmp_path: Path) -> None:
     text = issue_certificate(tmp_path, "n1").cert_file.read_text()
     assert parse_derived_certificate(ssl.PEM_cert_to_DER_cert(text)) is None
     assert parse_derived_certificate(b"not a certificate") is None
+
+
+def test_certificate_from_a_ca_with_a_similar_name_is_not_parsed_as_derived() -> None:
+    key = ec.generate_private_key(ec.SECP256R1())
+    ca_builder = build_ca_certificate("Acme HeroCtl key CA", key.public_key(), "prod", 1, VALIDITY)
+    ca = ca_builder.sign(key, hashes.SHA256())
+    builder = build_node_certificate(ca, key.public_key(), "prod", "n1", [], VALIDITY)
+    certificate = builder.sign(key, hashes.SHA256())
+    assert parse_derived_certificate(certificate.public_bytes(serialization.Encoding.DER)) is None

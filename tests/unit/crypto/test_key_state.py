@@ -63,6 +63,15 @@ def test_retired_key_encrypts_nothing_wherever_it_is_listed() -> None:
         outdated.list_wrappers()
 
 
+def test_node_without_the_current_key_does_not_encrypt_with_its_own() -> None:
+    """The recovery kit could not open such a backup."""
+    unrelated = BackupKey(b"u" * 32)
+    keys = NodeKeys([unrelated], OLD)
+    keys.read_record = lambda: INSTALLED.with_backup_key(NEW.key_id, [])
+    with pytest.raises(WrongKey, match=f"need the cluster's current key {NEW.key_id}"):
+        keys.list_wrappers()
+
+
 def test_offline_commands_use_the_current_key(tmp_path: Path) -> None:
     write_key_cache(tmp_path, INSTALLED)
     assert choose_offline_backup_key(tmp_path, [KIT]) == [OLD]

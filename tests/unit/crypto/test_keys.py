@@ -64,6 +64,7 @@ def test_install_script_creates_the_key_with_mode_600(tmp_path: Path) -> None:
         TEXT.decode().encode("utf-16"),
         RAW.hex().encode() + b"\n",
         RAW.hex().upper().encode(),
+        b"# production\n\n" + TEXT + b"\n \n# keep this safe\n",
     ],
 )
 def test_key_is_loaded_from_common_encodings(tmp_path: Path, text: bytes) -> None:
@@ -168,6 +169,11 @@ def test_key_cannot_be_printed_copied_or_modified() -> None:
     with pytest.raises(AttributeError):
         key.key_id = "0" * 16
     assert not hasattr(key, "__dict__")
+
+
+@pytest.mark.parametrize("other", [None, BackupKey(RAW).recipient])
+def test_key_differs_from_values_of_other_types(other: object) -> None:
+    assert BackupKey(RAW) != other
 
 
 @pytest.mark.parametrize("size", [0, 16, 31, 33])

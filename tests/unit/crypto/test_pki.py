@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.crypto import pki
@@ -87,6 +88,18 @@ def test_certificate_does_not_outlive_its_ca(tmp_path: Path) -> None:
     assert len(warnings) == 2 and all("expires in 19 days" in text for text in warnings)
 
 
+def test_issuing_warns_only_if_the_ca_shortens_the_validity(ca_dir: Path) -> None:
+    assert pki.issue_certificate(ca_dir, "node-1").warning is None
+    late = pki.issue_certificate(ca_dir, "node-2", now=NOW + timedelta(days=pki.CA_DAYS - 20))
+    assert "expires with its CA" in str(late.warning)
+
+
+def test_certificate_can_name_another_cluster_than_its_ca(ca_dir: Path) -> None:
+    pki.issue_certificate(ca_dir, "node-1", cluster="staging")
+    tls_files = replace(tls_files_in(ca_dir), owner=Certificate("staging", "node-1"))
+    assert load_credentials(tls_files).warnings == []
+
+
 def test_short_lived_certificate_is_reported_only_in_its_last_quarter(
     ca_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -132,6 +145,12 @@ def test_invalid_node_name_or_address_is_rejected(
     assert {path.name for path in ca_dir.iterdir()} == {"ca.crt", "ca.key"}
 
 
+def test_invalid_cluster_name_creates_no_ca(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="is not a valid name"):
+        pki.create_ca(tmp_path, "prod/eu")
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_missing_ca_hint_points_to_the_ca_option(tmp_path: Path) -> None:
     """Nodes would reject certificates from a newly created CA."""
     with pytest.raises(ConfigError) as caught:
@@ -149,6 +168,15 @@ def test_unusable_ca_is_reported(ca_dir: Path) -> None:
         pki.issue_certificate(ca_dir, "node-1")
     (ca_dir / "ca.key").chmod(0o640)
     with pytest.raises(FileFault, match="can be read"):
+        pki.issue_certificate(ca_dir, "node-1")
+
+
+def test_ca_key_of_another_algorithm_is_reported(ca_dir: Path) -> None:
+    pem = Ed25519PrivateKey.generate().private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    (ca_dir / "ca.key").write_bytes(pem)
+    with pytest.raises(ConfigError, match="is not a CA key created by heroctl tls init"):
         pki.issue_certificate(ca_dir, "node-1")
 
 

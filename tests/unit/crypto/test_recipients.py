@@ -56,6 +56,12 @@ def test_mistyped_recipient_is_rejected() -> None:
             Recipient.parse(wrong)
 
 
+def test_recipient_with_a_short_key_id_is_rejected_despite_its_checksum() -> None:
+    text = str(Recipient(KEY.key_id[:-2], RECIPIENT.public))
+    with pytest.raises(ValueError, match="not a valid recipient"):
+        Recipient.parse(text)
+
+
 def test_low_order_public_key_is_rejected() -> None:
     """With such a point, anyone could compute the shared secret."""
     weak = Recipient(KEY.key_id, bytes(32))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import pickle
 
 import pytest
@@ -108,12 +109,14 @@ def test_wrong_key_missing_key_and_damage_raise_distinct_errors() -> None:
         lambda tree: [2, *tree[1:]],
         lambda tree: tree[:3],
         lambda tree: [tree[0], b"short", *tree[2:]],
+        lambda tree: [tree[0], None, *tree[2:]],
         lambda tree: [*tree[:2], b"another!", tree[3]],
         lambda tree: [*tree[:2], [], tree[3]],
         lambda tree: [*tree[:3], []],
         lambda tree: [*tree[:3], tree[3] * 2],
         lambda tree: [*tree[:3], [[tree[3][0][0], b"x" * 31]]],
         lambda tree: [*tree[:3], [[tree[3][0][0], b"x" * 32]]],
+        lambda tree: [*tree[:3], [[tree[3][0][0], None]]],
         lambda tree: [*tree[:3], 7],
         lambda tree: {},
         lambda tree: None,
@@ -123,6 +126,14 @@ def test_malformed_keyring_is_damaged(edit: object) -> None:
     tree = unpack(Keyring.create().export())
     with pytest.raises(Damaged):
         Keyring.load(pack(edit(tree)))  # type: ignore[operator]
+
+
+def test_short_data_key_is_damaged_although_its_id_matches() -> None:
+    """AES would silently accept it as a 128-bit key."""
+    key = bytes(16)
+    key_id = hmac.digest(key, b"heroctl data key id", "sha256")[:8]
+    with pytest.raises(Damaged):
+        Keyring.load(pack([1, bytes(16), key_id, [[key_id, key]]]))
 
 
 def test_invalid_msgpack_keyring_is_damaged() -> None:
