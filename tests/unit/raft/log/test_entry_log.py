@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
+import shutil
 import subprocess
 import sys
 import threading
@@ -13,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import heroctl_core
-from heroctl_core.errors import LogFault, LogFull, UsageError
+from heroctl_core.errors import FileLost, LogFault, LogFull, NodeFault, UsageError
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
@@ -61,6 +63,25 @@ def test_enospc_from_fdatasync_is_fatal(tmp_path: Path) -> None:
     disk.fail["sync_data"] = NO_SPACE
     with pytest.raises(LogFault):
         log.sync()
+
+
+def test_shortage_of_file_descriptors_does_not_require_a_reboot(tmp_path: Path) -> None:
+    log, disk = make(tmp_path)
+    fill(log, 1, size=SEGMENT)
+    disk.fail["create"] = OSError(errno.EMFILE, "Too many open files")
+    with pytest.raises(NodeFault, match="Too many open files") as caught:
+        log.sync()
+    log.close()
+    assert not isinstance(caught.value, LogFault)
+
+
+def test_compacted_entry_has_no_term(tmp_path: Path) -> None:
+    log, _ = make(tmp_path)
+    fill(log, 3)
+    log.compact(DumpRef(3, 1, "", "d"), 3)
+    with pytest.raises(ValueError, match="entry 2 is not in"):
+        log.term_at(2)
+    log.close()
 
 
 def test_closed_log_rejects_calls(tmp_path: Path) -> None:
@@ -127,6 +148,34 @@ def test_partial_frame_is_wiped_before_starting_a_new_segment(tmp_path: Path) ->
     log.sync()
     assert len(list((tmp_path / "log").iterdir())) == 2
     assert reopen_log(tmp_path).entries == log.entries
+
+
+def test_wiped_partial_frame_is_synced_before_a_new_segment_exists(tmp_path: Path) -> None:
+    """If a power cut brought the partial frame back, the log would count as damaged."""
+    log, disk = make(tmp_path)
+    fill(log, 1)
+    disk.fail["write"] = NO_SPACE
+    with pytest.raises(LogFull):
+        log.sync()
+    disk.fail.clear()
+    disk.operations.clear()
+    fill(log, 1, size=SEGMENT)
+    log.sync()
+    log.close()
+    assert disk.operations[:3] == ["write", "sync_data", "create"]
+
+
+@pytest.mark.parametrize("size", [1, SEGMENT], ids=["same segment", "new segment"])
+def test_sync_fails_after_the_directory_was_replaced_by_a_copy(tmp_path: Path, size: int) -> None:
+    log, _ = make(tmp_path)
+    moved = (tmp_path / "log").rename(tmp_path / "moved")
+    shutil.copytree(moved, tmp_path / "log")
+    fill(log, 1, size=size)
+    with pytest.raises(FileLost):
+        log.sync()
+    log.close()
+    with pytest.raises(FileLost):
+        log.sync()
 
 
 def test_shorter_frame_can_overwrite_a_partial_one(tmp_path: Path) -> None:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import itertools
+import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from heroctl_core.errors import ArchiveError, Damaged, LogFault, NotAnArchive, UnsupportedVersion
-from heroctl_core.raft.log import segments
+from heroctl_core.raft.log import records, segments
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.log.scan import scan_log
@@ -306,3 +308,44 @@ def test_index_gap_with_valid_checksums_is_damage(folder: Path) -> None:
     log.close()
     with pytest.raises(Damaged, match="frame 5: entry 10 follows entry 4"):
         reopened(folder)
+
+
+def test_entry_of_zeros_is_kept_after_a_segment_full_of_data(folder: Path) -> None:
+    """Both segments are read into the same buffer, which skips zeros where it can."""
+    with closing(RaftLog.create(folder, segment_bytes=4 * SEGMENT)) as log:
+        for index, byte in enumerate((b"x", b"\0"), 2):
+            log.append(byte * 3 * SEGMENT, index, 1)
+            log.sync()
+    assert len(log.segment_paths) == 2
+    again = reopened(folder)
+    assert again.last_index == 3
+    assert again.entries == log.entries
+
+
+@pytest.mark.parametrize("spare_bytes", [0, records.HEAD_BYTES - 1])
+def test_segment_without_room_for_another_frame_is_read(folder: Path, spare_bytes: int) -> None:
+    empty_frame, _ = records.encode_frame(0, 0, [records.encode_entry_head(2, 1, 0)], 0)
+    with closing(RaftLog.create(folder, segment_bytes=SEGMENT)) as log:
+        fill(log, 1, size=SEGMENT - frame_ends(folder) - len(empty_frame) - spare_bytes)
+    assert frame_ends(folder) == SEGMENT - spare_bytes
+    assert reopened(folder).entries == log.entries
+
+
+def test_segment_that_ends_inside_its_preamble_is_damage(folder: Path) -> None:
+    RaftLog.create(folder, segment_bytes=SEGMENT).close()
+    os.truncate(last_file(folder), segments.PREAMBLE_BYTES - 1)
+    with pytest.raises(Damaged, match="truncated inside its preamble"):
+        reopened(folder)
+
+
+def test_flipped_bit_in_a_log_without_entries_is_damage(folder: Path) -> None:
+    """A segment is complete before it gets its name, so its first frame is never a torn write."""
+    RaftLog.create(folder, segment_bytes=SEGMENT).close()
+    path = last_file(folder)
+    whole = path.read_bytes()
+    for at in range(len(b"heroctl log\n"), frame_ends(folder), 4):
+        flipped = bytearray(whole)
+        flipped[at] ^= 0x10
+        path.write_bytes(flipped)
+        with pytest.raises(Damaged):
+            reopened(folder)

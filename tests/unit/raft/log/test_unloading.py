@@ -8,6 +8,7 @@ import random
 import resource
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -144,6 +145,17 @@ def test_entry_that_changed_on_disk_is_reported(tmp_path: Path) -> None:
     path.write_bytes(path.read_bytes().replace(b"xxx", b"xyx", 1))
     with pytest.raises(Damaged, match="an entry has changed on disk"):
         log.load(log.entries)
+
+
+def test_bad_sector_is_read_once_and_entries_in_memory_stay_available(tmp_path: Path) -> None:
+    """Each attempt to read it can stall the node for seconds."""
+    log = create_unloaded_log(tmp_path)
+    with patch.object(os, "pread", side_effect=OSError(errno.EIO, "bad sector")) as read:
+        for _ in range(2):
+            with pytest.raises(Damaged, match="bad sector"):
+                log.load(log.entries)
+    assert read.call_count == 1
+    assert log.load(log.entries[:1]) == [(ANCHOR_DATA, 1, 0)]
 
 
 def test_deleted_segment_is_reported(tmp_path: Path) -> None:
