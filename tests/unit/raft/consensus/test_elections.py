@@ -7,7 +7,7 @@ import random
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown, ReadOnly
-from heroctl_core.raft.consensus.elections import Elections
+from heroctl_core.raft.consensus.elections import ELECTION_TIMEOUTS_MAX, Elections
 from heroctl_core.raft.consensus.votes import is_log_up_to_date, may_participate
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.raft_bench import RaftBench, append_entries, entries, members
@@ -288,3 +288,47 @@ def test_waiting_member_sleeps_after_its_election_timeout(state: str) -> None:
         node.lost_below = 10
     bench.clock.advance(3.0)
     assert node.run_iteration() > 0
+
+
+def test_stall_does_not_delay_the_election_after_the_leader_disconnected() -> None:
+    election_state, clock = start_elections()
+    election_state.record_leader_contact()
+    election_state.on_leader_disconnected()
+    clock.advance(0.5)
+    election_state.excuse_silence(0.5, max_s=5.0)
+    assert election_state.has_timed_out()
+
+
+def test_stall_does_not_excuse_a_leader_that_was_already_overdue() -> None:
+    election_state, clock = start_elections()
+    election_state.record_leader_contact()
+    clock.advance(4.0)
+    election_state.excuse_silence(3.0, max_s=5.0)
+    assert election_state.has_timed_out()
+
+
+def test_healthy_cluster_never_warns_of_a_stalled_election() -> None:
+    bench = RaftBench()
+    bench.start_cluster()
+    for _ in range(2 * ELECTION_TIMEOUTS_MAX):
+        bench.clock.advance(0.5)
+        bench.run(0.01)
+    assert [node.warnings for node in bench.nodes.values()] == [[], [], []]
+
+
+def test_node_that_may_not_vote_does_not_warn_of_a_stalled_election() -> None:
+    bench = RaftBench()
+    node = bench.start("a", members("a"))
+    node.suspend("a restore has replaced its generation")
+    bench.clock.advance(ELECTION_TIMEOUTS_MAX + 1)
+    assert node.warnings == []
+
+
+def test_write_that_could_not_be_forwarded_is_known_not_to_be_applied() -> None:
+    bench = RaftBench()
+    bench.start_cluster()
+    bench.stop("a")
+    bench.stop("c")
+    write = bench.write("b", 1)
+    bench.run(1.5)
+    assert isinstance(write.exception(0), ReadOnly)

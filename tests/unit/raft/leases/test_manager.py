@@ -44,6 +44,23 @@ def test_new_leader_grants_a_full_ttl_from_its_election() -> None:
     assert not bench.holds("b")
 
 
+def test_lock_does_not_expire_before_the_new_leader_has_committed_an_entry() -> None:
+    """Until then, it can confirm no renewal, and its state may have an outdated TTL."""
+    bench = LockCluster()
+    bench.stop("a")
+    leader = bench.elect("b", cut="c")
+    term = leader.core.term
+    bench.receive("b", "c", ["vote", term])
+    for _ in range(70):  # The follower responds, but is still catching up.
+        bench.clock.advance(0.1)
+        bench.receive(
+            "b", "c", ["next", term, leader.replication.seq, leader.core.noop_index, False]
+        )
+    assert leader.leading
+    bench.run(0.5)
+    assert bench.renew("b", ONE) == {ONE}
+
+
 def test_deposed_leader_does_not_confirm_a_renewal() -> None:
     """The new leader has not seen the renewal and could drop the lock, so it must be asked."""
     bench = LockCluster()
