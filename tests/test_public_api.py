@@ -33,8 +33,10 @@ def list_modules_loaded_by(statement: str) -> set[str]:
 @pytest.mark.parametrize("name", ["ControlPlane", "Client"])
 def test_importing_an_entry_point_does_not_load_the_state_machine(name: str) -> None:
     """The state machine's commands would double the import time."""
-    check = "assert 'heroctl_core.state.commands' not in sys.modules"
-    list_modules_loaded_by(f"import sys\nfrom heroctl_core import {name}\n{check}")
+    code = f"import sys\nfrom heroctl_core import {name}\nprint(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert "heroctl_core" in loaded
+    assert "heroctl_core.state.commands" not in loaded
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # The walk reads every alias.

@@ -76,6 +76,7 @@ def test_route_needs_its_job_and_its_host(served: ServedNode, way: str) -> None:
 
 def test_token_that_may_write_all_routes_needs_no_job(served: ServedNode) -> None:
     connect(served, "http", [allow("ingress", "*")])("any", OLD | {"path": "/new"})
+    assert served.node.ingress.get("any").job == "billing"
 
 
 def test_writing_settings_is_not_enough_for_a_proxy_record(served: ServedNode) -> None:

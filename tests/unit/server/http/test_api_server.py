@@ -148,5 +148,7 @@ def test_socket_of_another_listener_is_left_alone(tmp_path: Path) -> None:
     other = tmp_path / "other.sock"
     with local_socket.listen(other):
         with ApiServer(MemoryNode(tmp_path), socket_path=path):
+            inode = other.stat().st_ino
             other.rename(path)
+        assert path.stat().st_ino == inode
         local_socket.connect(path, DEADLINE_S).close()

@@ -240,9 +240,12 @@ def test_disconnected_watcher_is_removed_immediately(
     """Otherwise each change would be sent twice for every client that reconnected."""
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 3600.0)
     client = served.client()
-    open_stream(client, prefix="jobs/")
+    handler = served.server._dispatcher._watch_handler
+    stream = open_stream(client, prefix="jobs/")
+    assert len(handler._watches) == 1
+    stream.close()
     client.close()
-    wait(lambda: not served.server._dispatcher._watch_handler._watches)
+    assert wait(lambda: not handler._watches)
 
 
 def test_watch_queue_overflow_ends_with_slow_consumer(
