@@ -1,5 +1,6 @@
 """A node's threads share a few companions, which end with the node."""
 
+import math
 import os
 import threading
 from weakref import WeakSet
@@ -10,9 +11,10 @@ from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.base import companions
 from heroctl_core.base.cancellation import cancellation_scope, raise_if_cancelled
 from heroctl_core.base.companions import borrow_companion, run_on_companion
+from heroctl_core.base.deadlines import deadline_scope, limit_wait
 from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.errors import Interrupted
-from tests.harness.polling import wait
+from tests.harness.polling import DEADLINE_S, wait
 
 
 @pytest.fixture(autouse=True)
@@ -61,6 +63,14 @@ def test_companion_of_an_interrupted_borrower_is_not_lent_again(keeper):
 
 def test_thread_of_the_host_does_its_own_work(keeper):
     assert run_on_companion(threading.current_thread) is threading.current_thread()
+
+
+def test_work_keeps_the_deadline_of_its_caller(keeper):
+    def work():
+        with deadline_scope(DEADLINE_S):
+            return run_on_companion(lambda: limit_wait(math.inf))
+
+    assert call_on_new_node_thread(work) <= DEADLINE_S
 
 
 def test_work_on_a_companion_can_be_cancelled(keeper):

@@ -109,6 +109,7 @@ def test_correct_condition_is_not_reported(condition: str) -> None:
         "if not d: act(1)\nif d.allowed: act(2)",
         "if not d: return 401\nif not d.allowed: return 403\nreturn 200",
         "if not d: return\nreturn d.allowed",
+        "if d: act(); return d.allowed",
         "if d:\n while True: pass",
     ],
 )

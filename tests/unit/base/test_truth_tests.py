@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -104,6 +105,15 @@ def test_skipped_denial_is_logged_once(caplog: pytest.LogCaptureFixture) -> None
             assert len(caplog.messages) == count
     assert caplog.messages[0].startswith(f"{__file__}:")
     assert "use `if not decision.allowed`" in caplog.text
+
+
+def test_denial_can_be_tested_while_the_interpreter_exits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A late `__del__` method cannot import anything."""
+    decision = Decision(allowed=False)
+    with monkeypatch.context() as exiting:
+        exiting.setattr(sys, "is_finalizing", lambda: True)
+        exiting.setitem(sys.modules, "heroctl_core.base.skipped_reads", None)
+        assert not (decision and decision.allowed)
 
 
 def test_correct_tests_of_a_denial_are_silent_and_their_cache_is_limited(

@@ -10,7 +10,8 @@ import pytest
 from heroctl_core.cache import follower
 from heroctl_core.cache.contents import CacheContents
 from heroctl_core.cache.follower import INITIAL_LOAD_TIMEOUT_S, CacheUpdater
-from heroctl_core.errors import NotApplied
+from heroctl_core.errors import NotApplied, Overloaded
+from tests.harness.injectors.refused_threads import refuse_threads
 
 
 class ManualSource:
@@ -70,3 +71,8 @@ def test_initial_load_times_out_if_no_rows_arrive(
         for seconds in updater.load_initial_rows():
             now_s += seconds
     assert now_s < INITIAL_LOAD_TIMEOUT_S + 1
+
+
+def test_cache_that_nothing_would_update_is_refused(source: ManualSource) -> None:
+    with refuse_threads("heroctl-copy"), pytest.raises(Overloaded):
+        next(CacheUpdater("job", source).load_initial_rows())
