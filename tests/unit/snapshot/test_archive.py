@@ -66,6 +66,12 @@ def test_archive_can_be_written_to_a_stream(workshop: Workshop) -> None:
     assert workshop.left_behind() == []
 
 
+def test_save_leaves_nothing_in_the_buffer_of_a_stream(workshop: Workshop) -> None:
+    with workshop.target.open("wb", buffering=2**20) as stream:
+        saved = workshop.save(stream)
+        assert workshop.target.stat().st_size == saved.size_bytes
+
+
 def test_reading_a_descriptor_keeps_its_position(workshop: Workshop) -> None:
     workshop.save()
     with workshop.target.open("rb") as file:

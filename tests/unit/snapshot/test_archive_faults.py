@@ -12,9 +12,11 @@ from typing import Any
 
 import pytest
 
+from heroctl_core.base import portable
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, FileFault, NoKey, NotAnArchive, UsageError, WrongKey
-from heroctl_core.snapshot.archive import Section, open_archive, outline
+from heroctl_core.snapshot import writer
+from heroctl_core.snapshot.archive import Section, open_archive, outline, rewrap
 from heroctl_core.snapshot.manifest import ManifestHeader
 from tests.harness.backups.archives import Workshop
 
@@ -43,6 +45,52 @@ def test_full_disk_keeps_the_old_file_and_leaves_no_debris(workshop: Workshop, l
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
     assert workshop.target.read_bytes() == b"old"
     assert workshop.left_behind() == ["snap.tar.gz"]
+
+
+@pytest.mark.parametrize(
+    "replace_archive",
+    [
+        lambda workshop: workshop.save(overwrite=True),
+        lambda workshop: rewrap(workshop.target, [workshop.key], [OTHER]),
+    ],
+    ids=["save", "rewrap"],
+)
+def test_badly_written_file_does_not_replace_a_good_archive(
+    workshop: Workshop,
+    monkeypatch: pytest.MonkeyPatch,
+    replace_archive: Callable[[Workshop], object],
+) -> None:
+    """The page cache hides the damage, so the file must be read back from the disk."""
+
+    def reveal_bad_sector(fd: int) -> None:
+        os.pwrite(fd, bytes(512), 512)
+
+    workshop.save()
+    intact = workshop.target.read_bytes()
+    monkeypatch.setattr(portable, "evict_from_page_cache", reveal_bad_sector)
+    with pytest.raises(Damaged):
+        replace_archive(workshop)
+    assert workshop.target.read_bytes() == intact
+    assert workshop.left_behind() == ["snap.tar.gz"]
+
+
+def test_truncated_spool_fails_the_save(
+    workshop: Workshop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reads = [b""] * 100  # A writer that kept reading would exhaust these instead of hanging.
+    monkeypatch.setattr(portable, "read_at", lambda *_: reads.pop())
+    with pytest.raises(FileFault, match="spool file became shorter"):
+        workshop.save()
+    assert workshop.left_behind() == []
+
+
+def test_section_too_large_for_tar_is_named(
+    workshop: Workshop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(writer, "SIZE_MAX", 200)
+    with pytest.raises(UsageError, match=r"section jobs .* the limit is 200"):
+        workshop.save()
+    assert workshop.left_behind() == []
 
 
 def test_broken_stream_is_named_in_the_error(workshop: Workshop) -> None:

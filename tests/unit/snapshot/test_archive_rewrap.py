@@ -61,6 +61,12 @@ def test_missing_key_is_named_and_nothing_changes(workshop: Workshop) -> None:
     assert workshop.target.read_bytes() == before
 
 
+def test_rewrap_for_no_key_is_refused(workshop: Workshop) -> None:
+    workshop.save()
+    with pytest.raises(NoKey):
+        rewrap(workshop.target, [workshop.key], [])
+
+
 def test_unencrypted_or_damaged_archive_is_not_rewrapped(workshop: Workshop) -> None:
     workshop.save(wrappers=[], unencrypted=True)
     with pytest.raises(UsageError, match="not encrypted"):

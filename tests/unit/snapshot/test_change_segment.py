@@ -119,6 +119,15 @@ def test_keyrings_are_unwrapped_inside_the_segment() -> None:
     assert found.fingerprints == {"keyring": row_digest("keyring", KEYRING_KEY, second.export())}
 
 
+def test_other_changes_in_the_revision_of_a_keyring_are_stored_unchanged() -> None:
+    keyring = Keyring.create()
+    others = (("secrets", "db", b"sealed"), ("keyring", KEYRING_KEY, None))
+    step = RevisionChanges(41, 1000, (*others, ("keyring", KEYRING_KEY, b"wrapped")))
+    data = encode_segment(replace(SEGMENT, steps=(step,)), keyring, [KEY], lambda _: keyring)
+    [stored] = decode_segment(data, [KEY]).steps
+    assert stored.changes == (*others, ("keyring", KEYRING_KEY, keyring.export()))
+
+
 def test_no_content_appears_in_plaintext() -> None:
     """Even a fingerprint would let an attacker confirm a guess."""
     row = b"s3cret-value" * 5
@@ -247,7 +256,15 @@ def test_invalid_changes_are_neither_written_nor_read(
 
 
 @pytest.mark.parametrize(
-    "content", [pack([]), pack(7), pack([[1, 2, {}, "", {}]]), pack([[1, 2, {}, b""]]), b"\xc1"]
+    "content",
+    [
+        pack([]),
+        pack(7),
+        pack([[1, 2, {}, "", {}]]),
+        pack([[1, None, {}, b"", {}]]),
+        pack([[1, 2, {}, b""]]),
+        b"\xc1",
+    ],
 )
 def test_malformed_encrypted_content_is_damage(
     content: bytes, monkeypatch: pytest.MonkeyPatch

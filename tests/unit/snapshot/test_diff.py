@@ -90,6 +90,10 @@ def test_rows_are_matched_across_all_shards() -> None:
     assert not list(diff(before, before))
 
 
+def test_removal_of_the_last_job_is_reported() -> None:
+    assert describe_diff(state(job("web")), state()) == {"job web": ("removed", {})}
+
+
 def test_revisions_history_and_job_status_are_ignored() -> None:
     once = state(job("web", image="a"))
     again = state(
@@ -130,6 +134,12 @@ def test_metrics_and_extensions_have_no_fields() -> None:
     rows = {"ext-x": [("k", b"\xc1")]}
     extended = DiffSide([*one.kinds, "ext-x"], lambda kind: rows.get(kind) or one.rows(kind), None)
     assert list(diff(one, extended)) == [ObjectChange("added", "ext-x", "k")]
+
+
+def test_changed_row_of_an_extension_is_not_decoded() -> None:
+    before = DiffSide(["ext-x"], lambda _: [("k", b"old")], None)
+    after = DiffSide(["ext-x"], lambda _: [("k", b"new")], None)
+    assert list(diff(before, after)) == [ObjectChange("changed", "ext-x", "k")]
 
 
 @pytest.mark.parametrize(

@@ -15,13 +15,15 @@ from hashlib import sha256
 
 import pytest
 
+from heroctl_core import limits
 from heroctl_core.base import portable
 from heroctl_core.base.second_core import INLINE_BYTES
 from heroctl_core.errors import ArchiveError, Damaged, FileFault
 from heroctl_core.snapshot import envelope
 from heroctl_core.snapshot.archive import hash_archive_file, open_archive, outline
-from heroctl_core.snapshot.container import GzipWriter
+from heroctl_core.snapshot.container import ContainerWriter, GzipWriter
 from tests.harness.polling import wait
+from tests.harness.work import measure_peak_bytes
 
 ROW_BYTES = 100_000
 READS_MAX = 60
@@ -147,6 +149,17 @@ def test_partial_verifications_do_not_vouch_for_other_rows(workshop):
     assert "section jobs: fingerprint" in find_error(workshop)[1]
 
 
+def test_caller_that_hashes_the_rows_itself_finds_corruption(workshop):
+    """A restore does so while it loads them."""
+    save_with_corrupt_jobs(workshop, is_loaded_next=True)
+    fingerprints = {section.name: section.fingerprint for section in workshop.sections()}
+    with (
+        open_archive(workshop.target, [workshop.key]) as archive,
+        pytest.raises(Damaged, match="section jobs: fingerprint"),
+    ):
+        archive.verify_fingerprints(fingerprints)
+
+
 @pytest.mark.parametrize(
     "options", [{}, {"is_loaded_next": True, "checks": {"jobs": lambda key, row: None}}]
 )
@@ -162,6 +175,15 @@ def test_digest_is_that_of_the_file_whatever_it_holds(workshop):
     for data in (intact, gzip.decompress(intact), *damage_bytes(intact, 2), b"", b"<html>"):
         workshop.target.write_bytes(data)
         assert hash_archive_file(workshop.target) == sha256(data).hexdigest()
+
+
+def test_oversized_manifest_is_refused_without_being_loaded(workshop):
+    size_bytes = 12 * limits.ARCHIVE_JSON_BYTES
+    with workshop.target.open("wb") as file:
+        container = ContainerWriter(file.write, time_s=0)
+        container.write_member("manifest.json", size_bytes, [bytes(size_bytes)])
+        container.finish()
+    assert measure_peak_bytes(lambda: find_error(workshop)) < size_bytes
 
 
 def test_large_archive_round_trips_and_leaves_no_thread(workshop):
