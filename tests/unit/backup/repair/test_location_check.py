@@ -15,6 +15,7 @@ from heroctl_core.backup.repair import verification
 from heroctl_core.backup.repair.location_check import CHECK_INTERVAL_S
 from heroctl_core.backup.runs.run import rewrap_object
 from heroctl_core.catalogue.records import damage
+from heroctl_core.catalogue.records.backup_records import Copy, CopyState
 from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
@@ -318,3 +319,18 @@ def test_long_pass_first_reads_what_was_stored_meanwhile(node, monkeypatch):
     reads.clear()
     node.repair(HOUR_S)
     assert reads == [node.list_segment_files()[-1].name, snapshot]
+
+
+@pytest.mark.parametrize("state", [CopyState.MISSING, None])
+def test_mark_does_not_undo_a_change_made_during_the_check(node, monkeypatch, state):
+    newest = node.newest
+    changed = replace(newest, copies={"near": Copy(state, 1)}) if state else None
+
+    def change_and_fail(*_):
+        node.backups._change_archive(newest.name, lambda _: changed)
+        raise StorageUnavailable("503")
+
+    monkeypatch.setattr(node.stores["near"], "list", change_and_fail)
+    node.repair(CHECK_INTERVAL_S)
+    records = {archive.name: archive for archive in node.backups.archives()}
+    assert records.get(newest.name) == changed

@@ -16,6 +16,9 @@ from heroctl_core.backup.repair.rules import (
     RepairFacts,
     Step,
     decide_repair,
+    has_disappeared,
+    list_wrong_sizes,
+    was_deleted,
 )
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
@@ -78,3 +81,48 @@ def test_only_own_segments_after_the_base_snapshot_are_replaced(
 def test_snapshot_in_the_same_second_as_a_finding_lets_the_loss_be_reported() -> None:
     finding = build_finding(ARCHIVES[8].name, ARCHIVES[1].created_ms + 100, "listing")
     assert decide_repair(finding, FACTS, Condition.BAD, OtherCopies.NONE) is Step.REPORT_LOST
+
+
+@pytest.mark.parametrize("records", [{"deleted": [ARCHIVES[1].name]}, {"archives": []}])
+def test_snapshot_counts_as_deleted_only_once_it_has_left_the_listing(records):
+    name = ARCHIVES[1].name
+    finding = build_finding(name, NOW_MS, "verification")
+    facts = replace(FACTS, **records)
+    assert was_deleted(finding, facts)
+    assert not was_deleted(finding, replace(facts, listed={name: 1}))
+    assert not was_deleted(replace(finding, name=None), facts)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "location", "state", "is_damage"),
+    [
+        ("prod", "far", CopyState.OK, True),
+        ("prod", "far", CopyState.PENDING, False),
+        ("prod", "near", CopyState.OK, False),
+        ("staging", "far", CopyState.OK, False),
+    ],
+)
+def test_wrong_size_is_damage_only_in_a_copy_that_the_cluster_has_stored(
+    cluster, location, state, is_damage
+):
+    archive = replace(ARCHIVES[1], copies={location: Copy(state, 0)})
+    owner = Owner(cluster, CLUSTER_ID)
+    facts = replace(FACTS, owner=owner, archives=[archive], listed={archive.name: 0})
+    assert bool(list_wrong_sizes(facts)) is is_damage
+
+
+@pytest.mark.parametrize(
+    ("state", "is_missing", "expected"),
+    [(CopyState.OK, True, True), (CopyState.OK, False, False), (CopyState.FAILED, True, False)],
+)
+def test_neither_damage_nor_a_failed_upload_is_a_disappearance(state, is_missing, expected):
+    archive = replace(ARCHIVES[1], copies={"far": Copy(state, 0)})
+    finding = build_finding(archive.name, NOW_MS, "listing", is_missing=is_missing)
+    assert has_disappeared(finding, replace(FACTS, archives=[archive])) is expected
+
+
+@pytest.mark.parametrize(("lost_until", "step"), [(None, Step.WAIT), (80, Step.FORGET)])
+def test_reported_loss_of_a_truncated_snapshot_ends_with_the_window(lost_until, step):
+    name = ARCHIVES[40].name
+    finding = replace(build_finding(name, NOW_MS, "listing"), lost_until=lost_until)
+    assert decide_repair(finding, replace(FACTS, listed={name: 0}), Condition.BAD) is step
