@@ -66,3 +66,21 @@ def test_outdated_samples_cause_one_handover_in_two_minutes(
     for now_s, count in ((1, 1), (120, 1), (121, 2)):
         handover.hand_over_if_needed()
         assert len(transfers) == count, now_s
+
+
+def test_leader_that_can_write_its_backups_keeps_leading(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = MemoryNode(tmp_path)
+    transfers: list[str] = []
+    members = SimpleNamespace(transfer_leader=lambda name, actor: transfers.append(name))
+    parts = SimpleNamespace(
+        runtime=node.replicator,
+        clock=SimpleNamespace(monotonic_s=lambda: 1),
+        backup_health=SimpleNamespace(has_failed_local_write=False),
+        data_dir=SimpleNamespace(path=tmp_path),
+        catalogue=SimpleNamespace(metrics=node.metrics, members=members),
+    )
+    monkeypatch.setattr(full_disk, "choose_successor", lambda *_: "a")
+    FullDiskHandover(cast(NodeParts, parts)).hand_over_if_needed()
+    assert transfers == []
