@@ -147,3 +147,10 @@ def test_own_directory_is_full_if_the_run_failed_there(tmp_path: Path, node: str
     error = f"local@{node}: {FULL}"
     shop.backups._put_run(Run(NOW_MS + 1, NOW_MS, node, "m1", state=RunState.FAILED, error=error))
     assert bool(shop.plan_deletions()) == (node == "n1")
+
+
+@pytest.mark.parametrize("error", [None, "local@n1: permission denied"])
+def test_own_directory_is_not_full_after_another_failure(tmp_path: Path, error: str | None) -> None:
+    shop = FullShop(tmp_path, "local@n1")
+    shop.backups._put_run(Run(NOW_MS + 1, NOW_MS, "n1", "m1", state=RunState.FAILED, error=error))
+    assert not shop.plan_deletions()

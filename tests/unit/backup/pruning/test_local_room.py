@@ -1,6 +1,7 @@
 """A node that is short of space deletes only the local snapshots that a destination returns."""
 
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -8,7 +9,13 @@ from heroctl_core.backup.pruning.local_room import CopyHolder, LocalRoom
 from heroctl_core.backup.storage import free_space
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.catalogue.records.backup_records import CopyState
-from heroctl_core.errors import HeroctlError, Interrupted, PermissionMissing, StorageUnavailable
+from heroctl_core.errors import (
+    HeroctlError,
+    Interrupted,
+    PermissionMissing,
+    StorageDenied,
+    StorageUnavailable,
+)
 from heroctl_core.limits import MIB
 from heroctl_core.state.backups import PAUSED, REHEARSAL
 from tests.harness.backups.shop_backups import THEIRS, Shop, names_at, outline_of
@@ -157,3 +164,40 @@ def test_closing_cancels_the_download(shop):
     with pytest.raises(Interrupted):
         shop.make_room()
     assert names_at(shop.local) == set(shop.names)
+
+
+@pytest.mark.parametrize("capacity", [5, 4, 3])
+def test_only_the_snapshots_that_must_go_are_downloaded(shop, capacity):
+    shop.capacity = capacity
+    with patch.object(shop.far, "get", wraps=shop.far.get) as get:
+        shop.make_room()
+    assert {call.args[0] for call in get.call_args_list} == set(shop.names[capacity:])
+
+
+def test_file_that_is_not_a_snapshot_stays(shop):
+    for storage in (shop.far, shop.local):
+        storage.put_bytes("notes.txt", b"notes")
+    assert shop.make_room() == [0, 1]
+    assert "notes.txt" in names_at(shop.local)
+
+
+def test_removed_destination_does_not_hold_back_a_snapshot(shop):
+    shop.remember(outline_of(4), local=CopyState.OK, far=CopyState.OK, gone=CopyState.PENDING)
+    assert shop.make_room() == [0, 1, 2]
+
+
+def test_denied_deletion_is_reported_and_not_repeated_immediately(shop, caplog):
+    with patch.object(shop.local, "delete", side_effect=StorageDenied("read-only")):
+        assert len(shop.make_room()) == 5
+    assert f"cannot delete {shop.names[4]} to make room" in caplog.text
+    assert "read-only" in caplog.text
+    assert len(shop.make_room()) == 5
+    shop.clock.advance(300)
+    assert shop.make_room() == [0, 1, 2]
+
+
+def test_failed_deletion_raises_and_keeps_the_record(shop):
+    error = StorageUnavailable("input/output error")
+    with patch.object(shop.local, "delete", side_effect=error), pytest.raises(StorageUnavailable):
+        shop.make_room()
+    assert shop.list_recorded() == set(shop.names)
