@@ -21,7 +21,12 @@ from heroctl_core.catalogue.records.backup_records import CopyState, replace_arc
 from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
 from heroctl_core.catalogue.records.collisions import Collision, record_collision
 from heroctl_core.catalogue.records.declarations import DELETING
-from heroctl_core.errors import NotApplied, StorageDenied, StorageUnavailable, UsageError
+from heroctl_core.errors import (
+    NotApplied,
+    StorageDenied,
+    StorageUnavailable,
+    UsageError,
+)
 from heroctl_core.values.backups import ClusterPosition
 from tests.harness.backups.continuous_node import ContinuousNode, put, store_first_backup
 
@@ -326,3 +331,33 @@ def test_flush_does_not_wait_during_a_collision(node: ContinuousNode) -> None:
     )
     assert "far" in open_backup(node).flush().behind
     assert node.clock.monotonic_s() - started_s == 1
+
+
+def test_only_a_flush_with_continuous_backup_writes_a_request(node: ContinuousNode) -> None:
+    revision = node.node.revision
+    open_backup(node).locate(False)
+    node.node.continuous_backup.locate(True)
+    with pytest.raises(UsageError):
+        node.node.continuous_backup.flush()
+    assert node.node.revision == revision
+
+
+def test_flush_reports_that_the_node_closed_while_it_waited(node: ContinuousNode) -> None:
+    closes_s = node.clock.monotonic_s() + 2
+
+    def get_threads() -> Threads | None:
+        return Threads(node, reacts=False) if node.clock.monotonic_s() < closes_s else None
+
+    def check_not_closed() -> None:
+        if get_threads() is None:
+            raise NotApplied("this node is closed")
+
+    backup = ContinuousBackup(
+        node.node.replicator,
+        node.backups,
+        get_threads,
+        node.clock,
+        _check_not_closed=check_not_closed,
+    )
+    with pytest.raises(NotApplied, match="is closed"):
+        backup.flush()

@@ -8,6 +8,7 @@ import pytest
 
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.state import journal
+from heroctl_core.state.machine import RestoredState
 from tests.harness.backups.continuous_node import (
     ContinuousNode,
     is_snapshot_requested,
@@ -72,3 +73,20 @@ def test_follower_releases_recorded_changes(node: ContinuousNode) -> None:
     assert list_held_keys(node) == ["c"]
     node.segment_writer.run_maintenance()
     assert list_held_keys(node) == []
+
+
+@pytest.mark.parametrize(
+    ("is_catching_up", "is_restored", "held"),
+    [(True, False, ["d"]), (True, True, ["c", "d"]), (False, False, ["c", "d"])],
+)
+def test_writes_release_changes_only_while_catching_up_without_a_restore(
+    node, is_catching_up, is_restored, held
+):
+    put(node, "c")
+    node.advance(60)
+    machine = node.node.replicator.machine
+    machine.is_incomplete = is_catching_up
+    if is_restored:
+        machine.restored = RestoredState(machine.view(), node.clock.time_ms(), machine.audit.head())
+    put(node, "d")
+    assert list_held_keys(node) == held

@@ -23,6 +23,7 @@ from heroctl_core.state.extensions import Extension
 from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
 from tests.harness.backups.backed_up import DAY_MS, BackedUp
 from tests.harness.in_memory.memory_node import KEY
+from tests.harness.polling import wait
 
 
 def test_failure_counters_start_at_zero(node: BackedUp) -> None:
@@ -125,18 +126,18 @@ def test_failed_run_is_logged_recorded_and_retried(
 def test_failing_destination_task_is_logged(
     node: BackedUp, caplog: pytest.LogCaptureFixture
 ) -> None:
-    looked = threading.Event()
     closing = threading.Event()
 
     def look() -> None:
-        looked.set()
         raise StorageUnavailable("far: no answer")
 
     scheduler = Scheduler(node.planner, [DestinationTasks("far", [look])], closing, node.tally)
     scheduler.start()
-    assert looked.wait(10)
-    scheduler.close()
-    assert "a backup task failed for far: no answer" in caplog.messages
+    try:
+        # A task that fails after `close` counts as cancelled, and is not logged.
+        wait(lambda: "a backup task failed for far: no answer" in caplog.messages)
+    finally:
+        scheduler.close()
 
 
 def test_no_run_starts_without_a_quorum(node: BackedUp) -> None:
@@ -180,3 +181,15 @@ def test_undecryptable_secret_fails_backups_until_replaced(node: BackedUp) -> No
     assert [read_data_key_id(sealed) for sealed in list_ciphertexts(fields)] == [
         found.keyring.active
     ] * 2
+
+
+def test_snapshot_that_outlasts_the_node_is_not_stored(node, monkeypatch):
+    """Another process may own the data directory by then."""
+    leader = node.node.replicator.status()
+    stopped = replace(leader, role="stopped")
+    monkeypatch.setattr(
+        node.node.replicator, "status", lambda: stopped if node.backups.runs() else leader
+    )
+    node.planner.run_due()
+    assert node.backups.runs()
+    assert list(node.own.list()) == []

@@ -66,3 +66,9 @@ def test_closing_stops_the_deletion_of_segments(monkeypatch):
     names = deque(map(str, range(100)))
     urgency.run_until_closing([lambda: delete_within_time_limit(storage, names)])
     assert 100 - DELETE_THREADS <= len(names) < 100
+
+
+def test_opening_ends_with_its_period():
+    urgency = Urgency()
+    urgency.extend(0, is_closing=False)
+    assert not urgency.is_opening()
