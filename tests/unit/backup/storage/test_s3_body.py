@@ -40,3 +40,20 @@ def test_truncated_file_is_reported_as_a_local_fault(part):
     with pytest.raises(FileFault, match="became shorter") as raised:
         body.read(100)
     assert body.read_error is raised.value
+
+
+@pytest.mark.parametrize("size", [None, -1])
+def test_read_without_a_size_returns_all_remaining_bytes(part, size):
+    assert ProgressBody(part, lambda _: None).read(size) == DATA
+
+
+def test_neither_signing_nor_a_repeated_attempt_changes_the_progress(part):
+    reported = []
+    body = ProgressBody(part, reported.append)
+    for sent_bytes in (300, 100, 500):
+        body.start()
+        body.read()
+        body.seek(0)
+        body.mark_signed()
+        body.read(sent_bytes)
+    assert reported == [300, 200]

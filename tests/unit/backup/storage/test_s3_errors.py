@@ -8,6 +8,7 @@ from heroctl_core.backup.storage.s3_errors import (
     RetryAction,
     S3ErrorResponse,
     classify_error_response,
+    may_reject_region,
 )
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 
@@ -135,8 +136,24 @@ def test_failure_is_not_taken_for_a_store_without_versions_or_locks(
         (S3ErrorResponse(500, "InternalError", "write: no space left on device"), True),
         (S3ErrorResponse(403, "AccessDenied", "Transaction cap exceeded"), False),
         (S3ErrorResponse(429, "RequestQuotaExceeded"), False),
+        (S3ErrorResponse(503, "SlowDown", "The request quota is reached"), False),
+        (S3ErrorResponse(403, "QuotaExceeded"), True),
     ],
 )
 def test_only_a_limit_on_storage_means_full(response: S3ErrorResponse, *, is_full: bool) -> None:
     error = classify_error_response("far", "s3://backups/a", "put_object", response).error
     assert ("the destination is full" in error.message) == is_full
+
+
+@pytest.mark.parametrize(
+    ("response", "expected"),
+    [
+        (S3ErrorResponse(400, "InvalidRegionName"), True),
+        (S3ErrorResponse(400, "InvalidArgument", "Region eu-west-1 is unknown"), True),
+        (S3ErrorResponse(400, ""), True),
+        (S3ErrorResponse(400, "ExpiredToken"), False),
+        (S3ErrorResponse(503, "ServiceUnavailable", "The region is overloaded"), False),
+    ],
+)
+def test_rejected_region_is_recognized(response: S3ErrorResponse, *, expected: bool) -> None:
+    assert may_reject_region(response) is expected
