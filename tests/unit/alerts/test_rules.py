@@ -21,6 +21,7 @@ from heroctl_core.catalogue.records.backup_records import (
     Verdict,
 )
 from heroctl_core.catalogue.records.collisions import Collision
+from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.limits import BACKUP_RECORDS
 from heroctl_core.values.alerts import AlertProblem, Severity
@@ -372,3 +373,23 @@ def test_time_ahead_suggests_checking_the_clocks_before_a_restore() -> None:
     """A single server whose clock was set back raises this alert too."""
     (alert,) = evaluate_rules(replace(CALM, state_ahead_s=3600))
     assert alert.advice.startswith("correct the clocks if they are behind")
+
+
+@pytest.mark.parametrize(
+    ("location", "age_ms", "is_firing"),
+    [("far", HOUR_MS - 1, True), ("far", HOUR_MS, False), ("local@n1", 0, False)],
+)
+def test_repaired_loss_at_a_destination_alerts_for_an_hour(
+    location: str, age_ms: int, is_firing: bool
+) -> None:
+    loss = DamageFinding("snapshot", "a", 1, 0, 1, NOW_MS - age_ms, "listing", is_missing=True)
+    backups = BackupFacts(max_age_ms=NOW_MS, destinations=("far",), repaired={location: loss})
+    assert (("copy_failed", location) in list_problems(replace(CALM, backups=backups))) is is_firing
+
+
+def test_abandoned_upload_alerts_immediately_unless_backups_are_off() -> None:
+    archives = (archive(0, far=CopyState.FAILED),)
+    backups = BackupFacts(max_age_ms=NOW_MS, destinations=("far",), archives=archives)
+    assert ("copy_failed", "far") in list_problems(replace(CALM, backups=backups))
+    off = replace(backups, are_off=True)
+    assert ("copy_failed", "far") not in list_problems(replace(CALM, backups=off))

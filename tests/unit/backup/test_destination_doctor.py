@@ -343,3 +343,21 @@ def test_small_volume_is_ok_only_with_a_readable_destination(tmp_path, monkeypat
         probed = check_destination(storage, [], SystemClock())
         assert check_space(tmp_path, Backup(), probed).level == level
         storage.failures["get"] = DENIED
+
+
+def test_readable_destination_does_not_excuse_a_volume_without_room_for_a_backup(
+    tmp_path, monkeypatch
+):
+    (tmp_path / "backups").mkdir()
+    (tmp_path / "backups" / "heroctl-x.tar.gz").write_bytes(bytes(1000))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=2000, free=900))
+    probed = check_destination(MemoryStorage(), [], SystemClock())
+    assert check_space(tmp_path, Backup(), probed).level == "fail"
+
+
+def test_destination_that_drops_metadata_fails(monkeypatch):
+    storage = MemoryStorage()
+    head = storage.head
+    monkeypatch.setattr(storage, "head", lambda name: replace(head(name), metadata={}))
+    [text] = levels(check_destination(storage, [], SystemClock()), "fail")
+    assert "differs from the uploaded one" in text

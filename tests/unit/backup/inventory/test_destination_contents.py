@@ -196,3 +196,11 @@ def test_local_full_disk_is_not_blamed_on_the_destination(shop: Shop, far: Memor
             )
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
+
+
+def test_discovered_copy_joins_the_recorded_ones(shop: Shop, far: MemoryStorage) -> None:
+    shop.remember(outline_of(1), near=CopyState.OK)
+    shop.put(far, outline_of(1))
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
+    [archive] = shop.backups.archives()
+    assert set(archive.copies) == {"near", "far"}
