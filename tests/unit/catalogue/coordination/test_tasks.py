@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 
@@ -177,3 +178,19 @@ def test_task_operations_are_authorized_by_task_name(
     assert [task.name for task in tasks.list(actor=runner)] == ["invoices", "mails"]
     with pytest.raises(CommandRejected, match="task nobody does not exist"):
         tasks.run("nobody")
+
+
+def test_no_task_runs_in_an_unconfirmed_cluster(catalogue, owner, replicator, monkeypatch):
+    status = replace(replicator.status(), fencing="unconfirmed")
+    monkeypatch.setattr(replicator, "status", lambda: status)
+    assert catalogue.tasks._plan_claim("invoices", HOURLY, owner) is None
+    assert catalogue.tasks._claim("invoices", HOURLY, owner) is None
+
+
+def test_holder_is_not_idle_after_the_outcome_of_its_claim_was_lost(catalogue, owner, replicator):
+    replicator.lose_outcomes()
+    with pytest.raises(OutcomeUnknown):
+        catalogue.tasks._claim("invoices", HOURLY, owner)
+    replicator.lose_outcomes(losing=False)
+    assert catalogue.tasks._plan_claim("invoices", HOURLY, owner) == 0
+    assert catalogue.tasks._measure_idle("invoices", HOURLY, owner) is None
