@@ -14,12 +14,14 @@ from typing import Any
 
 import pytest
 
+from heroctl_core import ControlPlane
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import lock_dir
 from heroctl_core.config import model
+from heroctl_core.errors import Unreachable
 from heroctl_core.snapshot.archive import outline
 from tests.harness.in_memory.changing_cluster import ChangingCluster
 from tests.harness.paths import VECTORS
@@ -370,3 +372,18 @@ def test_local_archive_is_addressed_by_destination_and_name(
     assert piped.code == 8 and piped.err.startswith("error: stdin"), piped.err
     alone = cli("snapshot", "inspect", name)
     assert alone.code == 2 and "DESTINATION/NAME" in alone.err
+
+
+@pytest.mark.process
+def test_command_for_another_cluster_ignores_a_stopped_local_program(
+    cli: Callable[..., Any], key_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    far = tmp_path / "far"
+    far.mkdir()
+    with ControlPlane.open(data_dir=tmp_path / "data", key_file=key_file, backup=far) as node:
+        node.backups.run()
+    monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "data"))
+    for command in ("export", "diff"):
+        words = ("snapshot", command, "--latest", tmp_path / "out.tar.gz")
+        assert cli(*words, "--addr", f"unix:{tmp_path}/absent").code == Unreachable.exit_code
+        assert cli(*words).code == 0

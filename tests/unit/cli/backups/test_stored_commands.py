@@ -42,7 +42,7 @@ from heroctl_core.catalogue.records.backup_records import (
 from heroctl_core.catalogue.records.declarations import HOLD, RESTORE_TESTS
 from heroctl_core.client import retry
 from heroctl_core.config.model import Backup
-from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
+from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable, Unreachable
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
@@ -492,3 +492,35 @@ def test_prune_ends_the_hold_even_with_nothing_to_delete(
     assert cli("snapshot", "prune", "--yes").code == 0
     assert served.node.backups.retention_hold() == RetentionHold(2, 100, 0, None, ("far",))
     assert "hold" not in cli("snapshot", "prune").err
+
+
+def test_prune_gives_advice_only_if_it_has_deleted_nothing(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
+    served.node.far.failures["delete"] = StorageDenied("far: AccessDenied")
+    assert "remove what prevents the deletion" in cli("snapshot", "prune", "--yes").err
+    served.node.far.failures.clear()
+    assert "to free space" not in cli("snapshot", "prune", "--yes").err
+    head = SegmentHeader("00" * 16, ((1, "ab" * 8),), 1, 0, 1)
+    served.node.changes.put_bytes(build_segment_name(head, "0" * 16), b"")
+    done = cli("snapshot", "prune", "--yes")
+    assert "1 change segment deleted" in done.out
+    assert "to free space" not in done.err
+
+
+def test_unreadable_snapshot_is_not_shown_as_awaiting_verification(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
+    copies = {"far": Copy(CopyState.OK, 1, error="no such bucket", failing_ms=1)}
+    served.node.backups.change_archive(names[0], lambda old: replace(old, copies=copies))
+    assert "\n3-2-1: 0 of 3" in cli("backup", "status").out
+
+
+def test_list_of_an_unreachable_cluster_does_not_show_the_local_backups(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = tmp_path / "server.yaml"
+    config.write_text(f"node: {{data_dir: {tmp_path}/data}}\n")
+    monkeypatch.setenv("HEROCTL_CONFIG", str(config))
+    done = cli("snapshot", "list", "--addr", f"unix:{tmp_path}/absent")
+    assert done.code == Unreachable.exit_code
