@@ -16,7 +16,7 @@ from heroctl_core.node.backups import recovery_doctor
 from heroctl_core.node.backups.doctor import examine_backup_setup
 from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
 from heroctl_core.values.timeline_ids import format_timeline_id
-from tests.harness.polling import wait
+from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.recovering_site import SIGN, RecoveringSite, open_site, wait_for_warning
 
 RECOVERS = "ok: an empty node would recover revision"
@@ -123,6 +123,16 @@ def test_open_claim_is_named_without_the_advice_to_restore(
     assert examine(node)[0].startswith(RECOVERS)
     claim.unlink()
     assert examine(node)[0].startswith(RECOVERS)
+
+
+def test_sign_that_is_much_older_than_the_backups_is_named(
+    site: RecoveringSite, node: ControlPlane, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node._wiring.sign_writer, "store_if_due", lambda: None)
+    node._wiring.sign_writer.wait(DEADLINE_S)
+    site.replace_final_sign(time_ms=1)
+    [finding] = examine(node)
+    assert finding.startswith("fail") and "after its last sign of life" in finding
 
 
 def test_lock_is_found_before_the_second_sign(

@@ -227,7 +227,8 @@ def test_stopped_node_is_restored_and_confirms_itself(
     node = site.open("new")
     assert node.settings.get("greeting").value == "hello"
     wait((site.bucket / SIGN).exists)
-    assert list(site.bucket.glob("claims/*.claim"))
+    [claim] = site.bucket.glob("claims/*.claim")
+    assert claim.read_bytes() == b""  # The claim of a manual restore must not lapse.
 
 
 def test_open_blocks_until_a_manual_recovery_is_confirmed(

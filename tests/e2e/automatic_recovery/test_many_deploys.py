@@ -15,7 +15,9 @@ from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.catalogue.records.declarations import CONFLICT
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node.backups import services
-from heroctl_core.recovery.automatic import procedure
+from heroctl_core.node.restores import confirmation
+from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
+from heroctl_core.recovery.automatic import procedure, rules
 from heroctl_core.recovery.planning import ancestors
 from heroctl_core.recovery.source import stored_ends
 from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
@@ -87,6 +89,52 @@ def test_retry_reads_every_generation(site, read_generations, monkeypatch):
     monkeypatch.setattr(stored_ends, "refresh_claims", fail)
     deploy(site)
     assert read_generations == {1, 2, 3, 4}
+
+
+def test_repeated_confirmation_reads_every_generation(site, read_generations, monkeypatch):
+    read_by_attempt = []
+
+    def fail_to_claim(_):
+        read_by_attempt.append(set(read_generations))
+        raise StorageUnavailable("backup: no response")
+
+    monkeypatch.setattr(confirmation, "_RETRY_S", (0.01, 0.01))
+    monkeypatch.setattr(ConfirmationAttempt, "publish", fail_to_claim)
+    site.open("new", wait_s=0)
+    wait(lambda: len(read_by_attempt) >= 2)
+    assert read_by_attempt[:2] == [{3, 4}, {1, 2, 3, 4}]
+
+
+def test_confirmation_by_an_operator_reads_every_generation(site, read_generations, monkeypatch):
+    read_by_attempt = []
+    monkeypatch.setattr(confirmation.Confirmer, "start", lambda *_, **__: None)
+    monkeypatch.setattr(
+        ConfirmationAttempt, "publish", lambda _: read_by_attempt.append(set(read_generations))
+    )
+    node = site.open("new", wait_s=0)
+    wait(lambda: node.status().raft.fencing == "unconfirmed")
+    node._lifecycle.resume(others_destroyed=True)
+    assert read_by_attempt == [{1, 2, 3, 4}]
+
+
+def test_restore_and_confirmation_after_a_lapsed_claim_read_every_generation(
+    site, read_generations, monkeypatch
+):
+    read_by_step = []
+    check = ConfirmationAttempt.check
+
+    def record_and_check(attempt):
+        read_by_step.append(set(read_generations))
+        read_generations.clear()
+        return check(attempt)
+
+    monkeypatch.setattr(ConfirmationAttempt, "check", record_and_check)
+    monkeypatch.setattr(rules, "SILENCE_S", 0.0)
+    killed = format_timeline_id(site.read_sign().timeline, 5, "a" * 16)
+    (site.bucket / "claims" / build_claim_name("heroctl", killed)).write_bytes(AUTOMATIC_CLAIM)
+    site.open("new", wait_s=0)
+    wait(lambda: len(read_by_step) >= 2)
+    assert read_by_step[:2] == [{1, 2, 3, 4}] * 2
 
 
 def test_start_reads_every_generation_if_it_has_nothing_to_inherit(

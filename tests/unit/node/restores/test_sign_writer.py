@@ -123,8 +123,14 @@ def test_node_that_cannot_read_still_signs_and_uploads(world, error):
 
 
 def test_hanging_destination_delays_no_other(world, monkeypatch):
+    is_hanging = threading.Event()
     released = threading.Event()
-    monkeypatch.setattr(world.storages["second"], "put_bytes", lambda *_: released.wait())
+
+    def hang(*_):
+        is_hanging.set()
+        released.wait()
+
+    monkeypatch.setattr(world.storages["second"], "put_bytes", hang)
     member = Member(world, destinations=("second", "main"))
 
     def read_next_sign():
@@ -132,9 +138,13 @@ def test_hanging_destination_delays_no_other(world, monkeypatch):
         member.writer.store_if_due()
         return world.read()
 
-    first = wait(read_next_sign)
-    wait(lambda: read_next_sign() != first)
-    released.set()
+    try:
+        first = wait(read_next_sign)
+        wait(lambda: read_next_sign() != first)
+        assert open_sign(world.read(), "shop", [KEY]) == OWN
+        assert is_hanging.wait(DEADLINE_S)
+    finally:
+        released.set()
 
 
 def test_failure_is_a_warning_immediately_and_an_alert_after_a_minute(world):
@@ -229,3 +239,14 @@ def test_node_that_wakes_up_uploads_nothing_while_a_successor_confirms_itself(wo
         member.writer.check_not_replaced("main")
     world.now_s += 100  # The claim of a successor that never signed does not delay a later start.
     Member(world).writer.check_not_replaced("main")
+
+
+def test_node_that_gives_way_during_the_check_uploads_nothing(world):
+    def give_way_and_list(*arguments, **options):
+        member.give_way(LATER.timeline)
+        return MemoryStorage.list(world.main, *arguments, **options)
+
+    member = Member(world)
+    world.main.list = give_way_and_list
+    with pytest.raises(StorageUnavailable, match="may have replaced"):
+        member.writer.check_not_replaced("main")
