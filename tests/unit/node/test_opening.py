@@ -134,7 +134,8 @@ def test_address_works_with_a_comma_in_the_data_directory(tmp_path: Path) -> Non
 @pytest.mark.process
 def test_node_without_backups_names_the_argument(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path / "state") as node:
-        wait(lambda: "to turn them on, pass backup=" in repr(node.backups.status()))
+        wait(lambda: "to turn them on" in repr(node.backups.status()))
+        assert "to turn them on, pass backup=" in repr(node.backups.status())
 
 
 def test_functions_get_distinct_valid_names() -> None:
