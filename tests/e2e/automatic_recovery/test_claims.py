@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -73,8 +74,10 @@ def test_recovery_is_not_confirmed_if_a_lapsed_claimant_signs_after_all(site, mo
 
 
 def test_recovery_lists_the_backups_again_if_their_ends_were_implausible(site, monkeypatch):
-    monkeypatch.setattr(repository, "read_stored_ends", lambda *_, **__: None)
+    read_stored_ends = Mock(return_value=None)
+    monkeypatch.setattr(repository, "read_stored_ends", read_stored_ends)
     node = site.open("new", wait_s=DEADLINE_S)
+    assert read_stored_ends.called
     assert node.settings.get("greeting").value == "hello"
 
 

@@ -126,9 +126,9 @@ def test_open_claim_is_named_without_the_advice_to_restore(
 
 
 def test_sign_that_is_much_older_than_the_backups_is_named(
-    site: RecoveringSite, node: ControlPlane, monkeypatch: pytest.MonkeyPatch
+    site: RecoveringSite, node: ControlPlane
 ) -> None:
-    monkeypatch.setattr(node._wiring.sign_writer, "store_if_due", lambda: None)
+    node._wiring.sign_writer.stop()
     node._wiring.sign_writer.wait(DEADLINE_S)
     site.replace_final_sign(time_ms=1)
     [finding] = examine(node)

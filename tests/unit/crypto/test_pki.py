@@ -94,7 +94,7 @@ def test_issuing_warns_only_if_the_ca_shortens_the_validity(ca_dir: Path) -> Non
     assert "expires with its CA" in str(late.warning)
 
 
-def test_certificate_can_name_another_cluster_than_its_ca(ca_dir: Path) -> None:
+def test_certificate_can_name_a_different_cluster_than_its_ca(ca_dir: Path) -> None:
     pki.issue_certificate(ca_dir, "node-1", cluster="staging")
     tls_files = replace(tls_files_in(ca_dir), owner=Certificate("staging", "node-1"))
     assert load_credentials(tls_files).warnings == []

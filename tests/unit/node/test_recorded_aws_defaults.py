@@ -26,13 +26,11 @@ BACKUP = Backup(storage=(parse_destination("s3://backups/prod/"),))
         {"AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "True"},
     ],
 )
+@pytest.mark.usefixtures("profile")
 def test_variables_are_recorded_without_boto3(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]
 ) -> None:
-    for name in list(os.environ):
-        if name.startswith("AWS_") and name != "AWS_EC2_METADATA_DISABLED":
-            monkeypatch.delenv(name)
-    common = {"HOME": str(tmp_path), "AWS_ENDPOINT_URL": "https://all.test", "AWS_REGION": "eu"}
+    common = {"AWS_ENDPOINT_URL": "https://all.test", "AWS_REGION": "eu"}
     for name, value in (common | variables).items():
         monkeypatch.setenv(name, value)
     expected = s3_client.find_aws_defaults()

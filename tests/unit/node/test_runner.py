@@ -25,7 +25,7 @@ def service(tmp_path, monkeypatch):
         yield opened
 
 
-def test_handler_that_interrupts_close_leaves_the_node_to_it(tmp_path, monkeypatch):
+def test_close_from_a_signal_handler_lets_the_interrupted_close_finish(tmp_path, monkeypatch):
     node = ControlPlane.open(data_dir=tmp_path)
     close_locks = node._close_locks
     written = []
@@ -44,10 +44,12 @@ def test_handler_that_interrupts_close_leaves_the_node_to_it(tmp_path, monkeypat
 def test_without_recover_a_signal_ends_the_wait_for_running_work(tmp_path, monkeypatch):
     started = threading.Event()
     may_end = threading.Event()
+    ended = threading.Event()
 
     def lead(_):
         started.set()
         may_end.wait(DEADLINE_S)
+        ended.set()
 
     with ControlPlane.open(data_dir=tmp_path) as node, monkeypatch.context() as patch:
         node.elect("leader", lead)
@@ -56,6 +58,7 @@ def test_without_recover_a_signal_ends_the_wait_for_running_work(tmp_path, monke
         try:
             with pytest.raises(SystemExit):
                 node.close()
+            assert not ended.is_set()
         finally:
             may_end.set()
 
@@ -67,15 +70,18 @@ def test_repeated_close_accepts_no_write_after_the_last_upload(service, monkeypa
         with pytest.raises(SystemExit):
             node.close()
     close_locks = node._close_locks
+    refusals = []
 
     def write_while_closing(**options):
         monkeypatch.setattr(node, "_close_locks", close_locks)
-        with pytest.raises(NodeFault, match="stopping"):
+        with pytest.raises(NodeFault, match="stopping") as refusal:
             service.write(node)
+        refusals.append(refusal.value)
         return close_locks(**options)
 
     monkeypatch.setattr(node, "_close_locks", write_while_closing)
     node.close()
+    assert refusals
 
 
 @pytest.mark.parametrize("closer", [None, threading.Thread(daemon=True)], ids=["none", "daemon"])

@@ -21,12 +21,7 @@ from heroctl_core.catalogue.records.backup_records import CopyState, replace_arc
 from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
 from heroctl_core.catalogue.records.collisions import Collision, record_collision
 from heroctl_core.catalogue.records.declarations import DELETING
-from heroctl_core.errors import (
-    NotApplied,
-    StorageDenied,
-    StorageUnavailable,
-    UsageError,
-)
+from heroctl_core.errors import NotApplied, StorageDenied, StorageUnavailable, UsageError
 from heroctl_core.values.backups import ClusterPosition
 from tests.harness.backups.continuous_node import ContinuousNode, put, store_first_backup
 

@@ -99,15 +99,18 @@ def test_neither_an_intact_nor_an_unmounted_directory_has_lost_backups(node):
 
 def test_snapshot_that_expires_during_the_listing_is_not_a_loss(node, monkeypatch):
     name = node.newest.name
+    file = get_snapshot_file(node)
+    list_objects = node.stores["near"].list
 
     def expire_and_list(*_):
-        monkeypatch.undo()
+        monkeypatch.setattr(node.stores["near"], "list", list_objects)
         node.stores["near"].delete(name)
         node.backups._change_archive(name, lambda old: remove_copy_from_record(old, "near"))
-        return node.stores["near"].list()
+        return list_objects()
 
     monkeypatch.setattr(node.stores["near"], "list", expire_and_list)
     node.repair()
+    assert not file.exists()
     assert node.losses == []
 
 

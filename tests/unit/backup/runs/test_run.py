@@ -128,10 +128,10 @@ def test_failing_destination_task_is_logged(
 ) -> None:
     closing = threading.Event()
 
-    def look() -> None:
+    def fail() -> None:
         raise StorageUnavailable("far: no answer")
 
-    scheduler = Scheduler(node.planner, [DestinationTasks("far", [look])], closing, node.tally)
+    scheduler = Scheduler(node.planner, [DestinationTasks("far", [fail])], closing, node.tally)
     scheduler.start()
     try:
         # A task that fails after `close` counts as cancelled, and is not logged.

@@ -47,9 +47,11 @@ def test_voter_without_a_recent_sample_is_not_chosen() -> None:
     assert choose_successor([A, B], [make_sample("a", 100, age_ms=200_000)], 0, NOW_MS) is None
 
 
-def test_outdated_samples_cause_one_handover_in_two_minutes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("has_failed", "counts"), [(True, [1, 1, 2]), (False, [0, 0, 0])])
+def test_leader_hands_over_only_after_a_failed_write_and_once_in_two_minutes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_failed: bool, counts: list[int]
 ) -> None:
+    """Outdated samples of the free space would otherwise cause one handover after another."""
     node = MemoryNode(tmp_path)
     transfers: list[str] = []
     clock = SimpleNamespace(monotonic_s=lambda: now_s)
@@ -57,30 +59,12 @@ def test_outdated_samples_cause_one_handover_in_two_minutes(
     parts = SimpleNamespace(
         runtime=node.replicator,
         clock=clock,
-        backup_health=SimpleNamespace(has_failed_local_write=True),
+        backup_health=SimpleNamespace(has_failed_local_write=has_failed),
         data_dir=SimpleNamespace(path=tmp_path),
         catalogue=SimpleNamespace(metrics=node.metrics, members=members),
     )
     monkeypatch.setattr(full_disk, "choose_successor", lambda *_: "a")
     handover = FullDiskHandover(cast(NodeParts, parts))
-    for now_s, count in ((1, 1), (120, 1), (121, 2)):
+    for now_s, count in zip((1, 120, 121), counts, strict=True):
         handover.hand_over_if_needed()
         assert len(transfers) == count, now_s
-
-
-def test_leader_that_can_write_its_backups_keeps_leading(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node = MemoryNode(tmp_path)
-    transfers: list[str] = []
-    members = SimpleNamespace(transfer_leader=lambda name, actor: transfers.append(name))
-    parts = SimpleNamespace(
-        runtime=node.replicator,
-        clock=SimpleNamespace(monotonic_s=lambda: 1),
-        backup_health=SimpleNamespace(has_failed_local_write=False),
-        data_dir=SimpleNamespace(path=tmp_path),
-        catalogue=SimpleNamespace(metrics=node.metrics, members=members),
-    )
-    monkeypatch.setattr(full_disk, "choose_successor", lambda *_: "a")
-    FullDiskHandover(cast(NodeParts, parts)).hand_over_if_needed()
-    assert transfers == []

@@ -112,7 +112,7 @@ def test_starting_node_does_not_say_that_backups_are_off(site):
     assert open_health(site, Backup()).find_recovery_points() == UNKNOWN
 
 
-def test_backups_are_not_called_off_while_a_shared_configuration_may_turn_them_on(site):
+def test_backups_are_not_reported_as_off_while_a_shared_configuration_may_enable_them(site):
     health = open_health(site, Backup(), is_shared=True)
     assert health.find_recovery_points() != UNKNOWN
     row = seal_shared_config(SharedConfig(), KEY, (site.node.replicator.cluster_id, "memory"))
