@@ -46,7 +46,7 @@ def test_interrupted_promotion_and_a_lost_leader_still_end_with_a_leader() -> No
     assert written.result(0).revision == revision + 1
 
 
-def test_learner_gets_only_heartbeats_until_the_new_leader_has_committed() -> None:
+def test_learner_gets_no_entries_until_the_new_leader_has_committed() -> None:
     bench = start_cluster_with_learner()
     positions = bench.list_log_positions("d")
 
