@@ -164,6 +164,13 @@ def test_command_prints_its_random_first_seed(
     assert len(starts) > 1
 
 
+@pytest.mark.parametrize("arguments", ["--seed 1", "--locks --keys", "--seeds 0", "--jobs 0"])
+def test_command_rejects_mistaken_arguments(arguments: str) -> None:
+    with pytest.raises(SystemExit) as raised:
+        main(["--start", "0", "--seeds", "1", *arguments.split()])
+    assert raised.value.code == 2
+
+
 @pytest.mark.long
 def test_parallel_jobs_give_same_results() -> None:
     alone = {run.seed: run for run in map(run_once, range(4))}

@@ -342,6 +342,20 @@ _WORLDS: Final[dict[str, Callable[..., Run]]] = {
     "rollouts": run_rollouts,
     "recover": run_recover_and_real_nodes,
 }
+_WORLD_HELP: Final = {
+    "generations": "simulate restores and returning old nodes",
+    "locks": "simulate lock contention",
+    "backups": "check which state a restore selects",
+    "agreement": "check that all commands name the same last restorable revision",
+    "operations": "check that following the advice ends with a current backup",
+    "requests": "check that the recovery point holds whatever requests to a bucket fail",
+    "calls": "simulate extension calls",
+    "rollouts": "simulate jobs, their agents and their proxies",
+    "keys": "simulate key changes",
+    "majority": "check that every operation works while a minority stays down",
+    "joins": "check that rolling deploys on temporary disks end, and that no voter becomes empty",
+    "recover": "check that lost clusters recover by themselves, and that copies do not",
+}
 
 
 def run_seeds(
@@ -359,7 +373,9 @@ def run_seeds(
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the seeds. Return 0 if no guarantee was violated, otherwise 1."""
     parser = argparse.ArgumentParser(
-        prog="scripts/simulate", description="Run the deterministic simulation of a cluster."
+        prog="scripts/simulate",
+        description="Run the deterministic simulation of a cluster.",
+        allow_abbrev=False,  # `--seed 900007` would otherwise run that many seeds.
     )
     parser.add_argument("--seeds", type=int, default=100, metavar="N", help="seed count (100)")
     parser.add_argument("--start", type=int, metavar="S", help="first seed (random)")
@@ -373,56 +389,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="PROTECTION",
         help="remove a safeguard: %(choices)s",
     )
-    parser.add_argument(
-        "--generations", dest="world", action="store_const", const="generations",
-        help="simulate restores and returning old nodes",
-    )  # fmt: skip
-    parser.add_argument(
-        "--locks",
-        dest="world",
-        action="store_const",
-        const="locks",
-        help="simulate lock contention",
-    )
-    parser.add_argument(
-        "--backups", dest="world", action="store_const", const="backups",
-        help="check which state a restore selects",
-    )  # fmt: skip
-    parser.add_argument(
-        "--agreement", dest="world", action="store_const", const="agreement",
-        help="check that all commands name the same last restorable revision",
-    )  # fmt: skip
-    parser.add_argument(
-        "--operations", dest="world", action="store_const", const="operations",
-        help="check that following the advice ends with a current backup",
-    )  # fmt: skip
-    parser.add_argument(
-        "--requests", dest="world", action="store_const", const="requests",
-        help="check that the recovery point holds whatever requests to a bucket fail",
-    )  # fmt: skip
-    parser.add_argument(
-        "--calls", dest="world", action="store_const", const="calls",
-        help="simulate extension calls",
-    )  # fmt: skip
-    parser.add_argument(
-        "--rollouts", dest="world", action="store_const", const="rollouts",
-        help="simulate jobs, their agents and their proxies",
-    )  # fmt: skip
-    parser.add_argument(
-        "--keys", dest="world", action="store_const", const="keys", help="simulate key changes"
-    )
-    parser.add_argument(
-        "--majority", dest="world", action="store_const", const="majority",
-        help="check that every operation works while a minority stays down",
-    )  # fmt: skip
-    parser.add_argument(
-        "--joins", dest="world", action="store_const", const="joins",
-        help="check that rolling deploys on temporary disks end, and that no voter becomes empty",
-    )  # fmt: skip
-    parser.add_argument(
-        "--recover", dest="world", action="store_const", const="recover",
-        help="check that lost clusters recover by themselves, and that copies do not",
-    )  # fmt: skip
+    worlds = parser.add_mutually_exclusive_group()
+    for name, text in _WORLD_HELP.items():
+        worlds.add_argument(f"--{name}", dest="world", action="store_const", const=name, help=text)
     parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
@@ -430,6 +399,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--trace", action="store_true", help="print the commands and logs of a single seed"
     )
     options = parser.parse_args(arguments)
+    if min(options.seeds, options.jobs) < 1:
+        parser.error("--seeds and --jobs must be at least 1")
     if options.trace:
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s", stream=sys.stdout)
     started_s = time.monotonic()
