@@ -350,3 +350,14 @@ def test_manual_run_that_waits_behind_an_attempt_displaces_no_other(ran: TaskRec
     task = request_manual_run(claim_at(ran, "24 03:00", AGAIN), "operator", ms("24 03:00") + 1)
     task = hand_over(task, is_clean=True)
     assert [run.state for run in task.runs] == ["running", "requested", "lost", "done"]
+
+
+def test_time_marked_missed_shortly_before_a_clock_correction_still_runs() -> None:
+    """The clock was two hours ahead, but by 02:30 the entry of 03:10 looks like mere skew."""
+    plan = replace(NIGHTLY, late_s=60)
+    task = claim_at(claim_at(None, "22 12:00", plan), "23 03:10", plan)
+    assert list_runs(task) == [("23 03:00", "missed")]
+    task = request_manual_run(task, "ann", ms("23 04:20"))
+    task = finish_run(claim_at(task, "23 04:20", plan))
+    task = claim_at(task, "23 02:30", plan)
+    assert list_runs(claim_at(task, "23 03:00", plan))[0] == ("23 03:00", "running")
