@@ -120,6 +120,7 @@ class Process:
         self.generations.start_peer_check(world.now_s)
         self.started_s = world.now_s
         self.confirmed_s: float | None = None  # Since when it has been a confirmed member.
+        self.learner_steps = 0  # How often a leader could have promoted it.
         self.is_busy = False  # Its recovery thread is in the middle of a restore.
         self._procedure = RecoveryProcedure(self, world, started_s=world.now_s)
         self._read_due_s = 0.0

@@ -37,6 +37,7 @@ from .signers import MemberSigner
 STEP_S: Final = 2.5  # A hello is valid for three seconds.
 _START_MS: Final = 1_795_003_200_000
 _BACKUP_INTERVAL_S: Final = 60.0
+_LEARNER_STEPS_MAX: Final = 6  # Unlimited bad luck would exceed any deadline for a recovery.
 _SIZES: Final = (3, 3, 1, 3, 2, 3, 1, 5)
 
 log: Final = logging.getLogger("simulation")
@@ -260,7 +261,10 @@ class RecoveryWorld:
                 for bucket in leader.buckets:
                     bucket.store(self.describe_state(cluster))
             for member in self._list_reachable_members(leader):
-                if not member.is_voter and self.rng.random() < 0.7:
+                if member.is_voter:
+                    continue
+                member.learner_steps += 1
+                if self.rng.random() < 0.7 or member.learner_steps >= _LEARNER_STEPS_MAX:
                     cluster.voters[member.machine.address] = member.disk.member_id
 
     def damage_latest_state(self) -> None:
