@@ -55,6 +55,7 @@ class JobMemory:
     stall: StallTimer | None = None
     stable: JobVersion | None = None  # The allocation of a large job has no room for it.
     reports: dict[str, tuple[ReplicaReport, int]] = field(default_factory=dict)
+    assigned: frozenset[str] = frozenset()  # the machines in `reports` that had a version to run
     term: int = 0  # in which `reports` were seen
     restarts: RestartTimers = field(default_factory=RestartTimers)
 
@@ -72,6 +73,7 @@ class JobMemory:
         """
         if term != self.term:  # Another scheduler may have acted meanwhile.
             self.reports = {}
+            self.assigned = frozenset()
             self.rollout = None
             self.stall = None
             self.stable = None
@@ -87,7 +89,12 @@ class JobMemory:
                 or revision <= seen.restored_revision
             ):
                 revision = seen.machines[name].report_revision
+            # After a restore, an agent can report a replica before the job has an allocation. A
+            # proxy that missed the earlier placement ignores the report until it loads the new one.
+            if new.endpoints and seen.has_assigned_version(name) and name not in self.assigned:
+                revision = max(revision, seen.allocation_revision)
             self.reports[name] = new, revision
+        self.assigned = frozenset(filter(seen.has_assigned_version, self.reports))
         awaited = {name: revision for name, (_, revision) in self.reports.items()}
         return replace(seen, proxies=replace(seen.proxies, awaited=awaited)) if awaited else seen
 

@@ -48,6 +48,10 @@ class Observation:
         """Return whether `machine` exists and its agent responds."""
         return machine in self.machines and self.machines[machine].is_available
 
+    def has_assigned_version(self, machine: str) -> bool:
+        """Return whether the stored allocation names a version for `machine`."""
+        return self.allocation is not None and self.allocation.find_version(machine) is not None
+
     def is_ready(self, machine: str, digest: str | None) -> bool:
         """Return whether `machine` reports the version `digest` as ready. KEEP matches any."""
         replica = self.replicas.get(machine)

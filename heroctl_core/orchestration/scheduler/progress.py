@@ -149,6 +149,8 @@ def _choose_state(
         return "rolling", "the new health check has not passed yet"
     if pending:
         return "waiting", waits.describe_unready(pending, spec, seen)
+    if seen.proxies.records and not all(map(seen.has_assigned_version, wanted)):
+        return "waiting", "no proxy has loaded its placement yet"
     return "stable", ""
 
 

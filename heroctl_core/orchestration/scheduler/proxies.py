@@ -17,7 +17,7 @@ class JobProxies:
         records: The record of each of these proxies, by name.
         route_revision: The revision of the newest route to the job, or 0 if it has no route.
         ports: The port of each route to the job, by name.
-        awaited: For each machine, a revision at which it reported its present endpoints.
+        awaited: For each machine, a revision with its present endpoints and the order to run them.
     """
 
     records: Mapping[str, ProxyRecord] = field(default_factory=dict)
@@ -38,7 +38,7 @@ class JobProxies:
         return None
 
     def list_behind(self, machine: str) -> list[str]:
-        """Return the proxies that have not loaded a file since the report of `machine`."""
+        """Return the proxies that have not loaded the awaited revision of `machine`."""
         revision = max(self.awaited.get(machine, 0), self.route_revision)
         return [name for name, record in self.records.items() if record.revision < revision]
 

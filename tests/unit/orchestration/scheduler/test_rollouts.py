@@ -169,6 +169,30 @@ def test_every_proxy_that_a_restore_brings_back_is_named(fleet: SimulatedFleet) 
     assert advance(fleet).state == "stable"
 
 
+@real_node_only
+def test_released_job_is_stable_only_once_the_proxy_has_its_allocation(
+    fleet: SimulatedFleet,
+) -> None:
+    """The proxy may have missed the placement before the restore, and so ignore the report."""
+    deploy(fleet)
+    fleet.save()
+    fleet.restore()
+    fleet.settle()
+    register_proxy(fleet)
+
+    fleet.put("web")
+    fleet.schedule()
+    assert fleet.read_status("web").state == "waiting"
+    fleet.schedule()
+    assert "proxy edge has not confirmed" in fleet.read_status("web").message
+    fleet.replace_scheduler()
+    fleet.schedule()
+    assert "proxy edge has not confirmed" in fleet.read_status("web").message
+
+    register_proxy(fleet)
+    assert fleet.read_status("web").state == "stable"
+
+
 def test_slow_pulls_stops_and_starts_neither_fail_nor_stall(fleet: SimulatedFleet) -> None:
     keys: dict[str, Any] = {"ports": {}, "update": {"stop_s": 600}}
     deploy(fleet, **keys)
