@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from ...base.clock import Clock
+from ...catalogue.records.last_loss import follows_final_sign
 from ...errors import RecoveryError
 from ...raft.generations.messages import CONTESTED_HINT
 from .engine_calls import call_on_engine
@@ -69,8 +70,12 @@ class GenerationConflicts:
             if is_replaced or (is_contested and not overrides_conflict):
                 raise RecoveryError("this node met another cluster", hint="run heroctl status")
             if is_contested or not generations.confirmed:
+                is_handover = not overrides_conflict and follows_final_sign(self._runtime.machine)
                 operator_decisions.resume_generation(
-                    generations, self._clock.monotonic_s(), others_destroyed=True
+                    generations,
+                    self._clock.monotonic_s(),
+                    others_destroyed=True,
+                    is_handover=is_handover,
                 )
             generations.shorten_lock_pause(lock_pause_s, self._clock.monotonic_s())
             self._runtime.publish_status()  # A node that is closing must now store its sign.

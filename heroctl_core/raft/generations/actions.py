@@ -374,7 +374,8 @@ class GenerationActions:
         if self.directory.header is not None:
             return
         if hold is not None and hold != self.hold:
-            log.warning("%s; %s", hold.message, hold.hint)
+            level = logging.INFO if hold.is_routine else logging.WARNING
+            log.log(level, "%s; %s", hold.message, hold.hint)
         self.hold = hold
 
     @property

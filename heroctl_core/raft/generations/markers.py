@@ -37,12 +37,14 @@ def is_confirmed(directory: DataDirectory) -> bool:
     return bool(voters) and len(departed) > len(voters) // 2
 
 
-def confirm_generation(directory: DataDirectory, reason: str) -> None:
+def confirm_generation(
+    directory: DataDirectory, reason: str, log_level: int = logging.WARNING
+) -> None:
     """Durably record that the cluster from before the last restore can no longer commit."""
     header = directory.header
     assert header is not None
     directory.write_marker("confirmed", {"why": reason})
-    log.warning("generation %s is confirmed: %s", header.directory_name, reason)
+    log.log(log_level, "generation %s is confirmed: %s", header.directory_name, reason)
 
 
 def read_departure_record(directory: DataDirectory) -> DepartureRecord | None:

@@ -5,6 +5,7 @@ These functions run on the engine thread. See rules 6 and 7 in docs/internals/ge
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 from ...errors import RecoveryError
@@ -35,12 +36,18 @@ def is_conflict_check_complete(generations: GenerationActions, now_s: float) -> 
 
 
 def resume_generation(
-    generations: GenerationActions, now_s: float, *, others_destroyed: bool
+    generations: GenerationActions,
+    now_s: float,
+    *,
+    others_destroyed: bool,
+    is_handover: bool = False,
 ) -> None:
     """Reopen a node that a split-brain conflict suspended, so that it checks its peers again.
 
     With `others_destroyed`, also record permanently that the cluster from before the restore is
     gone. A node that could not replace its final sign grants locks again.
+
+    `is_handover` means that the previous node announced its own shutdown, so no warning is logged.
 
     Raises:
         RecoveryError: A conflicting node is still running, or there is nothing to resume.
@@ -62,8 +69,12 @@ def resume_generation(
         )
     contested = generations.contested is not None or generations.was_contested
     if others_destroyed and not generations.confirmed:
-        markers.confirm_generation(generations.directory, "the other nodes were declared destroyed")
-        generations.directory.clear_marker("contested")
+        directory = generations.directory
+        if is_handover:
+            markers.confirm_generation(directory, "the old node has shut down", logging.INFO)
+        else:
+            markers.confirm_generation(directory, "the other nodes were declared destroyed")
+        directory.clear_marker("contested")
     elif generations.has_final_sign:
         generations.clear_final_sign(now_s)
     elif not contested:

@@ -94,6 +94,17 @@ class Hold(NamedTuple):
         """The reason as a complete message."""
         return f"this node has no state yet: {self.reason}"
 
+    @property
+    def is_routine(self) -> bool:
+        """Whether a clean deploy passes through this hold, so that it deserves no warning."""
+        return self in (Hold(), JOINING_PEERS, RESTORING)
+
+
+JOINING_PEERS: Final = Hold(
+    "it is joining the cluster of its peers", "heroctl status shows their state"
+)
+RESTORING: Final = Hold("it is reading the latest state from the backups")
+
 
 @dataclass(frozen=True, slots=True)
 class JoinProgress:

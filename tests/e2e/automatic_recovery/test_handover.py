@@ -87,6 +87,10 @@ def list_backups(site):
     return {*site.bucket.glob("*.tar.gz"), *site.bucket.rglob("*.piece")}
 
 
+def list_log_levels(caplog, words):
+    return {record.levelname for record in caplog.records if words in record.getMessage()}
+
+
 def resume(node):
     assert main.run(["cluster", "resume", "--addr", node.address]) == 0
 
@@ -103,6 +107,9 @@ def test_deploys_lose_nothing_and_grant_locks_immediately(site, caplog):
         pass
     wait(lambda: caplog.text.count("and no write is lost") == 3)
     assert "later writes are lost" not in caplog.text
+    assert list_log_levels(caplog, "has no state yet") == {"INFO"}
+    assert list_log_levels(caplog, "is confirmed") == {"INFO"}
+    assert "declared destroyed" not in caplog.text
 
 
 def test_confirmed_copy_of_the_key_outlasts_deploys(site):
