@@ -24,7 +24,8 @@ from tests.harness.servers.minio_server import Minio, run_minio
 from tests.harness.servers.webhook_receiver import WebhookReceiver, run_webhook_receiver
 from tests.harness.sites.readme_site import POLL_S, Machine, ReadmeSite, read_rows
 
-PAGE = (ROOT / "docs/how-to/embedding.md").read_text(encoding="utf-8")
+RUNBOOKS = (ROOT / "docs/how-to/runbooks.md").read_text(encoding="utf-8")
+PAGE = RUNBOOKS.split("\n## Embedded nodes\n")[1]
 CONFIRMATION = "--yes --confirm-cluster heroctl"  # At a terminal, the owner types the name.
 SILENCE_S = 90
 LOCK_PAUSE_S = 120

@@ -24,7 +24,7 @@ from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
 
-PAGE = ROOT / "docs/how-to/embedding.md"
+PAGE = ROOT / "docs/how-to/runbooks.md"
 
 
 @pytest.fixture
@@ -113,7 +113,8 @@ def test_cluster_is_recovered_with_the_documented_command(
     monkeypatch.chdir(tmp_path)
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
     (far := tmp_path / "far").mkdir()
-    (line,) = re.findall(r"(?m)^\$ heroctl (recover .*)", PAGE.read_text())
+    section = PAGE.read_text().split("\n## Embedded nodes\n")[1]
+    (line,) = re.findall(r"(?m)^\$ heroctl (recover .*)", section)
     own_words = {"s3://bucket/prod/": far, "cluster.key": key_file}
     command = [own_words.get(word, word) for word in line.split()]
     member: dict[str, Any] = {"key_file": key_file, "listen": peers[0], "backup": far}
