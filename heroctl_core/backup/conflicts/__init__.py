@@ -1,18 +1,21 @@
 """Detect that a destination holds a history that this cluster does not have, and protect it.
 
-A timeline is one cluster's history between two offline restores. The leader looks for these
-situations, and replicates a record of each but the last:
+A timeline is the backups of one cluster between two offline restores. A rival is another timeline
+that has not ended. The epoch is a counter that every restore increments, even an online one. A
+node's directory is the backup directory on that node's own disk.
 
-- Collision (`collisions`): a stored state of the cluster's own timeline and epoch that it does not
-  have, because a disk was rolled back or cloned. The alert is `changes_wrong`.
-- Missed writes (`missed_writes`): writes from before a restore whose plan did not show them. The
-  alert is `restore_missed_writes`.
+The leader looks for six situations. It records the first five in the replicated state:
+
+- Collision (`collisions`): a backup of the cluster's own timeline and epoch has writes that the
+  cluster lacks, because a disk was rolled back or cloned. The alert is `changes_wrong`.
+- Missed writes (`missed_writes`): a destination has writes of the old cluster that a restore did
+  not see, so the operator never agreed to lose them. The alert is `restore_missed_writes`.
 - Conflict (`timeline_monitor`): `restore --latest` would not select this cluster, because a rival
-  timeline has the same cluster id, or its own was replaced or has two histories. The alert is
-  `timeline_conflict`.
+  timeline has the same cluster id, or because the cluster's own timeline is marked as replaced or
+  has two histories. The alert is `timeline_conflict`.
 - Unrelated rival (`timeline_monitor`): the same alert, but every rival has another cluster id.
-- Earlier cluster (`timeline_monitor`): this cluster started empty over the backups of one that had
-  stopped. The status has a warning.
+- Earlier cluster (`timeline_monitor`): this cluster started empty, although the destinations hold
+  the backups of a stopped cluster with the same name. The status has a warning.
 - Outage (`timeline_survey`): a destination does not respond, so a conflict cannot be ruled out.
 
 Situation       | Backups  | Deletions at     | Deletions in a   | Ends with
@@ -26,21 +29,24 @@ Earlier cluster | continue | continue         | continue         | Any restore, 
 Outage          | continue | stop             | continue         | A response
 
 The effects of several rows add up. `backup run --accept-older` ends all of them but an outage.
-There is one record of missed writes, so a restore of another cluster replaces it.
+Restoring another cluster's backup also ends the alert about missed writes, because the cluster
+keeps only one such record, and that restore overwrites it.
 
-While backups continue, so must deletions in a node's directory, or they fill the Raft log's disk.
-The exception is a rival in that directory itself, which may have no other copy.
+While backups continue, so must deletions in a node's directory, or snapshots would fill the Raft
+log's disk. But if that directory itself holds a rival's backups, deletions stop there, because
+those backups may have no other copy.
 
-Backups are runs and uploads. `CollisionCheck.verdict` decides whether they stop.
+In the table, backups are snapshot runs and uploads. `CollisionCheck.verdict` decides if they stop.
 
 Deletions are retention, `snapshot prune` and self-repair. `other_histories.describe_other_history`
 decides from the records whether they stop. A record may be an hour late, so retention and prune
 also list the backups again, in `TimelineSurveyor.check_before_deleting` and
-`missed_writes.check_destination`. Self-repair does not, so an outage elsewhere does not stop it.
+`missed_writes.check_destination`. Self-repair relies on the records alone, so it continues while
+another destination is down.
 
 `snapshot save FILE` and `snapshot delete` never stop.
 
 Two rules elsewhere keep a rival history from arising. A restored cluster does no backup work until
-it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a sole node uploads nothing
-once a destination shows its successor (`recovery/automatic/succession.py`).
+it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a node without peers stops
+uploading when it sees that another node has replaced it (`recovery/automatic/succession.py`).
 """

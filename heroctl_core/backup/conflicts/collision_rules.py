@@ -1,8 +1,13 @@
-"""Pick the stored objects that a cluster may not descend from. This module does no I/O.
+"""Pick the stored backups that may have writes that the cluster lacks. This module does no I/O.
 
-There are two detectors. Snapshots are compared with the backup records, because every run raises
-the revision: a state that descends from a snapshot has a record of it, and a rolled-back state does
-not. Change segments have no records, so they are compared by revision.
+Such a backup is a collision if it belongs to the cluster's own timeline (its backups since the last
+offline restore). collisions.py reads the candidates and decides. A backup is no candidate if it was
+given up, which means that an operator chose another state with a restore or `--accept-older`.
+
+Snapshots are compared with the cluster's records of its backup runs. The records are part of the
+replicated state, so a cluster whose disk was rolled back has no record of the later snapshots.
+Every run raises the revision, so those snapshots have higher revisions than the recorded ones.
+Change segments have no records, and are compared by revision alone.
 """
 
 from __future__ import annotations
@@ -17,7 +22,8 @@ from ..naming.names import ArchiveName, SegmentName, parse_archive_name, parse_s
 from ..naming.ownership import Owner
 from ..storage.base import ListedObject
 
-# A store rejects signed requests if its clock differs by more than this.
+# The allowance for comparing a store's timestamps with a node's. An object store rejects signed
+# requests if the two clocks differ by more than this.
 SKEW_MS: Final = 900_000
 
 
@@ -27,7 +33,8 @@ class OwnHistory:
 
     Attributes:
         generation: The number and the restore id of the current generation.
-        restored_revision: The revision of the last restore, which gave up all lower ones, or 0.
+        restored_revision: The revision at which the cluster continued after its last restore, or 0.
+            That restore deliberately replaced every state with a lower revision.
         runs: The recorded backup runs, newest first.
     """
 
@@ -43,7 +50,8 @@ class OwnHistory:
     def list_snapshots(self, *, only_accepted: bool = False) -> list[ArchiveName]:
         """Return the snapshots that this cluster made, or only those of `--accept-older`."""
         made = [(run.archive or "", run.accepts_older) for run in self.runs]
-        # The end of a run may not have been recorded.
+        # A run whose end was never recorded may not name its snapshot, so also use the records of
+        # the snapshots themselves.
         made += [(archive.name, archive.accepts_older) for archive in self.archives if archive.run]
         names = {name for name, is_accepted in made if is_accepted or not only_accepted}
         return [parsed for parsed in map(parse_archive_name, names) if parsed is not None]
@@ -59,7 +67,11 @@ class OwnHistory:
         return any(stored_ms <= snapshot.created_ms + SKEW_MS for snapshot in accepted)
 
     def may_have_forgotten(self, snapshot: ArchiveName) -> bool:
-        """Return whether a snapshot may be an own one whose records were evicted."""
+        """Return whether this cluster may have made a snapshot, and dropped its record since.
+
+        The cluster keeps a limited number of run records. Without this test, one of its own old
+        snapshots could look like a collision and stop all backups.
+        """
         return (
             len(self.runs) >= limits.BACKUP_RECORDS
             and snapshot.created_ms < self.runs[-1].started_ms
@@ -70,7 +82,10 @@ class OwnHistory:
 def list_unknown_snapshots(
     listing: Iterable[ListedObject], own: OwnHistory
 ) -> list[tuple[ListedObject, ArchiveName]]:
-    """Return the unrecorded snapshots that follow the cluster's own, highest revision first."""
+    """Return the snapshots of this generation that are newer than those the cluster knows of.
+
+    The highest revision comes first.
+    """
     stored = [
         (listed, name)
         for listed in listing
@@ -81,7 +96,9 @@ def list_unknown_snapshots(
     recorded = {snapshot.content_id for snapshot in own.list_snapshots()}
     known = [name for _, name in stored if name.content_id in recorded]
     last_revision = max([own.find_given_up_revision(), *(name.revision for name in known)])
-    # Older releases accepted a state without raising its revision, so the time counts too.
+    # In older releases, `--accept-older` did not raise the revision, so a snapshot that the
+    # operator gave up can still have the highest one. Compare the creation times as well, or that
+    # snapshot would be reported again.
     times = (name.created_ms for name in (*known, *own.list_snapshots(only_accepted=True)))
     last_ms = max((time_ms for time_ms in times if time_ms <= own.now_ms), default=0)
     unknown = [
@@ -97,7 +114,10 @@ def list_unknown_snapshots(
 def list_current_segments(
     listing: Iterable[ListedObject], own: OwnHistory
 ) -> list[tuple[ListedObject, SegmentName]]:
-    """Return the timeline's segments that nothing has replaced, highest revision first."""
+    """Return this timeline's change segments, highest revision first.
+
+    Segments whose writes a restore or `--accept-older` has discarded are left out.
+    """
     given_up_revision = own.find_given_up_revision()
     segments = [
         (listed, name)

@@ -1,9 +1,13 @@
-"""Detect a collision: the cluster is missing a stored state of its own timeline and epoch.
+"""Detect a collision: one of the cluster's own backups has writes that the cluster lacks.
 
-Two histories in one timeline come from one data directory: a disk was rolled back to an image, or a
-machine was cloned. A collision stops all backup runs and uploads, because even a snapshot in the
-node's own directory would make `restore --latest` ambiguous. The verdict is replicated, because the
-cluster's revision soon overtakes the stored one. catalogue/records/collisions.py says how it ends.
+This happens when a disk is rolled back to an image, or a machine is cloned. Both copies of the data
+directory then write to the same timeline (the backups since the last offline restore) in the same
+epoch (a counter of all restores).
+
+A collision stops all backup runs and uploads, because even a snapshot in the node's own directory
+would make `restore --latest` ambiguous. The leader records the collision in the replicated state. A
+later check could miss it, because new writes soon raise the cluster's revision above the backup's.
+catalogue/records/collisions.py says how a collision ends.
 """
 
 from __future__ import annotations
@@ -47,7 +51,8 @@ from .collision_rules import OwnHistory, list_current_segments, list_unknown_sna
 
 CHECK_INTERVAL_S: Final = 3600.0
 _CALL_TIMEOUT_S: Final = 10.0
-_LAST_REVISION: Final = 10**12 - 1  # Its listing marker follows all segments of a cluster.
+# The highest revision that fits in a segment's name. It marks the end of one cluster's segments.
+_LAST_REVISION: Final = 10**12 - 1
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -65,7 +70,12 @@ class CollisionCheck:
         clock: Clock,
         check_not_replaced: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """Set up the check. `check_not_replaced` raises if a destination shows a successor."""
+        """Set up the check.
+
+        `check_not_replaced` is called with a destination's name before each upload. It raises if
+        that destination shows that another node may have recovered the cluster in this node's
+        place.
+        """
         self._check_not_replaced = check_not_replaced
         self._replicator = replicator
         self._backups = backups
@@ -89,7 +99,10 @@ class CollisionCheck:
             raise collision.build_error()
 
     def check_before_run(self, run: Run) -> None:
-        """Check the destinations that respond, and raise StorageError if `run` must not save."""
+        """Check the destinations that respond, and raise StorageError if there is a collision.
+
+        A run with `--accept-older` is exempt, because the operator uses it to end a collision.
+        """
         if not run.accepts_older:
             self._check_responding(self._locations)
             self.raise_if_found()
@@ -97,8 +110,9 @@ class CollisionCheck:
     def check_before_upload(self, destination: str, *, is_retry: bool) -> None:
         """Raise StorageError if a snapshot must not be uploaded, or if the destination fails.
 
-        A retry checks the other destinations too. The outage that delayed the upload may have
-        hidden them from the check before the run, and only they may have the lost writes.
+        Before a retry, all destinations are checked. The outage that made the upload fail may also
+        have kept `check_before_run` from reaching the other destinations, and one of those may hold
+        the only evidence of a collision.
         """
         self.check(destination)
         if is_retry:
@@ -113,19 +127,24 @@ class CollisionCheck:
             for name in destinations
         }
         for error in call_in_parallel(calls).values():
-            # A destination that fails is checked again before its upload.
+            # One failed destination must not stop the backups to the others. Ignoring its error is
+            # safe, because it is checked again before a snapshot is uploaded to it.
             if isinstance(error, HeroctlError) and not isinstance(error, StorageError):
                 raise error
 
     def check(self, destination: str) -> None:
         """Check one destination, and record a collision. Raises StorageError if it fails."""
-        if destination in self._locations:  # No other cluster writes to a node's own directory.
+        # A node's own backup directory is not in `_locations`. It needs no check, because no other
+        # cluster writes to it.
+        if destination in self._locations:
             self._check_location(self._locations[destination])
 
     def check_if_due(self, destination: str) -> None:
         """Call `check` when this node has become the leader, and then every hour.
 
-        This precedes each upload of changes, so it also looks for a successor.
+        This is called before each upload of a change segment. Every call therefore also raises
+        StorageError if another node may have replaced this one: a late upload from the old node
+        would block the replacement's next automatic recovery.
         """
         self._check_not_replaced(destination)
         if not is_active_leader(self._replicator):
@@ -139,10 +158,11 @@ class CollisionCheck:
             self._checked[destination] = leadership, now_s + CHECK_INTERVAL_S
 
     def has_unknown_state(self, destination: str) -> bool:
-        """Check whether a destination has a state that this member is missing, and record nothing.
+        """Return whether a destination has writes that this member lacks.
 
-        This needs no quorum, so it cannot tell a collision from a cluster that has moved on.
-        Raises StorageError if the destination fails.
+        A member that is not the leader asks this before it uploads changes. The check needs no
+        quorum, so the member may merely be behind the rest of its cluster. That is why no collision
+        is recorded. Raises StorageError if the destination fails.
         """
         location = self._locations[destination]
         storage = location.snapshots
@@ -163,9 +183,11 @@ class CollisionCheck:
         own = self._read_own_history()
         if not list_unknown_snapshots(snapshots, own) and not list_current_segments(segments, own):
             return
-        # After the barrier, this node has every entry that preceded the listed uploads.
+        # Catch up with the Raft log before judging. If this node lagged, a backup that its own
+        # cluster has just uploaded would look like a collision.
         wait_until_current(self._replicator, _CALL_TIMEOUT_S)
         own = self._read_own_history()
+        # The operator is discarding the other history right now, so do not report it again.
         if any(run.accepts_older and run.state is RunState.RUNNING for run in own.runs):
             return
         found = [self._find_foreign_snapshot(location.snapshots, snapshots, own)]
@@ -177,7 +199,9 @@ class CollisionCheck:
 
     def _read_own_history(self) -> OwnHistory:
         status = self._replicator.status()
-        # The epoch is read before the records, so a verdict that races with a restore has ended.
+        # Read the epoch before the revision and the records. If a restore commits in between, the
+        # mixed values may show a false collision. That collision then carries the old epoch, and is
+        # ignored.
         return OwnHistory(
             owner=Owner(self._cluster, status.cluster_id),
             generation=(status.lineage[-1].number, status.lineage[-1].restore_id),
@@ -190,7 +214,10 @@ class CollisionCheck:
         )
 
     def _list_unconfirmed_segments(self, location: Location) -> list[ListedObject]:
-        """List the segments after the recorded upload progress, which is at most a minute old."""
+        """List the change segments that follow the last upload that the cluster has recorded.
+
+        That record is at most a minute behind the uploads, so the listing is normally short.
+        """
         journal = self._replicator.machine.journal
         if journal is None or location.segments is None:  # Continuous backup is off.
             return []
@@ -225,7 +252,11 @@ class CollisionCheck:
     def _find_foreign_segment(
         self, storage: BackupStorage, listing: Sequence[ListedObject], own: OwnHistory
     ) -> Collision | None:
-        """Judge the newest segment that is not junk."""
+        """Return a collision if the newest change segment has writes that this cluster lacks.
+
+        A file that only has a segment's name (junk) is skipped, so that it can neither stop the
+        backups nor hide a real collision.
+        """
         for listed, name in list_current_segments(listing, own):
             segment = authenticate_segment(storage, listed.name, self._keys)
             is_ahead = name.revision > own.revision
@@ -242,7 +273,11 @@ class CollisionCheck:
         return None
 
     def _contradicts_journal(self, segment: ChangeSegment) -> bool:
-        """Return whether this cluster used the revision of a segment's last write differently."""
+        """Return whether a segment's last write differs from this cluster's at the same revision.
+
+        A rolled-back cluster reuses revisions, and may already have passed the segment's. Its
+        journal of recent changes then has no write with both that revision and that time.
+        """
         machine = self._replicator.machine
 
         def compare() -> bool:
@@ -255,7 +290,12 @@ class CollisionCheck:
 
 
 def _is_name_trusted(doubt: Unproven, listed: ListedObject, own: OwnHistory) -> bool:
-    """Trust the name of an unreadable object until `--accept-older`, whatever it claims."""
+    """Return whether to report a collision from the name of an object that cannot be read.
+
+    The object may be a real backup under another key, so its name counts as evidence. It stops
+    counting once an operator has run `--accept-older` after the upload. Otherwise a name with a
+    huge revision could stop the backups forever.
+    """
     return doubt is Unproven.UNREADABLE and not own.was_accepted_after(listed.modified_ms)
 
 

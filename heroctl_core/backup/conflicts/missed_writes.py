@@ -1,7 +1,11 @@
-"""Find missed writes: stored writes from before a restore whose plan did not show them.
+"""Find missed writes: backed-up writes of the old cluster that a restore did not see.
 
-The restore records what it saw. The leader then lists each destination as soon as it answers.
-Writes that it finds raise an alert and stop retention until an operator gives them up.
+For example, the destination with the newest backup was down during the restore. The restore's plan
+then did not show those writes as lost, and retention would eventually delete their only copy.
+
+The restore therefore records the revisions that it saw, and the leader compares each destination
+with that record as soon as the destination responds. Missed writes raise an alert and stop
+retention, until an operator restores them or gives them up with `backup run --accept-older`.
 """
 
 from __future__ import annotations
@@ -28,9 +32,12 @@ from ..naming.names import parse_archive_name, parse_segment_name, segment_listi
 from ..storage.write_only import WriteOnlyCheck
 
 _RETRY_S: Final = 15.0
-# Write-only credentials are denied forever, and a new directory never gets earlier backups.
+# The retry interval for a check that may never succeed: write-only credentials cannot list, and a
+# newly created directory will never hold backups from before the restore.
 _SLOW_RETRY_S: Final = 3600.0
-_MOUNT_WAIT_S: Final = 86_400.0  # An empty directory is polled often for this long.
+# A directory without backups from before the restore may be a disk that is not mounted yet. It is
+# listed every `_RETRY_S` for this long, and every `_SLOW_RETRY_S` afterwards.
+_MOUNT_WAIT_S: Final = 86_400.0
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -45,12 +52,18 @@ class _StoredState:
 def check_destination(
     record: MissedWrites, location: Location, keys: Sequence[BackupKey]
 ) -> MissedWrites:
-    """Return the record with the result for a destination. Raises StorageError."""
+    """Look for missed writes at a destination, and return `record` with the result added.
+
+    `record` is returned unchanged if it already has a result for the destination, or if the check
+    must be repeated later. Raises StorageError if the destination fails.
+    """
     if location.name in record.checked:
         return record
     states = sorted(_list_states(record, location), key=lambda state: -state.revision)
     if location.is_directory and all(state.revision >= record.continued for state in states):
-        return record  # It has nothing from before the restore, so its disk may still be away.
+        # The directory has no backup from before the restore, so it may be the mount point of an
+        # absent disk. Leave it unchecked, or missed writes on that disk would never be found.
+        return record
     missed = (
         state.revision
         for state in states
@@ -72,7 +85,8 @@ def _list_states(record: MissedWrites, location: Location) -> Iterator[_StoredSt
         return
     first = segment_listing_marker(record.cluster_id, record.restored)
     last = segment_listing_marker(record.cluster_id, record.continued)
-    # Without continuous backup, the credentials need not allow this listing.
+    # If the old cluster stored no change segments, the credentials may lack the permission to list
+    # them. That denial must not fail the check.
     with nullcontext() if record.is_continuous else suppress(PermissionMissing):
         for listed in takewhile(lambda entry: entry.name < last, location.segments.list(first)):
             if segment := parse_segment_name(listed.name):
@@ -81,7 +95,7 @@ def _list_states(record: MissedWrites, location: Location) -> Iterator[_StoredSt
 
 
 class MissedWriteCheck:
-    """The leader's periodic task that lists one destination after a restore."""
+    """The leader's periodic task that checks one destination for missed writes after a restore."""
 
     def __init__(
         self,
@@ -101,21 +115,26 @@ class MissedWriteCheck:
         self._empty_since_s: dict[int, float] = {}  # The key is the epoch of the restore.
 
     def check_due(self) -> None:
-        """List the destination and record the result, unless that was done. Cheap otherwise."""
+        """Check the destination and record the result. Once it is recorded, this does no I/O."""
         record = MISSED_WRITES.read(self._backups)
         now_s = self._clock.monotonic_s()
         if record is None or now_s < self._next_s or not is_active_leader(self._replicator):
             return
-        if record.epoch > self._replicator.machine.epoch:  # The online restore has not committed.
+        # An online restore writes the record before it commits. That restore is still running or
+        # has failed, so it has not missed anything.
+        if record.epoch > self._replicator.machine.epoch:
             return
         if self._location.name in record.checked:
             return
         check = partial(check_destination, record, self._location, self._keys)
         try:
             result = self._access.read(self._location.snapshots, check)
-        except StorageError:  # The uploads to this destination report the failure.
+        except StorageError:
+            # Retry without logging, because the uploads to this destination report its failures.
             self._next_s = now_s + _RETRY_S
             return
+        # The result is None for a write-only destination, and the unchanged record for a directory
+        # whose disk may not be mounted.
         if result is None:
             self._next_s = now_s + _SLOW_RETRY_S
         elif result == record:

@@ -1,4 +1,9 @@
-"""Check, for retention and self-repair, whether backups hold a history unknown to the cluster."""
+"""Tell retention and self-repair whether the backups hold writes that the cluster lacks.
+
+Deleting or replacing a backup could then destroy the only copy of those writes. The answer comes
+from the leader's records of collisions, missed writes and timeline conflicts, which the package
+docstring defines.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,8 @@ def describe_other_history(
     """Return why nothing may be deleted or replaced at `location`, or None. Never blocks."""
     if (collision := read_collision(replicator, backups, destinations)) is not None:
         return f"{collision.destination}: {collision.text}"
-    # Backups continue in all other situations, and would fill the disk that the Raft log needs.
+    # Only a collision stops new snapshots. Without one, a node must keep deleting old snapshots
+    # from its own directory, or they would fill the disk that the Raft log needs.
     if location.startswith(LOCAL_PREFIX):
         return None
     missed = MISSED_WRITES.read(backups)
