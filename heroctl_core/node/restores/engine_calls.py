@@ -39,7 +39,8 @@ def call_on_engine(runtime: Runtime, function: Callable[[], T]) -> T:
 def freeze_node(runtime: Runtime, check: Callable[[], None]) -> None:
     """Stop the node's Raft activity, unless `check` raises on the engine thread.
 
-    On a timeout, queue a call that resumes it afterwards.
+    If the call times out after it has started, the node may still freeze when the caller has
+    already given up. An unfreeze is queued behind it, so that the node does not stay frozen.
     """
 
     def freeze() -> None:
@@ -54,7 +55,10 @@ def freeze_node(runtime: Runtime, check: Callable[[], None]) -> None:
 
 
 def unfreeze_node(runtime: Runtime) -> None:
-    """Unfreeze the node, which loads the whole state. This is never canceled on timeout."""
+    """Restart the node's Raft activity. This can be slow, because it loads the whole state.
+
+    A timeout does not cancel the call, or the node would stay frozen.
+    """
     try:
         runtime.call(runtime.thaw).result(TRANSFER_TIMEOUT_S)
     except TimeoutError as error:

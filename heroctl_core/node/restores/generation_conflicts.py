@@ -1,4 +1,10 @@
-"""Operator commands that resolve a split-brain conflict between generations."""
+"""Operator commands that resolve a split-brain conflict between generations.
+
+A generation is one Raft history; each offline restore starts a new one. It is unconfirmed until the
+old cluster is known to be gone. If it meets the old cluster or another restore before then, it
+becomes contested, which means read-only. The operator then either resumes it and keeps its state,
+or yields: the node sets its state aside and joins the other generation.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +25,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _DECISION_TIMEOUT_S: Final = 20.0
-_PROBE_TIMEOUT_S: Final = 3.0  # A machine that is switched off never refuses a connection.
+# A machine that is switched off neither accepts nor refuses a connection, so limit the wait for it.
+_PROBE_TIMEOUT_S: Final = 3.0
 
 
 class GenerationConflicts:
@@ -56,8 +63,11 @@ class GenerationConflicts:
     ) -> None:
         """Confirm the generation `restore_id`, or raise RecoveryError and change nothing.
 
-        `overrides_conflict` also ends a conflict with nodes that no longer respond. `lock_pause_s`
-        is a known limit for the locks of the previous cluster.
+        A contested node is confirmed only with `overrides_conflict`, and only if the conflicting
+        nodes no longer respond.
+
+        A restored cluster grants no locks while clients may still hold those of the old cluster. If
+        the caller knows that the old locks expire within `lock_pause_s`, that pause is shortened.
         """
         from ...raft.generations import operator_decisions
 
@@ -78,15 +88,19 @@ class GenerationConflicts:
                     is_handover=is_handover,
                 )
             generations.shorten_lock_pause(lock_pause_s, self._clock.monotonic_s())
-            self._runtime.publish_status()  # A node that is closing must now store its sign.
+            # A node stores its sign of life (its heartbeat at the destinations) only if the status
+            # shows it as confirmed. Publish that now, or a node that is closing would skip the
+            # sign.
+            self._runtime.publish_status()
 
         self._probe_conflicting_nodes()
         self._on_engine(confirm_on_engine)
 
     def contest(self, restore_id: str, reason: str, *, even_if_confirmed: bool = False) -> bool:
-        """Make the generation `restore_id` read-only if it is unconfirmed, and return if it was.
+        """Make the generation `restore_id` read-only, and return whether this call did so.
 
-        This lasts until `resume` or a restart.
+        A confirmed generation is left alone, unless `even_if_confirmed` is set. The node stays
+        read-only until `resume` or a restart.
         """
         generations = self._runtime.generations
 
@@ -117,12 +131,14 @@ class GenerationConflicts:
             time.sleep(0.02)
         if contested := self._on_engine(lambda: runtime.generations.contested):
             raise RecoveryError(f"contested: {contested}", hint=CONTESTED_HINT)
-        self._on_engine(runtime.publish_status)  # The response contains the status, so refresh it.
+        # Refresh the status, because the response to the operator's command includes it.
+        self._on_engine(runtime.publish_status)
 
     def _probe_conflicting_nodes(self) -> None:
         """Probe the nodes of conflicting generations and wait briefly for their responses.
 
-        Their last responses stay valid for a while, but the operator may have just stopped them.
+        The operator may have just stopped those nodes. Without a new probe, their cached responses
+        would show them as running, and the operator's command would be refused.
         """
         from ...raft.generations import operator_decisions
 
@@ -143,7 +159,7 @@ class GenerationConflicts:
             time.sleep(0.02)
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
-        """Give up this node's generation for that of node `name`, and describe the result."""
+        """Quarantine this node's state, join the generation of node `name`, and report that."""
         from ...raft.generations import operator_decisions
 
         if confirm_cluster != self._cluster:

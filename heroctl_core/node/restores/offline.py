@@ -2,6 +2,9 @@
 
 This is the offline counterpart of node/wiring.py: it selects the adapters and passes them down.
 The directory is locked during each operation. If another process holds the lock, Busy names it.
+
+A data directory is claimed if its node belongs to a cluster or is about to join one. Any other
+directory counts as new. A timeline is the backups of one cluster between two offline restores.
 """
 
 from __future__ import annotations
@@ -70,7 +73,7 @@ class LocalSettings:
 
     Attributes:
         data_dir: The node's data directory.
-        keys: The backup keys. The first encrypts.
+        keys: The backup keys. The first one encrypts new archives.
         recipients: Public keys whose owners can also decrypt archives.
         wrapping: The key from secrets.key_file.
         node_name: The name of the node.
@@ -273,8 +276,9 @@ def open_restore(
 ) -> Iterator[PreparedRestore]:
     """Prepare a restore of an archive into a stopped or new data directory.
 
-    A claimed directory stays locked for the duration of the block. Nothing changes unless the
-    caller calls `execute`. See `recovery.restore.prepare_restore` for `thorough` and `newest`.
+    A directory that belongs to a cluster stays locked for the duration of the block. Nothing
+    changes unless the caller calls `execute`. See `recovery.applying.restore.prepare_restore` for
+    `thorough` and `newest`.
     """
     keys = local.load_all_keys()
     with ExitStack() as stack:
@@ -325,14 +329,20 @@ def _list_ca_warnings(local: LocalSettings, options: RestoreOptions) -> tuple[st
 
 
 def _takes_archived_settings(data_dir: DataDirectory | None, archive: ArchiveReader) -> bool:
-    """Check whether the directory is empty, or its node was still joining the archive's cluster."""
+    """Return whether the restored node will use the shared configuration in the archive.
+
+    It does if it has none of its own: the directory is empty, or its node stopped while joining the
+    archive's cluster, before it had received that configuration.
+    """
     if data_dir is None or data_dir.header is None:
         return True
     if data_dir.header.cluster_id != archive.manifest.header.cluster_id:
         return False
     has_settings = any(section.name == SHARED_CONFIG for section in archive.manifest.sections)
     if not has_settings or (data_dir.path / COPY_FILE).exists():
-        return False  # This spares a member from reading its whole state twice.
+        # The archive has no shared configuration, or the node already has its own copy. Return
+        # early, because the test below reads the whole state, which the restore then reads again.
+        return False
     try:
         stored = _read_stored_state(data_dir, include_uncommitted=True)
     except (ArchiveError, NodeFault, FileFault):
@@ -348,7 +358,8 @@ def _read_restored_settings(
     archived = None
     if is_empty and restores_shared_config(options):
         own_keys = [local.wrapping] if local.wrapping else local.keys
-        # The node runs without a row that it cannot use, and reports that in its status.
+        # An unusable shared configuration must not prevent the restore. The restored node runs
+        # without it, and reports that in its status.
         with suppress(WrongKey, NoKey, Damaged, ConfigError):
             archived = read_archived_shared_config(archive, own_keys)
     return plan_restored_settings(local.config, archive.manifest.header.cluster_name, archived)
@@ -466,15 +477,17 @@ def read_cluster_id(data_dir: Path) -> str | None:
 def check_not_removed(path: Path) -> None:
     """Raise RecoveryError if the directory's node has learned that it is no longer a member."""
     if (path / "removed.json").exists():
-        # A node that runs can have only the marker of an earlier generation.
+        # Busy means that a node is running in the directory. A removed node cannot run, so the file
+        # must date from before a restore, and no longer applies.
         with suppress(Busy), closing(DataDirectory.open_existing(path)) as data_dir:
             data_dir.check_not_removed()
 
 
 def classify_data_dir(path: Path) -> DataDirStage:
-    """Return IN_USE if a node runs or has run on this directory's state, and else its origin.
+    """Return whether a directory is empty, freshly bootstrapped or restored, or in use.
 
-    Raises UsageError if the directory contains unrelated files.
+    It is IN_USE if a node runs or has run on its state. Raises UsageError if the directory contains
+    unrelated files.
     """
     check_no_foreign_files(path)
     if not (path / IDENTITY_FILE).exists():
@@ -486,7 +499,8 @@ def classify_data_dir(path: Path) -> DataDirStage:
     with closing(data_dir):
         if (header := data_dir.header) is None:
             return DataDirStage.EMPTY
-        # A node that starts appends an entry to the log as soon as it is elected.
+        # A node appends a log entry as soon as it is elected. So if the log has not grown since the
+        # bootstrap or the restore, no node has served this state.
         stored = _read_stored_state(data_dir, include_uncommitted=True)
     if header.origin == "bootstrap" and stored.last_term == 0:
         return DataDirStage.BOOTSTRAPPED

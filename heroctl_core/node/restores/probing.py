@@ -1,4 +1,9 @@
-"""Find running nodes before a restore or a join."""
+"""Find running nodes before a restore or a join.
+
+To probe an address is to perform only the Raft handshake, in which a node reports its cluster and
+whether it has a quorum. A restore probes so that it does not start a second cluster beside one that
+still works.
+"""
 
 from __future__ import annotations
 
@@ -59,9 +64,11 @@ def probe_peers(
     """Return the cluster members that respond at `addresses`, for the restore plan.
 
     One of `keys` must be the cluster's secrets key. `config` supplies the TLS certificates to
-    present. With `tls.auto`, they are derived from `keys`, and no key file is read. An address that
-    responds but cannot be asked is returned with a `problem`. `with_empty` includes the nodes that
-    have no cluster yet.
+    present. With `tls.auto`, the certificates are derived from `keys`, and no key file is read.
+
+    An address that accepts the connection but does not complete the handshake may be a running
+    member, so it is returned with a `problem`. `with_empty` includes the nodes that have no cluster
+    yet.
     """
     if not addresses:
         return []

@@ -2,9 +2,9 @@
 
 A restore is identified by its revision. Each file in DATA_DIR/hooks/ holds one such revision:
 
-    baseline      the restore that needs no hook, because it preceded these records
+    baseline      the last restore before this directory was created; no hook is called for it
     node-NAME     the last restore for which the hook of extension NAME returned in the node
-    worker-NAME   the last restore for which it returned in a caller of `connect`
+    worker-NAME   the last restore for which that hook returned in a worker (a caller of `connect`)
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ class RestoreHooks:
     def call_due(self, restored_revision: int, *, force: bool = False) -> None:
         """Call the hooks that have not seen this restore, or all of them with `force`.
 
-        A hook that fails is called again only by the next process.
+        This process does not retry a hook that fails. Only success is recorded on disk, so the hook
+        is called again after a restart.
         """
         for extension in self.extensions:
             if force or restored_revision not in (0, self._handled[extension.name]):
@@ -57,12 +58,17 @@ class RestoreHooks:
 
 
 def record_baseline(data_dir: Path, restored_revision: int) -> None:
-    """Start the records, unless they exist. No hook is called for `restored_revision`."""
+    """Create DATA_DIR/hooks/ if it is missing, and mark `restored_revision` as needing no hook.
+
+    Without this baseline, a node that has no such directory yet would call the hooks for a restore
+    that happened long ago.
+    """
     directory = data_dir / _DIRECTORY
     try:
         directory.mkdir(mode=0o700)
     except OSError:
-        return  # It exists, or the disk is full and the next start tries again.
+        # Either the directory already exists, or the disk is full and the next start tries again.
+        return
     if restored_revision:
         _write_revision(directory / _BASELINE, restored_revision)
 
@@ -81,7 +87,8 @@ def _read_revision(file: Path) -> int:
     try:
         return int(file.read_bytes())
     except (OSError, ValueError):
-        return 0  # Repeating a hook is safer than skipping it.
+        # Treat a missing or damaged file as no record: repeating a hook is safer than skipping it.
+        return 0
 
 
 def _write_revision(file: Path, revision: int) -> None:

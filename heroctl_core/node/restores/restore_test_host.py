@@ -1,9 +1,12 @@
 """Host the restore tests of another cluster on a disposable staging cluster.
 
-The staging cluster opts in with `drill:` in its server.yaml, and the caller must present that
-token. The archive arrives with a key that decrypts nothing else. It is restored through Raft,
-paused and without its tokens, so they grant no access here. Secrets are decrypted only in memory,
-and the state is wiped at the end. The staging cluster keeps its own id, members and backups.
+The staging cluster opts in with `drill:` in its server.yaml, and the caller must present the token
+in `drill.token_file`. The archive arrives with a key that decrypts nothing else. The staging
+cluster restores it through Raft while paused, which means without backups, retention, alerts or
+expiry. The archive's access tokens are revoked, so that production's tokens do not work on staging.
+
+Secrets are decrypted only in memory, and the state is wiped at the end. The staging cluster keeps
+its own id, members and backups.
 """
 
 from __future__ import annotations
@@ -98,7 +101,9 @@ class DrillHost(Service):
             )
         try:
             token = extract_token(read_secret(drill.token_file, allow_any_text=True))
-        except FileFault as error:  # The caller reports this, and may have a file at the same path.
+        except FileFault as error:
+            # The production cluster shows this error, and may have its own file at the same path.
+            # Name the staging cluster, so that the operator looks on the right machine.
             raise FileFault(
                 f"the staging cluster {config.cluster.name} cannot read its drill.token_file: "
                 f"{error.message}",
@@ -141,11 +146,11 @@ class DrillHost(Service):
             self._check_archive_is_from_another_cluster(examined)
             self._reserve_cluster_for_restore_test()
             try:
-                # Wipe first, too. The restore keeps a safety copy of the current state, and a test
-                # that was killed may have left production rows behind.
+                # An earlier test that was killed may have left production rows behind. Wipe them
+                # first, or the restore would keep them on this disk in its safety copy.
                 self._lifecycle.wipe(RESTORE_TEST_ACTOR)
-                # Pause before the restore does. Otherwise a metric sample that this cluster records
-                # about itself would count as a restored row.
+                # The restore pauses the cluster, but too late: a metric sample that this cluster
+                # records about itself could count as a restored row. So pause it now.
                 since = ModeStart(since_ms=self._replicator.time_ms())
                 PAUSED.write(self._catalogue.backups, since, RESTORE_TEST_ACTOR)
                 return self._restore_and_verify(archive, key, examined)
@@ -158,8 +163,8 @@ class DrillHost(Service):
     def finish(self) -> None:
         """Wipe the state left by a restore test whose node was killed or lost.
 
-        The node calls this periodically. A cluster that is no longer paused is in use and is not
-        wiped.
+        The node calls this periodically. A killed test leaves the cluster paused. If the pause has
+        ended, someone may be using the cluster, so it is not wiped.
         """
         if not self._lock.acquire(blocking=False):
             return
@@ -174,7 +179,8 @@ class DrillHost(Service):
 
     def _reserve_cluster_for_restore_test(self) -> None:
         """Record that this node runs a restore test, or raise Busy if another node does."""
-        # Catch up first: this replica may be stale, especially after a start.
+        # Catch up with the leader first. A node that has just started may otherwise act on an
+        # outdated record of which member runs a test.
         self._catalogue.view()
         member_id = self._replicator.status().member_id
 
@@ -221,12 +227,13 @@ class DrillHost(Service):
         times = [time.monotonic()]
         try:
             self._lifecycle.restore_online(archive, options, RESTORE_TEST_ACTOR, keys=[key])
-        # Any other error is a problem of this cluster, not the backup.
+        # Only a fault of the backup gives a failed check. Problems of the staging cluster are
+        # raised.
         except ArchiveError as error:
             return RestoreTestResult((Check("restore", False, str(error)),), {})
         except CommandRejected as error:
-            # Malformed rows are refused before they are proposed. That is a fault of the backup,
-            # so it must fail the test instead of looking like a problem of this cluster.
+            # The restore rejects malformed rows as an invalid command. They are a fault of the
+            # backup, so report a failed check instead of an error of the staging cluster.
             if error.reason == "invalid" and (failed := find_malformed_tables(archive, [key])):
                 return RestoreTestResult(failed, {})
             raise
@@ -247,6 +254,7 @@ class DrillHost(Service):
 
 def write_test_job(jobs: Jobs) -> None:
     """Commit one write, to show that a restored cluster works."""
-    # At the row limit, the rejection is committed instead, and the backup is not at fault.
+    # If the restored state is already at the row limit, the write is rejected. The rejection also
+    # goes through the Raft log, so it shows just as well that the cluster works.
     with suppress(TooLarge):
         jobs.put(RESTORE_TEST_JOB, {"written": "by the restore test"}, actor=RESTORE_TEST_ACTOR)

@@ -109,8 +109,8 @@ class Snapshots(Service):
             without: The sections to leave out: "metrics" or "ext-NAME".
             force_bootstrap: Continue with this node as the only voter, in a cluster that has
                 permanently lost its quorum. Only the operator may do this.
-            not_ours: The Raft addresses that no longer belong to this cluster. Any other address
-                that responds but cannot be asked refuses a forced bootstrap.
+            not_ours: The Raft addresses that no longer belong to this cluster. A forced bootstrap
+                is refused if any other peer responds but fails the handshake.
             actor: The caller, who needs `restore` permission on `snapshot`.
 
         Returns:
@@ -192,8 +192,8 @@ def restore(
         force_bootstrap: Proceed even if other nodes are running, as long as none has a quorum.
         rehearsal: Prevent the restored cluster from writing to backup destinations or sending
             alerts.
-        not_ours: The Raft addresses that no longer belong to this cluster. Any other address that
-            responds but cannot be asked refuses the restore.
+        not_ours: The Raft addresses that no longer belong to this cluster. The restore is refused
+            if any other peer responds but fails the handshake.
         others_destroyed: Declare that the old machines are permanently gone. The opened node then
             confirms the restore and resumes backups, unless it finds the old cluster or another
             recovery.
@@ -215,7 +215,9 @@ def restore(
     resolved_config, _ = resolve_config(config, data_dir, key_file, member)
     reset_data_directory_modes(resolved_config.node.data_dir)
     local = _describe_stopped_node(resolved_config, alone=config is None and listen is None)
-    if config is None:  # The program chooses its backup settings when it opens the node.
+    # Without a configuration, the backup settings are unknown until the program passes them to
+    # `ControlPlane.open`. Do not plan the restore as if the defaults applied.
+    if config is None:
         local = replace(local, config=None)
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
