@@ -1,4 +1,4 @@
-"""The README's first program, adapted to this machine's addresses and a local S3 server."""
+"""The README's cluster program, adapted to this machine's addresses and a local S3 server."""
 
 from __future__ import annotations
 

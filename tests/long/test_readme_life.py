@@ -1,4 +1,4 @@
-"""The README's first program through its life, in three processes with MinIO and without YAML.
+"""The README's cluster program through its life, in three processes with MinIO and without YAML.
 
 No timer is shortened. Only the addresses, the URLs and the schedule differ from the README, and a
 function is added to `alerts`. The owner uses only commands of the manual.

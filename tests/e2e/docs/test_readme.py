@@ -1,4 +1,4 @@
-"""The README's first program, run in three processes with a real S3 server.
+"""The README's cluster program, run in three processes with a real S3 server.
 
 tests/long/test_readme_life.py continues with its failures and recoveries.
 """

@@ -1,4 +1,4 @@
-"""Machines that run the README's first program, and the commands that its owner runs on them."""
+"""Machines that run the README's cluster program, and the commands that its owner runs on them."""
 
 from __future__ import annotations
 
