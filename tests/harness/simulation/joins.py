@@ -9,6 +9,9 @@ Besides Raft's safety, the invariants are:
 3. Without a quorum, each node that has received nothing becomes empty, stays so, and names the
    missing quorum. It could otherwise never restore the backups.
 4. A deploy that waits for readiness loses no write, and no node abandons its join.
+
+The deploys also meet partitions, and every deploy must end. A simulated crash loses no unsynced
+change to a directory.
 """
 
 from __future__ import annotations

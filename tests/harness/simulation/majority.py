@@ -12,6 +12,8 @@ configuration never lists those that were added after it. The invariants are:
    revision older than its own committed log.
 
 The data directories, nodes and catalogues are real. Raft's safety is checked after every step.
+
+The sockets are imitated (connections.py), and the simulation makes one call at a time.
 """
 
 from __future__ import annotations

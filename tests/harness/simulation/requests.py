@@ -6,6 +6,9 @@ A bucket may forbid overwrites, and the cluster's key may be write-only. Whateve
 - A restore whose own requests fail refuses, or admits a loss, instead of giving an older state.
   Isolated transient errors do not stop it.
 - Once the errors end, every destination gets every write without an operator or a further write.
+
+A request may fail with any status or error code. One node runs the real S3 adapter above an
+imitation of boto3's client, which has no multipart uploads or object versions.
 """
 
 from __future__ import annotations

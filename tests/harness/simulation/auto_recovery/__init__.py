@@ -1,1 +1,34 @@
-"""The simulation of `cluster.recover`. world.py describes it."""
+"""The simulation of `cluster.recover`, which `scripts/simulate --recover` runs.
+
+Disasters (world.py) include total and second losses, crashes during a recovery, unreadable buckets,
+key changes, and copies with production's key and addresses. The rules are:
+
+- No read answers from an empty state while a destination has backups.
+- A copy never takes over while the sign of life changes.
+- Every wait ends when the operator follows its hint.
+
+Deploys (deploys.py, member_episodes.py) include clean stops, crashes while opening and closing,
+suspended nodes, returning disks, rolling replacements, failing requests and a member of an earlier
+release. A node that stops cleanly stores a final sign of life. The rules are:
+
+- A clean stop loses no write, and no lock has two holders across a final sign.
+- A replaced node does not block the next recovery, and an established node never gives way.
+- The sign changes every 60 s. Unless the last sign is final, a successor waits for 90 s of silence.
+
+Starts (starts.py) include long series of deploys, late writes of old disks, overlapping
+replacements, and nodes that are killed or suspended after storing their claim. The rules are:
+
+- After a final sign, a start reads a constant number of objects.
+- A stored write is restored, blocks the start or raises an alert.
+- A claim never lapses if an operator made it, or if its node has stored a sign of life.
+- A restarted copy keeps the marker that identifies it as a copy.
+- An ancestor stays in the lineage while it has a snapshot.
+
+world.py imitates Raft, the backups and the restore. Every twentieth seed also runs a disaster on
+real clusters of one node, and every fifth seed deploys such a node. A run of 2,000 seeds interrupts
+each step of opening and closing.
+
+Crashes lose no unsynced data. The simulation leaves out the last uploads of several members, and a
+node that is suspended in the middle of an upload. The earlier release is imitated (old_release.py),
+and `--without recover-handover` gives its rules to every deployed node.
+"""
