@@ -1,7 +1,12 @@
 """Open and close a node with `cluster.recover`, so that an empty successor can take its place.
 
-`open` and readiness wait for the first snapshot, so that a release that fails immediately can be
-rolled back. Readiness waits at most _UNREADY_MAX_S after the node is confirmed and has a quorum.
+A successor needs a snapshot and the sign of life, the object that a running cluster overwrites at
+each destination. `open` and readiness wait until both are stored. Otherwise, if a new release of
+the program crashed immediately, the rollback could not recover the cluster. Readiness waits at most
+_UNREADY_MAX_S after the node has confirmed its restore and has a quorum.
+
+A sole node (one without peers or other members) that started empty stores a final sign when it
+closes. That sign says that every write is backed up, so the successor can restore without waiting.
 """
 
 from __future__ import annotations
@@ -27,7 +32,10 @@ if TYPE_CHECKING:
 
 _POLL_S: Final = 0.05
 _UNREADY_MAX_S: Final = 30.0  # A destination that fails must not keep the service down.
-_AFTER_FINAL_SIGN_S: Final = 10.0  # A successor is likelier then, and locks need the response.
+# How long a start waits for the destinations if the last shutdown stored a final sign, which
+# invited another node to take over. The wait is longer than usual, because this node cannot grant
+# locks until it knows that none did.
+_AFTER_FINAL_SIGN_S: Final = 10.0
 _CLOSE_TIMEOUT_S: Final = 2.0
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -71,7 +79,11 @@ class Handover:
         return None
 
     def start(self) -> None:
-        """Start signing. A sole node with data first looks briefly for a successor."""
+        """Start storing the sign of life.
+
+        A sole node that restarts with its data may have been replaced while it was down. It waits
+        briefly for its first reading of the sign, so that it can turn read-only before it serves.
+        """
         self._signs.start()
         if not self._is_ready:
             self._thread.start()
@@ -102,7 +114,9 @@ class Handover:
         self._closing.set()
         self._signs.stop()
         join_threads([self._thread], _CLOSE_TIMEOUT_S)
-        # A final sign after a restart would invite a starting copy to take over at every restart.
+        # Prepare a final sign only if this process started on an empty disk. A node that keeps its
+        # disk will probably return, and each of its restarts would otherwise let another deployment
+        # with the same destinations take over immediately.
         if self._has_started_empty and self._member.is_sole():
             self._last_sign = self._member.describe_cluster()
 
@@ -112,7 +126,8 @@ class Handover:
 
     def _record_final_sign(self) -> SignOfLife | None:
         sign = self._last_sign
-        self._last_sign = None  # A second `close` finds the data directory unlocked.
+        # A second `close` must write nothing, because the data directory is no longer locked.
+        self._last_sign = None
         if sign is None or self._runtime.fault or self._runtime.generations.contested:
             return None
         if (revision := self._backups.find_final_revision()) is None:
@@ -124,7 +139,10 @@ class Handover:
             return None
 
     def _run(self) -> None:
-        """Delay the readiness, on which `connect` and the clients of a server wait."""
+        """Mark the node ready once a successor could recover it, or after _UNREADY_MAX_S.
+
+        `connect` and the clients of a server wait for readiness, because they do not call `open`.
+        """
         until_s = math.inf
         while not (self._is_ready or self._closing.wait(_POLL_S)):
             now_s = time.monotonic()
@@ -142,8 +160,8 @@ class Handover:
             return True
         if (sign := self._member.describe_cluster()) is None:
             if follows_final_sign(runtime.machine):
-                # The backup threads begin to work as soon as the node confirms. By then, they must
-                # know that the snapshot comes before the checks that read every generation.
+                # Request the snapshot before the restore is confirmed. Otherwise the backup threads
+                # would begin with their slow checks of every old generation, and delay `open`.
                 self._backups.request_first_snapshot()
             return False
         self._signs.store_if_due()
@@ -151,7 +169,10 @@ class Handover:
         return has_snapshot and self._signs.has_stored(sign.timeline)
 
     def _may_serve(self) -> bool:
-        """Return whether there is a quorum, and no automatic recovery that may still withdraw."""
+        """Return whether the node has a quorum, and is not in an unconfirmed automatic recovery.
+
+        Such a recovery may still find a rival and give up, which would lose its clients' writes.
+        """
         status = self._runtime.status()
         if status.fencing == "unconfirmed" and read_last_loss(self._runtime.machine) is not None:
             return False

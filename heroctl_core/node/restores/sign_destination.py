@@ -1,4 +1,22 @@
-"""Read and overwrite a member's sign of life at one destination, and notice a successor there."""
+"""Read and overwrite a member's sign of life at one destination, and notice a successor there.
+
+The sign of life is an object that shows empty nodes that the cluster still runs. Every 30 s, each
+member reads it, and overwrites it unless another member has renewed it. So one member writes, and
+another takes over in about a minute. With write-only credentials, all members write. If only the
+leader signed, the cluster would look dead whenever the leader alone could not reach the
+destination.
+
+After 90 s without a new sign, an empty node may restore the backups and become this node's
+successor. It first stores a claim, which announces the restore, and later its own sign.
+
+- A gap is more than 75 s in which this node has stored no sign here. A start counts as a gap.
+- A final sign announces a clean stop, and lets a successor restore immediately. The final marker is
+  the file that records on this node's disk that it has stored such a sign.
+- A node is in doubt while it may have a successor: during a gap, for 90 s afterwards, and while it
+  has the final marker.
+- A sole node has no peers or other members. If it reads a successor's sign while it is in doubt, it
+  gives way: it becomes read-only, until an operator runs `heroctl cluster resume`.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +60,12 @@ SIGN_INTERVAL_S: Final = 30.0
 READ_TIMEOUT_S: Final = 3.0
 _RETRY_S: Final = 5.0
 _LATE_S: Final = 2.0
-_GAP_S: Final = 75.0  # A successor restores after 90 s without a new sign.
-_DOUBT_S: Final = 90.0  # A successor that was still restoring has stored its sign by then.
+# After this long without storing a sign, the node assumes that it may have been replaced. The value
+# leaves a margin below the 90 s for which a successor waits.
+_GAP_S: Final = 75.0
+# After a gap, the node keeps looking for a successor for this long. A successor that was still
+# restoring when the gap ended needs the time to store its first sign.
+_DOUBT_S: Final = 90.0
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -70,11 +92,11 @@ class SigningNode(Protocol):
         """Return whether the node grants no locks, because its disk records a final sign."""
 
     def clear_final_marker(self) -> None:
-        """Delete that record."""
+        """Delete the disk's record of a final sign, so that the node may grant locks again."""
 
 
 class _Moment(NamedTuple):
-    """A time by both clocks, because the monotonic one may stand still while a machine sleeps."""
+    """A monotonic and a wall time, because the monotonic clock may stop while a machine sleeps."""
 
     monotonic_s: float = -math.inf
     wall_s: float = -math.inf
@@ -90,7 +112,8 @@ class SignDestination:
         name: The name of the destination.
         is_offsite: Whether it outlives the site.
         is_readable: Whether the last attempt could read the sign.
-        is_locked: Whether the last failure was a denied upload to a readable destination.
+        is_locked: Whether the last failure looks like a bucket lock: the sign could be read, but
+            overwriting it was denied.
         failure: Why the last attempt failed, and what to do about it.
         failing_since_s: The monotonic time at which the current failures began, or infinity.
         stored: The last sign that this node has stored, or has seen another member store.
@@ -114,8 +137,12 @@ class SignDestination:
         self._attempted_at = _Moment()
         self._stored_at = _Moment()
         self._steady_from_s = math.inf
-        self._has_overwritten_unread = False  # It may have overwritten the sign of a successor.
-        self._has_given_way = False  # If it still serves, an operator has resumed it.
+        # Whether this node wrote its sign after a gap without knowing what it overwrote. That may
+        # have been a successor's sign, in which case only the claims still reveal the successor.
+        self._has_overwritten_unread = False
+        # Whether this node has given way. If it serves nevertheless, an operator has resumed it,
+        # and the successor's recent claim must not block its backups.
+        self._has_given_way = False
 
     def is_due(self, sign: SignOfLife) -> bool:
         """Return whether the interval has passed, or the sign's content or key is new."""
@@ -126,35 +153,50 @@ class SignDestination:
         return is_new or self._read_clocks().measure_since(self._attempted_at) >= interval_s
 
     def store(self, sign: SignOfLife) -> None:
-        """Read the stored sign, and overwrite it unless this node gives way or need not sign."""
+        """Read the stored sign, and overwrite it with `sign`.
+
+        Nothing is written if this node gives way, or if another member has just renewed the sign.
+        """
         now = self._read_clocks()
         if now.measure_since(self._attempted_at) > SIGN_INTERVAL_S + _LATE_S:
-            self._known = None  # A renewal since the last attempt may be too old to rely on.
+            # This attempt is late, as after a suspension. Another member's renewal since the last
+            # attempt may be old by now, so write the sign even if it has changed.
+            self._known = None
         self._attempted_at = now
         self._content = self._describe_content(sign)
         try:
             if not self._read_and_overwrite(sign):
-                self._content = None  # It signs as soon as an operator resumes it.
+                # The node has given way. Keep the sign due, so that it is stored as soon as an
+                # operator resumes the node.
+                self._content = None
                 return
         except HeroctlError as error:
             self._record_failure(error)
             return
-        if self._has_gap():  # The gap may have begun during the requests.
+        # Check for a gap after the requests, because the process may have been suspended in them.
+        # If they were slow, a successor may also have signed between the read and the upload.
+        if self._has_gap():
             self._steady_from_s = self._clock.monotonic_s() + _DOUBT_S
             self._has_overwritten_unread |= self._read_clocks().measure_since(now) > READ_TIMEOUT_S
-        self._stored_at = now  # A suspension during the requests must count as a gap.
+        # Record when the attempt began, so that a suspension after the upload counts as a gap.
+        self._stored_at = now
         self.stored = sign
         self.failure = None
         self.failing_since_s = math.inf
         if sign.final is None:
-            with suppress(HeroctlError):  # The node warns while the marker remains.
+            # Any final sign of the last shutdown is now overwritten, so the node may grant locks
+            # again unless a successor has stored a claim. After an error, the marker remains, the
+            # status warns about it, and the next attempt checks again.
+            with suppress(HeroctlError):
                 if self._node.has_final_marker() and self._find_later_claim(sign) is None:
                     self._node.clear_final_marker()
 
     def check_not_replaced(self) -> None:
         """Raise StorageUnavailable if a sole node must not upload backups here now. Thread-safe.
 
-        One late backup of a replaced node would keep its successor from being recovered.
+        A node that wakes from a suspension may have been replaced. If it uploaded even one more
+        backup, the destination would have two conflicting histories, and the next automatic
+        recovery would need an operator.
         """
         if not (self._node.is_sole() and self._is_in_doubt()):
             return
@@ -163,7 +205,9 @@ class SignDestination:
             is_replaced = sign is None or self._may_be_replaced(sign)
         except StorageUnavailable:
             raise
-        except HeroctlError:  # A denial does not end by itself, and must not stop the backups.
+        # Allow the upload if the check is denied, as with write-only credentials. Unlike an outage,
+        # a denial does not pass, so waiting for the check would stop the backups.
+        except HeroctlError:
             return
         # Another thread may have given way during the requests.
         if is_replaced or self._node.describe_uploader() is None:
@@ -179,11 +223,13 @@ class SignDestination:
                     return True
             except StorageUnavailable:
                 needs_claims = True
-        # This is read last, because the other thread may have overwritten the sign just now.
+        # Check this flag only after the read above. The signing thread may have overwritten a
+        # successor's sign meanwhile, so that the read returned this node's own sign.
         needs_claims |= self._has_overwritten_unread
         if needs_claims:
             return self._find_later_claim(sign) is not None
-        # A successor signs only after its claim, and this node reads that up to 30 s later.
+        # A successor may have stored its claim but no sign yet, and this node reads the sign only
+        # every 30 s. A recent claim of a later generation is therefore enough to delay the upload.
         return not self._has_given_way and self._has_new_later_claim(sign)
 
     def _read_and_overwrite(self, sign: SignOfLife, *, is_retry: bool = False) -> bool:
@@ -194,7 +240,8 @@ class SignDestination:
         if not self._is_in_doubt():
             self._has_overwritten_unread = False
             self._has_given_way = False
-        # A node that may have been replaced needs the response more than a punctual sign.
+        # A slow read is normally abandoned, so that the sign is stored on time. After a gap, a sole
+        # node waits for the read instead, because it could otherwise overwrite a successor's sign.
         needs_response = has_gap and self._node.is_sole()
         try:
             sealed = self._read() if needs_response else _call_within(READ_TIMEOUT_S, self._read)
@@ -203,7 +250,9 @@ class SignDestination:
             if sign.final is not None and has_gap:
                 raise
             if needs_response and isinstance(error, StorageUnavailable) and not is_retry:
-                # The outage may end just now, so the first upload must not be the sign.
+                # The read failed in an outage. If the outage ended now, the upload would overwrite
+                # a successor's sign unseen. Upload a harmless probe instead, which raises if the
+                # outage continues, and then read again.
                 with suppress(StorageDenied):
                     self._storage.put_bytes(WRITE_PROBE, b"")
                 return self._read_and_overwrite(sign, is_retry=True)
@@ -221,13 +270,16 @@ class SignDestination:
     def _give_way_to(self, sealed: bytes | None, sign: SignOfLife) -> bool:
         """Give way if these bytes are the sign of a successor, and return whether the node did.
 
-        An established node never does, because a restore test would then stop a healthy cluster.
+        A node that has been signing without gaps never gives way. Otherwise a trial restore that
+        uses the same destination would make a healthy production cluster read-only.
         """
         if sealed is None or not (self._node.is_sole() and self._is_in_doubt()):
             return False
         try:
             timeline = open_sign(sealed, self._cluster, self._node.list_keys()).timeline
-        except ArchiveError:  # The successor may have changed the key.
+        # A successor that has changed the key writes a sign that this node cannot decrypt. Look for
+        # its claim instead, whose name is not encrypted.
+        except ArchiveError:
             timeline = self._find_later_claim(sign) or sign.timeline
         if not is_successor(timeline, sign.timeline):
             return False
@@ -246,7 +298,7 @@ class SignDestination:
         return replace(sign, time_ms=0), self._node.list_keys()[0].key_id
 
     def _has_gap(self) -> bool:
-        """Return whether a successor may have seen this node silent. A start counts as a gap."""
+        """Return whether this node has stored no sign here for _GAP_S, or none since it started."""
         return self._read_clocks().measure_since(self._stored_at) > _GAP_S
 
     def _is_in_doubt(self) -> bool:

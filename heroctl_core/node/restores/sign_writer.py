@@ -1,4 +1,9 @@
-"""Store a running member's sign of life at every destination, as `cluster.recover` requires."""
+"""Store a running member's sign of life at every destination, as `cluster.recover` requires.
+
+The sign of life is an object that is overwritten every 30 s, so that empty nodes do not restore the
+backups of a running cluster. A final sign says that the cluster's only node has stopped cleanly.
+This module has the threads, and `node/restores/sign_destination.py` has the rules.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,9 @@ class SignWriter:
         self._get_config = get_config
         self._clock = clock
         self._started_s = clock.monotonic_s()
-        self._lock = threading.RLock()  # A signal handler may close the node while `open` waits.
+        # The lock is reentrant, because a signal handler may close the node on the very thread that
+        # holds the lock inside `open`.
+        self._lock = threading.RLock()
         self._uploaders: dict[Storage, _Uploader] = {}
         self._closing = threading.Event()
         self._thread = create_library_thread(self._run, name="heroctl-sign")
@@ -89,7 +96,10 @@ class SignWriter:
         self._thread.start()
 
     def stop(self) -> None:
-        """Start to store the sign a last time if it is due, as after a change of the key."""
+        """Stop renewing the sign, after starting one last upload if that is due.
+
+        If the key has just changed, the stored sign would otherwise still need the retired key.
+        """
         with self._lock:
             self.store_if_due()
             self._closing.set()
@@ -97,7 +107,8 @@ class SignWriter:
     def close(self, final: SignOfLife | None = None) -> None:
         """Store the final sign, if any, and wait for the uploads. Call `stop` first.
 
-        A sign that arrived later would make a successor look like a copy.
+        Uploads should finish before the node exits. If its replacement saw an ordinary sign arrive,
+        it would assume that this node still runs, and refuse to restore.
         """
         uploaders = self._uploaders.values()
         for uploader in uploaders:
@@ -150,7 +161,8 @@ class SignWriter:
         return list(uploaders.values())
 
     def _list_problems(self, destinations: list[SignDestination], min_age_s: float) -> list[Hold]:
-        if self._node.describe_cluster() is None:  # The node has its own warning, and is silent.
+        # A node that is not a serving member stores no sign, and its status already says why.
+        if self._node.describe_cluster() is None:
             return []
         latest_s = self._clock.monotonic_s() - min_age_s
         problems = []
@@ -163,7 +175,11 @@ class SignWriter:
 
 
 def _has_substitute(locked: SignDestination, destinations: list[SignDestination]) -> bool:
-    """Return whether a recovery would find the sign elsewhere that a bucket lock refuses."""
+    """Return whether a bucket lock blocks the sign at `locked`, but another destination has it.
+
+    A recovery can use that other sign, so no alert is needed. Only an offsite destination can stand
+    in for an offsite one, because the others may be lost with the site.
+    """
     return locked.is_locked and any(
         other.is_readable and other.failure is None and (other.is_offsite or not locked.is_offsite)
         for other in destinations
@@ -178,8 +194,9 @@ def _log_unexpected_error(attempt: Future[None]) -> None:
 def describe_cluster(replicator: Replicator) -> SignOfLife | None:
     """Return this node's sign of life, or None unless it is a member of a confirmed cluster.
 
-    A member without a quorum also has one, because its data may be newer than the backups. A node
-    that is still joining would name the founders instead of today's voters.
+    A member keeps signing without a quorum. Its data may be newer than the backups, so no empty
+    node should restore them. A node that is still joining does not sign, because it knows only the
+    cluster's first voters, which may have changed since.
     """
     status = replicator.status()
     machine = replicator.machine
@@ -200,6 +217,7 @@ def build_sign(replicator: Replicator, status: RaftStatus) -> SignOfLife:
     return SignOfLife(
         format_timeline_id(status.cluster_id, generation.number, generation.restore_id),
         tuple(sorted(member.address for member in status.members if member.voter)),
-        # The state's time lags after a restart, until the node has applied a new entry.
+        # After a restart, the replicated time is stale until the node applies a new entry. Use the
+        # clock if it is later, so that a new sign does not look old.
         max(replicator.time_ms(), replicator.clock_ms()),
     )

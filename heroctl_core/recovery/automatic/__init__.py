@@ -1,1 +1,159 @@
-"""Recover a lost cluster when its empty nodes start, as `cluster.recover` requests."""
+"""Recover a lost cluster from its backups when its nodes start empty (`cluster.recover`).
+
+A deploy may replace every disk. The new nodes must then restore the latest backup without an
+operator, but not while the old cluster still runs. Backups cannot show whether it does, because an
+idle cluster stores none. Running members therefore keep overwriting a small object, the sign of
+life, at each backup destination. The other terms are defined at the end.
+
+    rules.py          Whether an empty node joins a cluster, founds one, restores or waits
+    procedure.py      The loop that collects the inputs of those rules, and acts on the decision
+    destinations.py   Reading the sign of life and listing the snapshots at each destination
+    observations.py   What those readings show, and for how long the sign has not changed
+    latest_state.py   Downloading the state to restore
+    sign_of_life.py   The sign's content and encryption
+    succession.py     Which node continues if an old one returns during a recovery
+
+`node/restores/__init__.py` lists the modules that run all this in a node, and that write the sign.
+
+Invariants
+----------
+
+Unlike Raft's invariants, these depend on timeouts and on what the destinations show, so each has a
+limit. docs/how-to/automatic-recovery.md describes the resulting risks for users.
+
+1. An empty node neither founds a cluster nor answers reads while a destination has a snapshot or a
+   sign, or is unreachable.
+   - Limit: a mistyped prefix or an empty mount point looks like a first start. Backups that exist
+     only at a write-only destination go unnoticed.
+   - Enforced: `recovery/automatic/rules.py`, `decide_recovery`; `raft/generations/actions.py`,
+     `_bootstrap_expect`
+   - Tested: `tests/harness/simulation/auto_recovery/checks.py`, `check_reads`
+2. No node restores while the old cluster keeps storing its sign. A node that has seen the sign
+   change counts as a copy, and does not restore during a later outage either.
+   - Limit: a cluster that is stopped, runs without `recover` or cannot store its sign can look lost
+     to a copy that first starts at that time. A final sign in a copy's first two minutes also lets
+     the copy restore, after the silence.
+   - Enforced: `recovery/automatic/rules.py`, `find_short_silence`; `recovery/automatic/rules.py`,
+     `find_running_original`
+   - Tested: `tests/harness/simulation/auto_recovery/checks.py`, `check_automatic_restore`
+3. A node restores only if all its peers are empty, and if it and its peers have the addresses of a
+   majority of the old voters. Only one of these nodes restores.
+   - Limit: members that all start with a wrong data directory look empty.
+   - Enforced: `recovery/automatic/rules.py`, `_decide_restore`
+   - Tested: `tests/simulation/test_auto_recovery.py`, `FAILURES`
+4. A node never falls back to an older state. If the latest backups are damaged, or do not match the
+   sign, an operator decides.
+   - Limit: a crash loses the writes that were not uploaded yet. A destination that the recovery
+     skips may have newer writes (`recovery/automatic/observations.py`, `list_sources`).
+   - Enforced: `recovery/automatic/rules.py`, `find_doubt_about_state`
+   - Tested: `tests/unit/recovery/automatic/test_rules.py`,
+     `test_doubtful_state_is_left_to_an_operator`
+5. A restore that relies on a final sign loses no acknowledged write. The successor grants no lock
+   that a client of the old node may still hold, even if the old node starts again.
+   - Limit: an operator can override the checks with `heroctl cluster resume`.
+   - Enforced: `node/restores/handover.py`, `_record_final_sign`;
+     `recovery/automatic/succession.py`; `node/restores/sign_destination.py`, `store`
+   - Tested: `tests/simulation/test_auto_recovery.py`, `DEPLOY_FAILURES`
+6. A sole node that was replaced during a gap gives way when it reads its successor's sign. A node
+   that has signed without a gap for 90 s, and has no final sign recorded on its disk, does not give
+   way, so a trial restore cannot stop a healthy cluster.
+   - Limit: a node that wakes from a suspension may first briefly grant a lock, or accept writes
+     that are lost. An upload that it had already begun can still arrive, and the next recovery then
+     needs an operator.
+   - Enforced: `node/restores/sign_destination.py`, `_give_way_to`;
+     `node/restores/sign_destination.py`, `check_not_replaced`
+   - Tested: `tests/unit/node/restores/test_sign_writer.py`,
+     `test_node_gives_way_after_a_gap_on_either_clock`
+
+The simulation also removes safeguards one at a time, and must then fail
+(`tests/harness/simulation/auto_recovery/weakened.py`).
+
+A clean deploy of a sole node
+-----------------------------
+
+1. The old node refuses new writes, and uploads the last ones (`node/backups/services.py`,
+   `store_last_writes`).
+2. Its engine stops. If its process had started on an empty disk, and every destination has every
+   write, it stores a final sign (`node/restores/handover.py`, `close`).
+3. The new node starts empty, and holds. It reads the destinations every 5 s
+   (`node/restores/automatic_recovery.py`, `_run_while_empty`), and the final sign lets it skip the
+   silence (`recovery/automatic/rules.py`, `find_short_silence`).
+4. It downloads the state, and applies the rules again (`recovery/automatic/procedure.py`,
+   `_approve`). The restore is a forced bootstrap that also declares the old machines destroyed
+   (`node/restores/automatic_recovery.py`, `_restore`).
+5. It stores a claim, waits 3 s, and confirms its generation if it finds no rival and the final sign
+   is unchanged (`node/restores/confirmation.py`, `_claim_and_confirm`). Even a standalone node does
+   this. Write-only destinations do not count toward the majority that it must check.
+6. It grants locks once those of the old node have expired, which is immediately if none could still
+   be held (`recovery/automatic/succession.py`, `compute_lock_pause_s`).
+7. It stores its own sign and a first snapshot, and `open` returns (`node/restores/handover.py`,
+   `wait_until_recoverable`).
+
+A deploy after a crash, or of several members
+---------------------------------------------
+
+1. There is no final sign. Each new node first contacts its peers, and restores nothing if one of
+   them has a cluster (`recovery/automatic/rules.py`, `find_existing_cluster`).
+2. Otherwise the nodes wait for 90 s of silence (`recovery/automatic/observations.py`,
+   `record_readings`).
+3. The holding node with the lowest member id restores (`recovery/automatic/rules.py`,
+   `find_other_restorer`), claims and confirms as above. The other nodes join it.
+4. The cluster stores its sign and a first snapshot. It grants no locks for 120 s, the longest
+   possible TTL, because it cannot know which were held (`raft/generations/lock_pause.py`).
+
+A deploy can itself be interrupted:
+
+- A sole node may be killed after it has stored its claim. The next start treats that as a crash
+  (`recovery/automatic/rules.py`, `list_lasting_claims`).
+- In a quick rolling deploy, the old cluster may end before it has added a joining node. After 10 s
+  without a leader or a peer that has a quorum (ten election timeouts, if that is longer), the node
+  becomes empty again under a new member id, even if it has restarted meanwhile. It never does so
+  once it is a member, has voted, or has received a log entry or a Raft snapshot
+  (`raft/generations/rules.py`, `_decide_whether_to_abandon_join`).
+
+Repeated deploys
+----------------
+
+Each deploy onto an empty disk leaves a generation and a claim at the destinations. Four rules keep
+them from slowing later starts:
+
+- After a final sign, a start reads only the two highest generations, and any that has stored a
+  snapshot since those began (`backup/inventory/catalog.py`, `find_first_recent_generation`). It
+  reads all generations if it has to retry, if two clusters have the same name, or if the restored
+  snapshot's `replaces` is empty. Every other kind of restore also reads all.
+- The conflict check, repair and retention read every generation, so they wait for `open`. They are
+  cancelled one second after the node begins to close, so that they do not delay its last upload.
+- A standalone node keeps only its last 20 ancestors in its lineage, and any that still has a
+  snapshot. It keeps all if a destination cannot be listed, even a write-only one
+  (`recovery/planning/ancestors.py`).
+- The claims of past deploys are never deleted. From generation 1,000 on, routine checks list only
+  the recent ones (`recovery/source/claims.py`, `list_recent_claims`).
+
+An old disk may return, and write to a timeline that a starting node no longer reads. That still
+raises the alert `timeline_conflict`, because each successor inherits `replaces`, the snapshot field
+that says where the earlier timelines ended. The field names only the last 100 timelines. If an even
+older disk stores change segments but no snapshot, the alert lasts only until the next deploy, which
+gives those writes up.
+
+Terms
+-----
+
+- Claim: an object at each destination by which a restored node announces its timeline. A claim is
+  open while neither its generation nor a later one has a backup.
+- Confirm: to decide that a restored generation has no rival. Until then it stores no backups.
+- Copy: a second deployment with the key and destinations of a running cluster, such as a staging
+  system that was given production's configuration.
+- Final sign: the sign that a sole node stores after a clean stop. It names the last revision.
+- Gap: more than 75 s in which a node has stored no sign at a destination. A start counts as a gap.
+- Generation: one Raft history. Each recovery starts a new one, whose backups form a timeline.
+- Give way: to become read-only ("contested") because a successor exists.
+- Hold: the state of an empty node that waits, with a reason and a hint for the operator. The node
+  refuses reads, and announces `bootstrap_expect: 0`, so that no peer of any release forms a cluster
+  with it.
+- Sign of life, or sign: the object that a running cluster overwrites every 30 s. It names the
+  timeline and the voters. To sign is to store it.
+- Silence: the time for which an empty node could read the destinations, and saw no sign change.
+- Sole node: a node without peers or other members. A standalone node also has no Raft address.
+- Successor: a node that has restored the cluster's backups as a later generation.
+- Write-only destination: one that denies reads, but accepts a probe upload.
+"""

@@ -1,4 +1,8 @@
-"""Read what each destination shows of a cluster: its sign of life, and whether it has snapshots."""
+"""Read what each destination shows of a cluster: its sign of life, and whether it has snapshots.
+
+The sign of life is the object that a running cluster overwrites every 30 s. It is stored beside the
+claims, by which restored nodes announce themselves.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,8 @@ def read_destinations(
     """Read the destinations in parallel, and give up on one that hangs."""
     calls = {}
     for location in locations:
-        # Each one has its own watchdog, because a slow destination is needed like any other.
+        # Give each destination its own watchdog. The recovery needs every response, so a slow
+        # destination must not be abandoned just because another has responded.
         calls[location.name] = partial(read_destination, location.guard(Watchdog()), cluster, keys)
     return [
         DestinationReading(name, error=result) if isinstance(result, HeroctlError) else result
@@ -44,10 +49,11 @@ def read_destinations(
 def read_destination(
     location: Location, cluster: str, keys: Sequence[BackupKey]
 ) -> DestinationReading:
-    """Read one destination, and upload a probe if that is denied.
+    """Read the sign and list the snapshots at one destination.
 
-    Credentials may allow only one of the two requests. What that one shows still proves that there
-    are backups.
+    If a request is denied, a probe upload shows whether the credentials are write-only or broken.
+    Credentials may also allow only one of the two requests. The result of that request is kept,
+    because either a sign or a snapshot must keep the node from founding an empty cluster.
 
     Raises:
         StorageError: The destination failed, and not because it is write-only.
@@ -104,7 +110,8 @@ def _has_deleted_snapshot(snapshots: BackupStorage, cluster: str) -> bool:
         return _includes_snapshot(snapshots.list_versions(), cluster)
     except StorageError as error:
         if isinstance(error, StorageUnavailable) or has_expired_credentials(error):
-            raise  # The answer is unknown until the outage ends.
+            # Deleted snapshots may exist, so the node must wait until the outage ends.
+            raise
         return False  # Listing versions is optional, so a refusal must not block a new cluster.
 
 
@@ -115,7 +122,8 @@ def _read_sign(claims: BackupStorage, name: str) -> bytes | None:
     except ObjectMissing:
         return None
     except PermissionMissing:
-        # S3 may deny reading a missing object to credentials that can list only their own prefix.
+        # If credentials can list only their own prefix, S3 may report a missing object as "access
+        # denied". A listing shows whether the sign really exists.
         if any(listed.name == name for listed in claims.list()):
             raise
         return None

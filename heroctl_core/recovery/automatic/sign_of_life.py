@@ -1,7 +1,12 @@
 """The sign of life: the one object that shows whether a cluster runs, and on which machines.
 
-Backups do not name the voters, and an idle cluster stores nothing. Addresses alone prove nothing,
-because a copy of a deployment can have the same ones. See docs/internals/archive-format.md.
+Running members overwrite it at each backup destination every 30 s. An empty node needs it before a
+restore, because backups do not name the voters, and an idle cluster stores no backups. Having the
+old voters' addresses does not prove that they are gone: a copy of the deployment, such as staging,
+can use the same addresses in another network.
+
+A final sign is the last one of a cluster's only node, and says that the node has stopped cleanly.
+docs/internals/archive-format.md has the format.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ class SignOfLife:
     """What a member says about its cluster.
 
     Attributes:
-        timeline: The id of the timeline that it serves.
+        timeline: The id of the series of backups that the cluster writes in this generation.
         voters: The sorted Raft addresses of the voters. A standalone node's address is empty.
         time_ms: The cluster's time when the sign was written.
         final: The state in which the only member has stopped, if this is a final sign.
@@ -43,7 +48,10 @@ def build_sign_name(cluster: str) -> str:
 
 
 def seal_sign(sign: SignOfLife, cluster: str, key: BackupKey) -> bytes:
-    """Encrypt a sign. The bytes differ with every call, even if the clock stands still."""
+    """Encrypt a sign.
+
+    The bytes differ with every call, so readers see a change even if the writer's clock is stuck.
+    """
     value = {"timeline": sign.timeline, "voters": list(sign.voters), "time_ms": sign.time_ms}
     if (final := sign.final) is not None:
         value |= {

@@ -1,7 +1,12 @@
 """Decide between a node that has stopped or stalled and the successor that replaces it.
 
-This module is pure. A successor stores its claim and then reads the final sign again, while the old
-node replaces that sign and then lists the claims. So at least one of them notices the other.
+This module is pure. A node that stops cleanly can leave a final sign of life at the backup
+destinations, which lets a successor restore without waiting. But the old node may start again with
+its disk at the same moment, and the two must not both grant locks.
+
+Each node therefore writes before it reads. The successor stores its claim (the object that
+announces its restore), and then reads the final sign again. The old node overwrites the final sign,
+and then lists the claims. In any order of these steps, at least one node notices the other.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ def is_successor(timeline: str, own_timeline: str) -> bool:
 
 
 def describe_replacement(timeline: str) -> str:
-    """Return why a node is read-only after it has given way to `timeline`, and what to do."""
+    """Return why a node is read-only after `timeline` has replaced it, and what to do."""
     return (
         f"another node has recovered this cluster as timeline {timeline}; to continue with that "
         "state, stop this node and move its data directory away; to keep this node's state "
@@ -42,7 +47,11 @@ def describe_replacement(timeline: str) -> str:
 def find_objection_to_succession(
     final: FinalState, readings: Sequence[DestinationReading]
 ) -> RestoreRefusal | None:
-    """Return why a restore that relied on a final sign must not confirm itself, or None."""
+    """Return why a restore that relied on a final sign must not confirm itself, or None.
+
+    A different sign means that another node has started, so the caller withdraws its claim and
+    becomes read-only. A missing or unreadable sign could hide such a start, so the caller retries.
+    """
     if any(reading.sealed is not None and reading.final != final for reading in readings):
         return SIGN_REPLACED
     if find_final_state(readings) == final:
@@ -57,9 +66,11 @@ def find_objection_to_succession(
 def find_objection_to_lapse(
     parent_timeline: str, readings: Sequence[DestinationReading]
 ) -> RestoreRefusal | None:
-    """Return why a restore that took a claim for lapsed must not confirm itself, or None.
+    """Return why a restore that ignored an earlier start's claim must not confirm itself, or None.
 
-    The claimant may have been suspended, and have signed since the restore of `parent_timeline`.
+    This node restored the backups of `parent_timeline`, and assumed that the earlier start had
+    crashed. That process may only have been suspended. A sign of life from a generation after
+    `parent_timeline` shows that it has continued, and an unreadable sign could hide that.
     """
     signed = (reading.sign.timeline for reading in readings if reading.sign is not None)
     if any(is_successor(timeline, parent_timeline) for timeline in signed):
@@ -80,9 +91,11 @@ def find_objection_to_lapse(
 def compute_lock_pause_s(
     final: FinalState, readings: Sequence[DestinationReading], is_claimed: Callable[[str], bool]
 ) -> float:
-    """Return for how long the locks from before a final sign may last, or infinity if unknown.
+    """Return for how long the old node's locks may still be held, or infinity if that is unknown.
 
-    The old node may list the claims at any one destination, so each must have this node's.
+    With infinity, the caller pauses locks for the longest possible TTL. The final sign's shorter
+    pause is safe only if every readable destination has this node's claim. If the old node
+    restarts, it grants locks again as soon as one destination shows it no successor's claim.
     """
     is_announced = all(is_claimed(reading.name) for reading in readings if reading.error is None)
     return final.lock_pause_ms / 1000 if is_announced and not final.has_locks else math.inf
