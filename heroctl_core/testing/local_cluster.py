@@ -13,6 +13,7 @@ from ..config.model import Backup, Config, Node, Raft
 from ..control_plane import ControlPlane
 from ..crypto.keys import generate_key_file
 from ..errors import NotApplied, UsageError
+from ..raft.datadir.checks import create_data_directory
 from ..state.extensions import Extension
 
 T = TypeVar("T")
@@ -26,7 +27,7 @@ class LocalCluster:
     """Three nodes on free loopback ports, which a test can stop and restart. A context manager.
 
     Args:
-        directory: An existing, empty directory for the nodes' data.
+        directory: An empty directory for the nodes' data. It is created if it does not exist.
         extensions: The extensions to register on every node.
 
     Attributes:
@@ -35,6 +36,7 @@ class LocalCluster:
 
     def __init__(self, directory: str | Path, *, extensions: Sequence[Extension] = ()) -> None:
         key_file = Path(directory, "backup.key").absolute()
+        create_data_directory(key_file.parent)
         generate_key_file(key_file)
         addresses = _find_free_addresses()
         self._configs = [

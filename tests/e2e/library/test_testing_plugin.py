@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.testing import LocalCluster
 from tests.harness.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -41,6 +42,12 @@ def test_manual_page_passes_its_tests(tmp_path: Path) -> None:
     for name, code in re.findall(r'^```python title="(\S+)"\n(.*?)^```', page, re.S | re.M):
         (tmp_path / name).write_text(code)
     run_pytest(tmp_path)
+
+
+@pytest.mark.process
+def test_local_cluster_creates_a_missing_directory(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path / "new" / "cluster") as cluster:
+        assert len(cluster.nodes) == 3
 
 
 def test_importing_the_package_does_not_import_pytest() -> None:
