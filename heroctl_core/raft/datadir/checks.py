@@ -30,6 +30,7 @@ _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found", "workers", "hooks", ARGUMENTS_FILE),
     AWS_DEFAULTS_FILE,
+    ".DS_Store",  # The Finder of macOS leaves this file in directories that it has shown.
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),
 }

@@ -468,7 +468,7 @@ class DataDirectory:
 
     def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.directory_name if self.header else ""
-        retired = (path for path in directory.iterdir() if path.name != current)
+        retired = (path for path in directory.iterdir() if path.is_dir() and path.name != current)
         for path in files.select_expired_safety_copies(retired):
             shutil.rmtree(path)
 

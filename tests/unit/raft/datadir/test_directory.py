@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
+from heroctl_core.base.files import KEPT_COPIES
 from heroctl_core.errors import (
     Busy,
     Damaged,
@@ -120,6 +122,23 @@ def test_lost_and_found_directory_is_tolerated(tmp_path: Path) -> None:
     folder = opened(tmp_path)
     assert folder.header is None and (tmp_path / "node.json").is_file()
     folder.close()
+
+
+def test_file_of_the_macos_finder_is_tolerated(tmp_path: Path) -> None:
+    (tmp_path / ".DS_Store").touch()
+    opened(tmp_path).close()
+    assert (tmp_path / "node.json").is_file()
+
+
+def test_file_of_the_macos_finder_is_not_an_old_generation(tmp_path: Path) -> None:
+    with closing(founded(tmp_path)) as directory:
+        for number in range(KEPT_COPIES):
+            (directory.generations / f"{number}-retired").mkdir()
+        finder_file = directory.generations / ".DS_Store"
+        finder_file.touch()
+        os.utime(finder_file, (0, 0))
+        directory.recover_and_clean_up()
+    assert finder_file.exists()
 
 
 def test_uncreatable_directory_is_named_in_the_error(tmp_path: Path) -> None:
