@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 
 
 class ProcessIdHandler(BaseHTTPRequestHandler):
@@ -18,13 +17,21 @@ class ProcessIdHandler(BaseHTTPRequestHandler):
         self.wfile.write(f"{os.getpid()}\n".encode())
 
 
+def _is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)  # Signal 0 only checks that the process exists.
+    except ProcessLookupError:
+        return False
+    return True
+
+
 def main() -> None:
     """Serve while the demo runs. Jobs outlive their agents, and a killed demo cannot stop them."""
-    demo = Path("/proc", os.environ["DEMO_PID"])
+    demo_pid = int(os.environ["DEMO_PID"])
     address = os.environ["BIND_ADDRESS"], int(os.environ["PORT_HTTP"])
     with HTTPServer(address, ProcessIdHandler) as server:
         server.timeout = 1
-        while demo.exists():
+        while _is_running(demo_pid):
             server.handle_request()
 
 
