@@ -75,7 +75,7 @@ def test_healthy_cluster_shows_the_verdict_before_the_details(
         "3-2-1 rule met",
         "Restore test Passed 60 minutes ago",
         "Node’s disk near far, offsite",
-        "24 25 26 27 28 29 30 31 32 33 34 35",
+        "24 s 25 s 26 s 27 s 28 s 29 s 30 s 31 s 32 s 33 s 34 s 35 s",
         "of at most 2.1 GB. Memory needed: 200.",
         "payments-ci put job web",
         "Changes not yet offsite",
