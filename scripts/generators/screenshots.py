@@ -1,7 +1,8 @@
 """Generate the console screenshots in docs/pictures/.
 
 They show three real nodes with the example catalog. The nodes are restarted repeatedly, each time
-with the clock a day later. Only the restore tests are synthetic.
+with the clock a day later. Only the restore tests are synthetic. The nodes' versions are hidden,
+because a checkout has a development version and the pictures are kept for several releases.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ PICTURES: dict[str, tuple[str, Any, int]] = {  # name: page, colours, height
     "console-job": ("/jobs/pay-api", "dark", 800),
 }
 WIDTH = 1360
+HIDE_VERSIONS = ".nodes tr > :last-child { display: none; }"
 HOUR_S = 3600
 DAY_S = 86_400
 IMAGE = "registry.marigold-tea.example/pay/api"
@@ -48,16 +50,17 @@ CHANGES: tuple[dict[str, object], ...] = (
 def write_screenshots() -> None:
     """Simulate several days of cluster activity, then take the screenshots."""
     DIRECTORY.mkdir(exist_ok=True)
+    last_test_s = time.time() - 9 * DAY_S
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         clocks = SkewedClocks(directory / "clocks", ["nodes"])
-        with _create_cluster(directory) as cluster:
+        with _create_cluster(directory, last_test_s) as cluster:
             for node in cluster.nodes.values():
                 node.env.update(clocks.env("nodes"))
             _simulate_days(cluster, clocks)
             cluster.stop("node-3")
             with ControlPlane.open(cluster.nodes["node-3"].config_file) as plane:
-                _seed_history(plane)
+                _seed_history(plane, last_test_s)
                 address = cluster.nodes["node-1"].api
                 token = cluster.token_file.read_text().strip()
                 with web.serve_console(
@@ -66,19 +69,22 @@ def write_screenshots() -> None:
                     _take_screenshots(link)
 
 
-def _create_cluster(directory: Path) -> LocalCluster:
-    """Create three nodes that back up to two destinations every night."""
+def _create_cluster(directory: Path, last_test_s: float) -> LocalCluster:
+    """Create three nodes that back up to two destinations nightly and test a restore monthly."""
     destinations = []
     for name, options in (("near", {}), ("far", {"medium": "object store", "offsite": True})):
         (directory / name).mkdir()
         destinations.append(
             {"name": name, "type": "local", "path": str(directory / name), **options}
         )
+    # The schedule continues the synthetic tests, so no real test is due during the simulated days.
+    test_day = min(time.gmtime(last_test_s).tm_mday, 28)  # Every month has a 28th.
     backup = {
         "enabled": True,
         "continuous": {"every_s": 10},
         "schedule": "0 3 * * *",
         "storage": destinations,
+        "test_restore": {"enabled": True, "schedule": f"0 4 {test_day} * *"},
     }
     return LocalCluster(directory / "cluster", name="marigold", blocks={"backup": backup})
 
@@ -133,15 +139,14 @@ def _update_job(client: Client, fields: dict[str, object]) -> None:
         client.request("PUT", "/v1/jobs/pay-api", body={"spec": spec, "labels": job["labels"]})
 
 
-def _seed_history(plane: ControlPlane) -> None:
+def _seed_history(plane: ControlPlane, last_test_s: float) -> None:
     """Add job statuses, as agents would report them, and a year of restore tests."""
     for job in plane.jobs.list():
         wanted = job.spec.get("replicas")
         if wanted and "schedule" not in job.spec:
             nodes = [f"node-{number % 4 + 1}" for number in range(wanted)]
             plane.jobs.put_status(job.name, {"running": wanted, "nodes": nodes})
-    nine_days_ago_ms = int((time.time() - 9 * DAY_S) * 1000)
-    clock = SimpleNamespace(clock_ms=lambda: nine_days_ago_ms)
+    clock = SimpleNamespace(clock_ms=lambda: int(last_test_s * 1000))
     seed_restore_tests(SimpleNamespace(replicator=clock, backups=plane.backups))  # type: ignore[arg-type]
 
 
@@ -155,7 +160,7 @@ def _take_screenshots(link: str) -> None:
                 viewport={"width": WIDTH, "height": height}, color_scheme=scheme
             ).new_page()
             page.context.add_cookies(cookies)
-            page.route("**/console.css", _serve_css_with_font)
+            page.route("**/console.css", _serve_adjusted_css)
             page.goto(link.partition("/?")[0] + path)
             if name == "console-backups":
                 page.get_by_text("Data loss").wait_for()  # Wait for the restore plan.
@@ -163,8 +168,8 @@ def _take_screenshots(link: str) -> None:
             page.screenshot(path=DIRECTORY / f"{name}.png")
 
 
-def _serve_css_with_font(route: Route) -> None:
-    """Serve the style sheet with a desktop font, which a minimal Debian lacks."""
+def _serve_adjusted_css(route: Route) -> None:
+    """Serve a style sheet that hides versions and uses a desktop font, which Debian may lack."""
     sheet = route.fetch()
     text = sheet.text().replace("--sans: system-ui", "--sans: Inter, system-ui")
-    route.fulfill(response=sheet, body=text)
+    route.fulfill(response=sheet, body=text + HIDE_VERSIONS)
