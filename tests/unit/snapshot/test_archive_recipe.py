@@ -1,9 +1,8 @@
-"""Tests that the program in docs/internals/archive-format.md reads archives without HeroCtl."""
+"""Tests that examples/open_archive.py reads archives without HeroCtl."""
 
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from itertools import pairwise
@@ -26,15 +25,13 @@ pytestmark = pytest.mark.process
 RELEASES = VECTORS / "releases"
 # These cover steps, a steady rise, a fall, and values with no short decimal form.
 VALUES = (0.0, 5.0, 11.0, 17.0, 23.25, 300.0, 7.0, 8.0, -2.5, 1 / 3, 1e300, 4.0)
-DOCUMENT = ROOT / "docs/internals/archive-format.md"
+PROGRAM = ROOT / "examples/open_archive.py"
 
 
 @pytest.fixture
 def recipe(tmp_path: Path) -> Path:
-    """Extract the program from the document into a file."""
-    [program] = re.findall(
-        r"^```python\n(.*?)^```$", DOCUMENT.read_text(), re.DOTALL | re.MULTILINE
-    )
+    """Copy the program out of the checkout."""
+    program = PROGRAM.read_text()
     assert "heroctl_core" not in program
     path = tmp_path / "open_archive.py"
     path.write_text(program)
