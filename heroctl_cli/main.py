@@ -165,7 +165,8 @@ class LazyGroup(SectionedGroup):
 EPILOG: Final = """\b
 Exit codes: 0 success, 1 other error, 2 usage error, 3 node unreachable,
 4 no quorum, 5 permission denied, 6 not found, 7 integrity check failed,
-8 wrong or missing key, 9 refused by a safety check, 10 remote copy failed,
+8 wrong or missing key, 9 refused by a safety check,
+10 backup destination failed or too few copies (see backup status --help),
 11 restore test failed, 12 restore test inconclusive, 13 busy, 14 conflict,
 15 outcome unknown, 16 lock lost, 130 interrupted."""
 

@@ -351,7 +351,10 @@ def _report_deletion_warnings(results: Mapping[str, DeletionJson]) -> int:
 @click.command(
     "status",
     help="Show each snapshot's copies and check the 3-2-1 rule. The rule requires 3 copies on 2 "
-    "different media, with 1 copy offsite. Exits with code 10 if it is not met.",
+    "different media, with 1 copy offsite. Exits with code 10 if the newest snapshot does not "
+    "meet the rule. With a single destination, the code is therefore 10 even if every backup "
+    "succeeds. The code also ignores the snapshot's age. To detect failed or overdue backups, a "
+    "monitoring script should check that `heroctl alert list -o json` prints an empty list.",
 )
 @connection.add_connection_options
 def show_backup_status(addr: str | None) -> int:

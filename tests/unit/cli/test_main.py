@@ -85,6 +85,13 @@ def test_exit_codes_match_the_documented_values() -> None:
     assert (rejected["denied"], rejected["not_found"], rejected["conflict"]) == (5, 6, 14)
 
 
+def test_help_explains_exit_code_10_of_backup_status(cli: Callable[..., Any]) -> None:
+    assert "too few copies" in cli("--help").out
+    text = " ".join(cli("backup", "status", "--help").out.split())
+    assert "single destination" in text
+    assert "heroctl alert list -o json" in text
+
+
 def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:
     epilog = cli("--help").out.partition("Exit codes: ")[2]
     waiting = [errors.HeroctlError]
