@@ -10,6 +10,7 @@ import gc
 import importlib
 import re
 import sys
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -19,7 +20,7 @@ from heroctl_core.errors import HeroctlError, Interrupted, UsageError
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.kinds import KINDS
 
-from .terminal import output, streams, sudo
+from .terminal import output, signals, streams, sudo
 from .terminal.sections import SectionedGroup, Sections
 
 if TYPE_CHECKING:
@@ -75,6 +76,8 @@ _SECTIONS: Final[Sections] = {
 _COMMON_OPTIONS: Final = ("--addr", "--context", "--output", "-o")
 # These commands use the node's files. Their arguments hold no secret, so a hint may repeat them.
 _SUDO_COMMANDS: Final = frozenset({"snapshot", "recover"})
+# These commands write partial files and temporary downloads, and handle no signals themselves.
+_CLEANUP_COMMANDS: Final = frozenset({"backup", "snapshot", "recover"})
 _UNREADABLE_PATH: Final = re.compile(r"\w+ (.*) is not readable\.", re.DOTALL)
 _OPTION_AWAITING_VALUE: Final = "heroctl.open"
 _EXTRA_ARGUMENT_SUFFIX: Final = ": unexpected extra argument"
@@ -199,7 +202,10 @@ def heroctl() -> None:
 def main(arguments: list[str] | None = None) -> None:
     """Run the command line and exit the process with its exit code."""
     streams.prepare_standard_streams()
-    code = run(sys.argv[1:] if arguments is None else arguments)
+    arguments = sys.argv[1:] if arguments is None else arguments
+    needs_cleanup = _find_command_name(arguments) in _CLEANUP_COMMANDS
+    with signals.clean_up_on_sigterm() if needs_cleanup else nullcontext():
+        code = run(arguments)
     gc.freeze()  # Otherwise Python's shutdown would scan and free every module's objects.
     sys.exit(code)
 
@@ -233,9 +239,14 @@ def run(arguments: list[str]) -> int:
 
 def _report_error(error: HeroctlError, arguments: list[str], settings: output.CliSettings) -> int:
     """Print the error of a command line and return its exit code."""
-    if not _SUDO_COMMANDS.isdisjoint(_split_leading_options(arguments)[1][:1]):
+    if _find_command_name(arguments) in _SUDO_COMMANDS:
         sudo.suggest_sudo(error, arguments)
     return output.print_error(error, settings)
+
+
+def _find_command_name(arguments: list[str]) -> str | None:
+    _, remaining = _split_leading_options(arguments)
+    return remaining[0] if remaining else None
 
 
 def _split_leading_options(arguments: list[str]) -> tuple[list[str], list[str]]:

@@ -1,18 +1,57 @@
-"""Deliver signals through a queue, so that a command can wait for them, and reap orphans."""
+"""Let a command wait for signals or clean up after SIGTERM, and reap orphans."""
 
 from __future__ import annotations
 
 import os
 import signal
 import sys
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Final
 
 # The kernel may deliver a signal to any thread, but Python runs the handler only when the main
 # thread wakes up. A main thread that waited without a timeout would therefore miss SIGTERM.
 POLL_INTERVAL_S: Final = 1.0
+_CLEANUP_TIMEOUT_S: Final = 5.0
+
+
+@contextmanager
+def clean_up_on_sigterm() -> Iterator[None]:
+    """On SIGTERM, leave the block as on Ctrl-C, and then let the signal kill the process.
+
+    By default, SIGTERM skips the `with` and `finally` blocks that delete temporary files. If the
+    signal is already ignored or handled, this changes nothing.
+    """
+    if sys.platform == "win32" or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        yield
+        return
+    is_terminating = False
+
+    def begin_cleanup(*_: object) -> None:
+        nonlocal is_terminating
+        if is_terminating:
+            return  # timeout(1) sends the signal twice, which must not interrupt the cleanup.
+        is_terminating = True
+        # The cleanup may block on a stalled destination or a full pipe.
+        signal.signal(signal.SIGALRM, _die_of_sigterm)
+        signal.setitimer(signal.ITIMER_REAL, _CLEANUP_TIMEOUT_S)
+        sys.exit(128 + signal.SIGTERM)
+
+    try:
+        signal.signal(signal.SIGTERM, begin_cleanup)
+        yield
+    finally:
+        if is_terminating:
+            _die_of_sigterm()
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def _die_of_sigterm(*_: object) -> None:
+    """End the process so that its parent sees it as killed by SIGTERM."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGTERM)
+    os._exit(128 + signal.SIGTERM)  # Process 1 of a container survives an unhandled signal.
 
 
 def create_signal_queue(*signals: signal.Signals) -> SimpleQueue[int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -13,7 +14,7 @@ from heroctl_core import Client, ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import enroll_machine
 from tests.harness.paths import ROOT
-from tests.harness.polling import DEADLINE_S
+from tests.harness.polling import DEADLINE_S, wait
 
 # A second thread takes the signal once the main thread has stayed at one instruction for a while.
 SIGNAL_TAKER = """
@@ -71,3 +72,13 @@ def test_embedded_watch_lets_the_signal_handler_run(tmp_path: Path) -> None:
     command = [sys.executable, "-c", WATCHER, tmp_path / "state"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=DEADLINE_S)
     assert result.returncode == 7, result.stderr
+
+
+def test_snapshot_command_deletes_its_temporary_copy(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "heroctl_cli", "-o", "json", "snapshot", "inspect", "-"]
+    env = os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(command, cwd=ROOT, env=env, stdin=subprocess.PIPE) as process:
+        wait(lambda: list(tmp_path.glob("heroctl-*/stdin")))
+        process.terminate()
+    assert process.returncode == -signal.SIGTERM
+    assert not list(tmp_path.glob("heroctl-*"))
