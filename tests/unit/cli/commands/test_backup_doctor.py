@@ -40,6 +40,35 @@ backup:
     assert not list((tmp_path / "near").glob("heroctl-*"))
 
 
+@pytest.mark.parametrize(
+    ("test_restore", "warns"),
+    [
+        ("{enabled: true, target: unknown}", True),
+        ("{enabled: false, target: unknown}", False),
+        ("{enabled: true, target: staging}", False),
+        ("{enabled: true}", False),
+    ],
+)
+def test_doctor_warns_about_an_undefined_restore_test_target(
+    cli: Callable[..., Any],
+    write: Callable[[str, str], Path],
+    tmp_path: Path,
+    test_restore: str,
+    warns: bool,
+) -> None:
+    cli("key", "generate", tmp_path / "key")
+    text = f"""
+node: {{data_dir: {tmp_path}}}
+clusters: {{staging: {{addr: "https://staging.invalid:7100"}}}}
+backup:
+  encryption_key_file: {tmp_path}/key
+  test_restore: {test_restore}
+"""
+    done = cli("backup", "doctor", "--config", write("server.yaml", text))
+    assert done.code == 0, done.err
+    assert ("not defined in clusters" in done.out) == warns
+
+
 def test_key_confirm_accepts_only_a_separate_copy_of_the_key(
     cli: Callable[..., Any], served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
