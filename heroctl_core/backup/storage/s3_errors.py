@@ -306,11 +306,18 @@ def adapt_hint_to_options(error: HeroctlError) -> None:
         error.hint = "pass the certificate of its CA with --s3-ca-file FILE"
 
 
-def adapt_hint_to_recovery(error: HeroctlError, storage: Storage) -> None:
-    """Replace a hint that helps a server to store backups, but not a new machine to read them."""
+def adapt_hint_to_recovery(
+    error: HeroctlError, storage: Storage, *, uses_aws_settings: bool = False
+) -> None:
+    """Replace a hint that helps a server to store backups, but not a new machine to read them.
+
+    `uses_aws_settings` means that the command reads the shell's AWS variables and ~/.aws.
+    """
     adapt_key_hint(error)
     if error.hint == NO_BUCKET_HINT:
         error.hint = "check the bucket's name and endpoint, or use another URL in the recovery kit"
+    elif error.hint == NO_CREDENTIALS_HINT and uses_aws_settings:
+        error.hint = "set the AWS variables or AWS_PROFILE"
     elif error.hint == NO_CREDENTIALS_HINT:
         error.hint = (
             "AWS variables and ~/.aws are ignored, so give the access key in a file: "

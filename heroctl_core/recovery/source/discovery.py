@@ -45,10 +45,12 @@ class DiscoveringRepository(BackupRepository):
         suggested: Sequence[Storage] = (),
         *,
         former_versions: bool = False,
+        uses_aws_settings: bool = False,
     ) -> None:
         storages = config.backup.storage
         super().__init__(open_locations(config), config.cluster.name, keys, _storages=storages)
         self._suggested = suggested
+        self._uses_aws_settings = uses_aws_settings  # Whether hints may suggest the AWS variables.
         self._uses_former_versions = former_versions
         self._former_versions_option = "" if former_versions else "--former-versions"
         self.newest_key_ids: Sequence[str] = ()  # The keys of the newest snapshot, once it is read.
@@ -91,7 +93,9 @@ class DiscoveringRepository(BackupRepository):
             if not new:
                 for storage in search.known:
                     if error := catalog.errors.get(storage.name):
-                        adapt_hint_to_recovery(error, storage)
+                        adapt_hint_to_recovery(
+                            error, storage, uses_aws_settings=self._uses_aws_settings
+                        )
                 return catalog
             search.add(new, open_location)
 

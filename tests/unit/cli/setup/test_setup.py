@@ -610,3 +610,5 @@ def test_hint_for_a_second_destination_without_credentials(
     refused = cli(*build_command(machine, "recover", lost.backups, *options))
     assert f"{bucket.endpoint_url} --s3-credentials FILE --key-file KIT" in refused.err
     assert "standard AWS credentials" not in refused.err
+    embedded = cli("recover", lost.backups, "--data-dir", tmp_path / "embedded", *options)
+    assert "hint: set the AWS variables or AWS_PROFILE; or " in embedded.err
