@@ -34,6 +34,7 @@ LOCK_NAME: Final = "lock"
 UNSYNCED_BYTES_MAX: Final = limits.MIB  # An fsync of another file may have to wait for these.
 _SYSTEMD_UNIT: Final = "heroctl-server.service"
 _MAX_LINKS: Final = 40  # the longest chain of links that Linux follows
+SAFETY_COPY_PREFIX: Final = "before-restore-"  # The file name prefix of safety copies.
 KEPT_COPIES: Final = 3
 KEPT_S: Final = 7 * 24 * 3600
 MIN_FREE_FRACTION: Final = 0.1

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...base.clock import CLOCK_SKEW_MS, DAY_MS, is_future_dated, rfc3339
 from ...base.deprecation import DeprecatedAlias
+from ...base.files import SAFETY_COPY_PREFIX
 from ...base.formatting import format_count
 from ...catalogue.records.backup_records import RestoreTest, RetentionHold, Run
 from ...config.model import Keep
@@ -416,6 +417,8 @@ def _list_own_snapshots(
 
 
 def _keep_foreign_object(name: str) -> RetentionDecision:
+    if name.startswith(SAFETY_COPY_PREFIX):
+        return RetentionDecision(name, False, "a safety copy of the state before a restore")
     reason = "belongs to another cluster" if parse_archive_name(name) else "not a HeroCtl snapshot"
     return RetentionDecision(name, False, reason)
 

@@ -204,6 +204,13 @@ def test_foreign_objects_are_never_deleted() -> None:
     assert reason(found, "notes.txt") == "not a HeroCtl snapshot"
 
 
+def test_safety_copy_is_kept_and_called_a_safety_copy() -> None:
+    copy = "before-restore-1-19bdc726658c21a0.tar.gz"
+    found = plan([*daily(32), copy])
+    assert found.deletes == plan(daily(32)).deletes
+    assert reason(found, copy) == "a safety copy of the state before a restore"
+
+
 def test_failing_backups_block_deletion() -> None:
     names = daily(40, newest=60)
     found = plan(names, last_run=run(None))
