@@ -247,7 +247,8 @@ def _resolve_cluster_context(addr: str | None) -> discovery.ClusterContext | Non
 def _warn_if_environment_conflicts() -> None:
     """Warn if the environment selects two clusters and no option picks one.
 
-    The command might otherwise change the wrong cluster without the user noticing.
+    The command might otherwise change the wrong cluster without the user noticing. HEROCTL_CONFIG
+    causes no warning, because the `env` file of `heroctl dev` sets both variables for one cluster.
     """
     meta = click.get_current_context().meta
     if (
