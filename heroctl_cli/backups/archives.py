@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from operator import methodcaller
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -18,7 +17,7 @@ import click
 from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.base.formatting import format_size, shell_quote
-from heroctl_core.base.user import find_temp_dir
+from heroctl_core.base.temporary_files import temporary_directory
 from heroctl_core.config.destinations import RECOVER_HINT
 from heroctl_core.crypto.keys import BackupKey, expand_keys
 from heroctl_core.errors import Damaged, HeroctlError, ObjectMissing, UsageError
@@ -211,8 +210,8 @@ def provide_archive_file(
             "cannot read an archive: stdin is a terminal",
             hint="give a FILE, or pipe an archive into this command",
         )
-    with TemporaryDirectory(prefix="heroctl-", dir=find_temp_dir()) as directory:
-        path = Path(directory) / "stdin"
+    with temporary_directory() as directory:
+        path = directory / "stdin"
         with wrap_os_errors(path), path.open("xb") as copy:
             shutil.copyfileobj(sys.stdin.buffer, copy)
         with report_errors_as("stdin", path):

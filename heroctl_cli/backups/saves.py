@@ -16,6 +16,7 @@ import click
 from heroctl_core import Client, Download, build_path
 from heroctl_core.base.files import AtomicFile, wrap_os_errors
 from heroctl_core.base.formatting import format_count
+from heroctl_core.base.temporary_files import suggest_tmpdir
 from heroctl_core.base.user import find_temp_dir
 from heroctl_core.catalogue.records.backup_records import LOCAL_PREFIX
 from heroctl_core.client.blocking import backup_procedures as procedures
@@ -126,7 +127,8 @@ def _save_snapshot_from_running_node(
             )
 
     if file == "-":
-        with wrap_os_errors(find_temp_dir()), TemporaryFile() as spool:
+        temp_dir = find_temp_dir()
+        with suggest_tmpdir(temp_dir), wrap_os_errors(temp_dir), TemporaryFile() as spool:
             received = download_snapshot(spool)
             spool.flush()
             summary = _verify_and_summarize_snapshot(received, spool.fileno())
@@ -164,7 +166,10 @@ def _save_snapshot_from_stopped_node(
     from heroctl_core.node.restores import offline
     from heroctl_core.server import wire
 
-    with _open_binary_stdout() if file == "-" else nullcontext(file) as target:
+    with (
+        suggest_tmpdir(find_temp_dir()) if file == "-" else nullcontext(),
+        _open_binary_stdout() if file == "-" else nullcontext(file) as target,
+    ):
         result = offline.save(
             stopped,
             target,

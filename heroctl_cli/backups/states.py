@@ -9,7 +9,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial, wraps
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -17,7 +16,7 @@ import click
 from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import shell_quote
-from heroctl_core.base.user import find_temp_dir
+from heroctl_core.base.temporary_files import temporary_directory
 from heroctl_core.config.destinations import RECOVER_HINT
 from heroctl_core.errors import HeroctlError, Unreachable, UsageError
 from heroctl_core.interpreter import trim_heap
@@ -297,7 +296,7 @@ def provide_archive(
             trim_heap()  # The node on this machine needs the memory that the replay has freed.
             yield SelectedArchive(state.name, state.path, stored_ends=ends)
     else:
-        with TemporaryDirectory(prefix="heroctl-", dir=find_temp_dir()) as directory:
+        with temporary_directory() as directory:
             path = Path(directory, "export")
             with _adapt_hints(wanted), connect_to_backup_reader(connect) as client:
                 name, file_keys = running.download_backed_up_state(

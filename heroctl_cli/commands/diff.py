@@ -7,12 +7,11 @@ from collections import Counter
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.base.user import find_temp_dir
+from heroctl_core.base.temporary_files import temporary_directory
 from heroctl_core.snapshot.archive import FileKeys, open_archive
 
 from ..backups import archives, possible_loss, saves, states, stored_names
@@ -62,9 +61,7 @@ def diff_snapshots(
         def open_state_to_compare(name: str | None) -> DiffSide:
             file_keys = None
             if name == _LIVE:
-                directory = stack.enter_context(
-                    TemporaryDirectory(prefix="heroctl-", dir=find_temp_dir())
-                )
+                directory = stack.enter_context(temporary_directory())
                 name = str(Path(directory, _LIVE))
                 summary = saves.save_snapshot(addr, name, data_dir, key_files, with_key=not keys)
                 if file_key := summary.get("file_key"):

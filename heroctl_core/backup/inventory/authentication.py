@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import BinaryIO, TypeVar, cast
 
 from ... import limits
 from ...base.mapped_buffer import MappedBuffer
-from ...base.user import find_temp_dir
+from ...base.temporary_files import temporary_directory
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
@@ -62,8 +60,8 @@ def authenticate_snapshot(
     """Download a snapshot, and return None if it is authentic. Raises StorageUnavailable."""
 
     def read() -> None:
-        with TemporaryDirectory(prefix="heroctl-", dir=find_temp_dir()) as directory:
-            path = Path(directory) / "snapshot"
+        with temporary_directory() as directory:
+            path = directory / "snapshot"
             fetch(storage, name, storage.head(name), path)
             if not outline(path).key_ids:
                 raise Damaged(f"{name} is not encrypted, so no backup run has stored it")

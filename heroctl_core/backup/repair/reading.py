@@ -7,12 +7,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from shutil import disk_usage
-from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final, Protocol
 
 from ...base.files import wrap_os_errors
 from ...base.mapped_buffer import read_off_heap
-from ...base.user import find_temp_dir
+from ...base.temporary_files import temporary_directory
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
@@ -111,10 +110,8 @@ class ObjectReader:
     ) -> Iterator[Path]:
         """Yield a temporary copy of an object, leaving room for the Raft log."""
         self.abort_if_closing()
-        with wrap_os_errors(self.spool_dir or find_temp_dir()):
-            directory = TemporaryDirectory(prefix="heroctl-", dir=self.spool_dir)
-        with directory:
-            path = Path(directory.name) / "object"
+        with temporary_directory(self.spool_dir) as directory:
+            path = directory / "object"
             with wrap_os_errors(path), path.open("wb") as file:
                 room_bytes = disk_usage(path).free // 2
 

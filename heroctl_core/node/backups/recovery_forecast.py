@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from ...backup.inventory.catalog import Location
+from ...base.temporary_files import temporary_directory
 from ...config.model import Config
 from ...crypto.keys import BackupKey
 from ...errors import HeroctlError
@@ -20,7 +21,6 @@ from ...recovery.automatic.latest_state import fetch_latest_state
 from ...recovery.automatic.observations import DestinationReading, LatestState, list_sources
 from ...recovery.automatic.rules import PeerSurvey, RecoveryAction, RecoveryDecision, RecoveryInputs
 from ...recovery.facts import Claim
-from ...recovery.source.downloads import temporary_directory
 
 
 @dataclass(frozen=True, slots=True)

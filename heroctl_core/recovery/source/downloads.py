@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from ... import limits
@@ -16,7 +15,7 @@ from ...backup.naming.names import parse_archive_name, strip_version
 from ...backup.storage.base import BackupStorage, ProgressCallback, no_progress
 from ...backup.storage.sources import fetch
 from ...base.files import AtomicFile, wrap_os_errors
-from ...base.user import find_temp_dir
+from ...base.temporary_files import temporary_directory
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
@@ -159,15 +158,6 @@ def suggest_former_version(
         return error
     hint = f"the bucket keeps a former version: {command}{shlex.quote(former[0])}"
     return type(error)(error.message, hint=hint)
-
-
-@contextmanager
-def temporary_directory(spool: Path | None) -> Iterator[Path]:
-    """Create a private directory in `spool`, or else in the system's temporary directory."""
-    with wrap_os_errors(spool or find_temp_dir()):
-        directory = TemporaryDirectory(prefix="heroctl-", dir=spool)
-    with directory as path:
-        yield Path(path)
 
 
 @contextmanager
