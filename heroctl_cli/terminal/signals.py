@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import threading
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
@@ -21,9 +22,11 @@ def clean_up_on_sigterm() -> Iterator[None]:
     """On SIGTERM, leave the block as on Ctrl-C, and then let the signal kill the process.
 
     By default, SIGTERM skips the `with` and `finally` blocks that delete temporary files. If the
-    signal is already ignored or handled, this changes nothing.
+    signal is already ignored or handled, or this is not the main thread, nothing changes.
     """
-    if sys.platform == "win32" or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    if sys.platform == "win32" or not (is_main_thread and is_unhandled):
         yield
         return
     is_terminating = False

@@ -67,3 +67,14 @@ def test_blocked_cleanup_does_not_keep_the_process_alive() -> None:
 def test_existing_sigterm_handler_is_kept(handler: str, code: int) -> None:
     result = _run_terminated_program(f"signal.signal(signal.SIGTERM, {handler})")
     assert result == (code, "cleaned\n")
+
+
+def test_command_can_run_outside_the_main_thread() -> None:
+    """Python refuses to install a signal handler there."""
+    program = (
+        "from threading import Thread; from heroctl_cli.main import main; "
+        "thread = Thread(target=main, args=[['snapshot', '--help']]); thread.start(); thread.join()"
+    )
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+    assert "Usage:" in done.stdout, done.stderr
