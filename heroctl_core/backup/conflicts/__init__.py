@@ -6,8 +6,9 @@ node's directory is the backup directory on that node's own disk.
 
 The leader looks for six situations. It records the first five in the replicated state:
 
-- Collision (`collisions`): a backup of the cluster's own timeline and epoch has writes that the
-  cluster lacks, because a disk was rolled back or cloned. The alert is `changes_wrong`.
+- Collision (`collisions`): a backup of the cluster's own timeline has writes that the cluster
+  lacks, because a disk was rolled back or cloned. Backups of earlier epochs do not count. The alert
+  is `changes_wrong`.
 - Missed writes (`missed_writes`): a destination has writes of the old cluster that a restore did
   not see, so the operator never agreed to lose them. The alert is `restore_missed_writes`.
 - Conflict (`timeline_monitor`): `restore --latest` would not select this cluster, because a rival
@@ -28,9 +29,9 @@ Unrelated rival | continue | continue         | continue         | A complete li
 Earlier cluster | continue | continue         | continue         | Any restore, or such a listing
 Outage          | continue | stop             | continue         | A response
 
-The effects of several rows add up. `backup run --accept-older` ends all of them but an outage.
-Restoring another cluster's backup also ends the alert about missed writes, because the cluster
-keeps only one such record, and that restore overwrites it.
+If several situations apply, an activity stops if any of them stops it. `backup run --accept-older`
+ends every situation but an outage. Restoring another cluster's backup also ends the alert about
+missed writes, because the cluster keeps only one such record, and that restore overwrites it.
 
 While backups continue, so must deletions in a node's directory, or snapshots would fill the Raft
 log's disk. But if that directory itself holds a rival's backups, deletions stop there, because
@@ -48,5 +49,5 @@ another destination is down.
 
 Two rules elsewhere keep a rival history from arising. A restored cluster does no backup work until
 it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a node without peers stops
-uploading when it sees that another node has replaced it (`recovery/automatic/succession.py`).
+uploading when it sees that another node has replaced it (`node/restores/sign_destination.py`).
 """

@@ -7,7 +7,8 @@ given up, which means that an operator chose another state with a restore or `--
 Snapshots are compared with the cluster's records of its backup runs. The records are part of the
 replicated state, so a cluster whose disk was rolled back has no record of the later snapshots.
 Every run raises the revision, so those snapshots have higher revisions than the recorded ones.
-Change segments have no records, and are compared by revision alone.
+Change segments have no records, so they are picked by the epoch and revision in their names.
+collisions.py then compares the newest one with the cluster's revision and recent writes.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class OwnHistory:
         return max([self.restored_revision, *(snapshot.revision for snapshot in accepted)])
 
     def was_accepted_after(self, stored_ms: int) -> bool:
-        """Return whether an operator ran `--accept-older` after an object was stored."""
+        """Return whether an operator ran `--accept-older` after `stored_ms`, allowing for skew."""
         accepted = self.list_snapshots(only_accepted=True)
         return any(stored_ms <= snapshot.created_ms + SKEW_MS for snapshot in accepted)
 
@@ -100,6 +101,7 @@ def list_unknown_snapshots(
     # operator gave up can still have the highest one. Compare the creation times as well, or that
     # snapshot would be reported again.
     times = (name.created_ms for name in (*known, *own.list_snapshots(only_accepted=True)))
+    # Ignore times in the future. One snapshot dated by a wrong clock would hide all later ones.
     last_ms = max((time_ms for time_ms in times if time_ms <= own.now_ms), default=0)
     unknown = [
         (listed, name)

@@ -142,7 +142,7 @@ class CollisionCheck:
     def check_if_due(self, destination: str) -> None:
         """Call `check` when this node has become the leader, and then every hour.
 
-        This is called before each upload of a change segment. Every call therefore also raises
+        This is called before each upload of a change segment. Even if no check is due, it raises
         StorageError if another node may have replaced this one: a late upload from the old node
         would block the replacement's next automatic recovery.
         """
@@ -216,7 +216,7 @@ class CollisionCheck:
     def _list_unconfirmed_segments(self, location: Location) -> list[ListedObject]:
         """List the change segments that follow the last upload that the cluster has recorded.
 
-        That record is at most a minute behind the uploads, so the listing is normally short.
+        The leader updates that record every minute, so the listing is normally short.
         """
         journal = self._replicator.machine.journal
         if journal is None or location.segments is None:  # Continuous backup is off.
@@ -292,9 +292,10 @@ class CollisionCheck:
 def _is_name_trusted(doubt: Unproven, listed: ListedObject, own: OwnHistory) -> bool:
     """Return whether to report a collision from the name of an object that cannot be read.
 
-    The object may be a real backup under another key, so its name counts as evidence. It stops
-    counting once an operator has run `--accept-older` after the upload. Otherwise a name with a
-    huge revision could stop the backups forever.
+    The object may be a real backup that this node is not allowed to download, or whose key or
+    format it does not know. Its name therefore counts as evidence, until an operator runs
+    `--accept-older` after the upload. The upload time decides this, and not the revision. Otherwise
+    a false name with a huge revision could stop the backups forever.
     """
     return doubt is Unproven.UNREADABLE and not own.was_accepted_after(listed.modified_ms)
 

@@ -120,8 +120,9 @@ class MissedWriteCheck:
         now_s = self._clock.monotonic_s()
         if record is None or now_s < self._next_s or not is_active_leader(self._replicator):
             return
-        # An online restore writes the record before it commits. That restore is still running or
-        # has failed, so it has not missed anything.
+        # An online restore of another cluster's backup can write the record before it commits. A
+        # record with a future epoch therefore belongs to a restore that is still running or has
+        # failed, and there is nothing to check.
         if record.epoch > self._replicator.machine.epoch:
             return
         if self._location.name in record.checked:

@@ -25,8 +25,9 @@ def describe_other_history(
     """Return why nothing may be deleted or replaced at `location`, or None. Never blocks."""
     if (collision := read_collision(replicator, backups, destinations)) is not None:
         return f"{collision.destination}: {collision.text}"
-    # Only a collision stops new snapshots. Without one, a node must keep deleting old snapshots
-    # from its own directory, or they would fill the disk that the Raft log needs.
+    # Missed writes and timeline conflicts do not stop new snapshots. A node must therefore keep
+    # deleting old snapshots from its own directory, or they would fill the disk that the Raft log
+    # needs.
     if location.startswith(LOCAL_PREFIX):
         return None
     missed = MISSED_WRITES.read(backups)

@@ -1,9 +1,10 @@
 """Operator commands that resolve a split-brain conflict between generations.
 
 A generation is one Raft history; each offline restore starts a new one. It is unconfirmed until the
-old cluster is known to be gone. If it meets the old cluster or another restore before then, it
-becomes contested, which means read-only. The operator then either resumes it and keeps its state,
-or yields: the node sets its state aside and joins the other generation.
+old cluster is known to be gone. If it meets an old cluster that still has a quorum, or another
+restore, an unconfirmed generation becomes contested, which means read-only. The operator then
+either resumes it and keeps its state, or yields: the node sets its state aside and joins the other
+generation.
 """
 
 from __future__ import annotations
@@ -89,8 +90,7 @@ class GenerationConflicts:
                 )
             generations.shorten_lock_pause(lock_pause_s, self._clock.monotonic_s())
             # A node stores its sign of life (its heartbeat at the destinations) only if the status
-            # shows it as confirmed. Publish that now, or a node that is closing would skip the
-            # sign.
+            # shows it as confirmed. Publish the status now, or a closing node would skip the sign.
             self._runtime.publish_status()
 
         self._probe_conflicting_nodes()

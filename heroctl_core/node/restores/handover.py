@@ -1,12 +1,14 @@
 """Open and close a node with `cluster.recover`, so that an empty successor can take its place.
 
 A successor needs a snapshot and the sign of life, the object that a running cluster overwrites at
-each destination. `open` and readiness wait until both are stored. Otherwise, if a new release of
-the program crashed immediately, the rollback could not recover the cluster. Readiness waits at most
+each destination. After starting empty, a node therefore waits a limited time for both to be stored
+before `open` returns and it reports that it is ready. Otherwise, if a new release of the program
+crashed immediately, the rollback could not recover the cluster. Readiness waits at most
 _UNREADY_MAX_S after the node has confirmed its restore and has a quorum.
 
 A sole node (one without peers or other members) that started empty stores a final sign when it
-closes. That sign says that every write is backed up, so the successor can restore without waiting.
+closes, provided that every destination has every write. That sign lets the successor restore
+without waiting.
 """
 
 from __future__ import annotations
@@ -32,9 +34,9 @@ if TYPE_CHECKING:
 
 _POLL_S: Final = 0.05
 _UNREADY_MAX_S: Final = 30.0  # A destination that fails must not keep the service down.
-# How long a start waits for the destinations if the last shutdown stored a final sign, which
-# invited another node to take over. The wait is longer than usual, because this node cannot grant
-# locks until it knows that none did.
+# How long a starting node waits for the destinations if the last shutdown stored a final sign,
+# which invited another node to take over. The wait is longer than usual, because this node cannot
+# grant locks until it knows that none did.
 _AFTER_FINAL_SIGN_S: Final = 10.0
 _CLOSE_TIMEOUT_S: Final = 2.0
 
@@ -141,7 +143,8 @@ class Handover:
     def _run(self) -> None:
         """Mark the node ready once a successor could recover it, or after _UNREADY_MAX_S.
 
-        `connect` and the clients of a server wait for readiness, because they do not call `open`.
+        `wait_until_recoverable` delays only the caller of `open`. Callers of `connect` and the
+        clients of a server wait for the node's readiness instead.
         """
         until_s = math.inf
         while not (self._is_ready or self._closing.wait(_POLL_S)):

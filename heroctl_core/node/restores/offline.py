@@ -68,14 +68,17 @@ from ..keys.loading import CLUSTER_KEY
 class LocalSettings:
     """The local settings of a stopped node.
 
-    The names and the address come from the configuration. Without one they are None, and the values
-    in the data directory apply.
+    `node_name`, `cluster_name` and `address` are None if the node has no configuration. The values
+    in the data directory then apply. `address` is also None for a standalone node.
 
     Attributes:
         data_dir: The node's data directory.
-        keys: The backup keys. The first one encrypts new archives.
+        keys: The backup keys. The first one encrypts new archives. During a key change, its
+            predecessor does so until the cluster has switched.
         recipients: Public keys whose owners can also decrypt archives.
-        wrapping: The key from secrets.key_file.
+        wrapping: The key that encrypts the keyring of the secrets: the one in `secrets.key_file` if
+            that is set, or else the node's first backup key. If None, `cluster.key` in the data
+            directory is used, if it exists.
         node_name: The name of the node.
         cluster_name: The name of the cluster.
         address: The advertised Raft address.
@@ -157,10 +160,11 @@ def save(
     overwrite: bool = False,
     clock: Clock | None = None,
 ) -> OfflineSnapshot:
-    """Write a verified archive of a stopped node without changing its data directory.
+    """Write a verified archive of a stopped node without changing its data.
 
-    Temporary files go in `spool_dir`, by default the target's directory. Raises UsageError, Busy,
-    Damaged, NoKey, WrongKey or FileFault.
+    Temporary files go in `spool_dir`, by default the target's directory, or the system's temporary
+    directory if the target is a stream. Raises UsageError, Busy, Damaged, NoKey, WrongKey or
+    FileFault.
     """
     started_s = time.monotonic()
     if encrypted and not local.wrappers:
@@ -331,8 +335,8 @@ def _list_ca_warnings(local: LocalSettings, options: RestoreOptions) -> tuple[st
 def _takes_archived_settings(data_dir: DataDirectory | None, archive: ArchiveReader) -> bool:
     """Return whether the restored node will use the shared configuration in the archive.
 
-    It does if it has none of its own: the directory is empty, or its node stopped while joining the
-    archive's cluster, before it had received that configuration.
+    The node uses the archive's configuration if it has none of its own: the directory is empty, or
+    its node stopped while joining the archive's cluster, before it had received that configuration.
     """
     if data_dir is None or data_dir.header is None:
         return True

@@ -2,7 +2,7 @@
 
 A restore is identified by its revision. Each file in DATA_DIR/hooks/ holds one such revision:
 
-    baseline      the last restore before this directory was created; no hook is called for it
+    baseline      a restore from before the node kept these files; no hook is called for it
     node-NAME     the last restore for which the hook of extension NAME returned in the node
     worker-NAME   the last restore for which that hook returned in a worker (a caller of `connect`)
 """
@@ -60,8 +60,9 @@ class RestoreHooks:
 def record_baseline(data_dir: Path, restored_revision: int) -> None:
     """Create DATA_DIR/hooks/ if it is missing, and mark `restored_revision` as needing no hook.
 
-    Without this baseline, a node that has no such directory yet would call the hooks for a restore
-    that happened long ago.
+    Older releases did not record their hook calls. Without a baseline, an upgraded node would call
+    the hooks again for a restore that happened long ago. At the first start after a restore, the
+    hooks are still due, so the caller passes 0.
     """
     directory = data_dir / _DIRECTORY
     try:

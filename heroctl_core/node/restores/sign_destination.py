@@ -9,7 +9,8 @@ destination.
 After 90 s without a new sign, an empty node may restore the backups and become this node's
 successor. It first stores a claim, which announces the restore, and later its own sign.
 
-- A gap is more than 75 s in which this node has stored no sign here. A start counts as a gap.
+- A gap is more than 75 s in which this node has stored no sign here. A process that has just
+  started is also in a gap, until it has stored its first sign.
 - A final sign announces a clean stop, and lets a successor restore immediately. The final marker is
   the file that records on this node's disk that it has stored such a sign.
 - A node is in doubt while it may have a successor: during a gap, for 90 s afterwards, and while it
@@ -110,7 +111,7 @@ class SignDestination:
 
     Attributes:
         name: The name of the destination.
-        is_offsite: Whether it outlives the site.
+        is_offsite: Whether the destination survives the loss of the nodes' site.
         is_readable: Whether the last attempt could read the sign.
         is_locked: Whether the last failure looks like a bucket lock: the sign could be read, but
             overwriting it was denied.
@@ -132,8 +133,8 @@ class SignDestination:
         self._sign_name = build_sign_name(cluster)
         self._node = node
         self._clock = clock
-        self._content: object = None  # What the last attempt was to store.
-        self._known: bytes | None = None  # The object as the last attempt left it.
+        self._content: object = None  # The content that the last attempt tried to store.
+        self._known: bytes | None = None  # The bytes that the last attempt wrote, or else read.
         self._attempted_at = _Moment()
         self._stored_at = _Moment()
         self._steady_from_s = math.inf
@@ -173,8 +174,9 @@ class SignDestination:
         except HeroctlError as error:
             self._record_failure(error)
             return
-        # Check for a gap after the requests, because the process may have been suspended in them.
-        # If they were slow, a successor may also have signed between the read and the upload.
+        # Check for a gap after the requests, because the process may have been suspended during
+        # one. If the requests were slow, a successor may also have signed between the read and the
+        # upload.
         if self._has_gap():
             self._steady_from_s = self._clock.monotonic_s() + _DOUBT_S
             self._has_overwritten_unread |= self._read_clocks().measure_since(now) > READ_TIMEOUT_S
@@ -206,7 +208,7 @@ class SignDestination:
         except StorageUnavailable:
             raise
         # Allow the upload if the check is denied, as with write-only credentials. Unlike an outage,
-        # a denial does not pass, so waiting for the check would stop the backups.
+        # a denial does not end by itself, so waiting for the check would stop the backups.
         except HeroctlError:
             return
         # Another thread may have given way during the requests.
@@ -223,8 +225,8 @@ class SignDestination:
                     return True
             except StorageUnavailable:
                 needs_claims = True
-        # Check this flag only after the read above. The signing thread may have overwritten a
-        # successor's sign meanwhile, so that the read returned this node's own sign.
+        # Check `_has_overwritten_unread` only after the read above. The signing thread may have
+        # overwritten a successor's sign meanwhile, so that the read returned this node's own sign.
         needs_claims |= self._has_overwritten_unread
         if needs_claims:
             return self._find_later_claim(sign) is not None
@@ -247,12 +249,14 @@ class SignDestination:
             sealed = self._read() if needs_response else _call_within(READ_TIMEOUT_S, self._read)
         except (HeroctlError, TimeoutError) as error:
             self.is_readable = False
+            # After a gap, a successor may be running. Do not overwrite its sign unseen with a final
+            # sign, which would tell empty nodes that the cluster has stopped.
             if sign.final is not None and has_gap:
                 raise
             if needs_response and isinstance(error, StorageUnavailable) and not is_retry:
                 # The read failed in an outage. If the outage ended now, the upload would overwrite
-                # a successor's sign unseen. Upload a harmless probe instead, which raises if the
-                # outage continues, and then read again.
+                # a successor's sign unseen. Upload an empty test object instead, which raises if
+                # the outage continues, and then read again.
                 with suppress(StorageDenied):
                     self._storage.put_bytes(WRITE_PROBE, b"")
                 return self._read_and_overwrite(sign, is_retry=True)
@@ -270,8 +274,9 @@ class SignDestination:
     def _give_way_to(self, sealed: bytes | None, sign: SignOfLife) -> bool:
         """Give way if these bytes are the sign of a successor, and return whether the node did.
 
-        A node that has been signing without gaps never gives way. Otherwise a trial restore that
-        uses the same destination would make a healthy production cluster read-only.
+        A node that has signed without a gap for 90 s does not give way, unless its disk still
+        records a final sign. This keeps a trial restore that uses the same destination from making
+        a healthy production cluster read-only.
         """
         if sealed is None or not (self._node.is_sole() and self._is_in_doubt()):
             return False
@@ -283,6 +288,8 @@ class SignDestination:
             timeline = self._find_later_claim(sign) or sign.timeline
         if not is_successor(timeline, sign.timeline):
             return False
+        # A node that is storing its final sign has already stopped its engine, so it only has to
+        # leave the successor's sign in place.
         is_read_only = sign.final is not None or self._node.give_way(timeline)
         self._has_given_way = True
         return is_read_only

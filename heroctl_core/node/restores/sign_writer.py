@@ -98,7 +98,8 @@ class SignWriter:
     def stop(self) -> None:
         """Stop renewing the sign, after starting one last upload if that is due.
 
-        If the key has just changed, the stored sign would otherwise still need the retired key.
+        If the key has just changed, the stored sign would otherwise stay encrypted with the old
+        key.
         """
         with self._lock:
             self.store_if_due()

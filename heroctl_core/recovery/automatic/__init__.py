@@ -1,9 +1,9 @@
 """Recover a lost cluster from its backups when its nodes start empty (`cluster.recover`).
 
 A deploy may replace every disk. The new nodes must then restore the latest backup without an
-operator, but not while the old cluster still runs. Backups cannot show whether it does, because an
-idle cluster stores none. Running members therefore keep overwriting a small object, the sign of
-life, at each backup destination. The other terms are defined at the end.
+operator, but not while the old cluster still runs. Backups cannot show that a cluster has stopped,
+because an idle cluster may store none for hours. Running members therefore keep overwriting a small
+object, the sign of life, at each backup destination. The other terms are defined at the end.
 
     rules.py          Whether an empty node joins a cluster, founds one, restores or waits
     procedure.py      The loop that collects the inputs of those rules, and acts on the decision
@@ -29,10 +29,11 @@ limit. docs/how-to/automatic-recovery.md describes the resulting risks for users
      `_bootstrap_expect`
    - Tested: `tests/harness/simulation/auto_recovery/checks.py`, `check_reads`
 2. No node restores while the old cluster keeps storing its sign. A node that has seen the sign
-   change counts as a copy, and does not restore during a later outage either.
+   change counts as a copy (a second deployment beside a running cluster), and does not restore
+   during a later outage either.
    - Limit: a cluster that is stopped, runs without `recover` or cannot store its sign can look lost
-     to a copy that first starts at that time. A final sign in a copy's first two minutes also lets
-     the copy restore, after the silence.
+     to a copy that first starts at that time. If the original stores a final sign in a copy's first
+     two minutes, the copy takes itself for the replacement, and restores after 90 s of silence.
    - Enforced: `recovery/automatic/rules.py`, `find_short_silence`; `recovery/automatic/rules.py`,
      `find_running_original`
    - Tested: `tests/harness/simulation/auto_recovery/checks.py`, `check_automatic_restore`
@@ -54,9 +55,9 @@ limit. docs/how-to/automatic-recovery.md describes the resulting risks for users
    - Enforced: `node/restores/handover.py`, `_record_final_sign`;
      `recovery/automatic/succession.py`; `node/restores/sign_destination.py`, `store`
    - Tested: `tests/simulation/test_auto_recovery.py`, `DEPLOY_FAILURES`
-6. A sole node that was replaced during a gap gives way when it reads its successor's sign. A node
-   that has signed without a gap for 90 s, and has no final sign recorded on its disk, does not give
-   way, so a trial restore cannot stop a healthy cluster.
+6. A sole node that was replaced while it stored no signs gives way (becomes read-only) when it
+   reads its successor's sign. A node that has signed without a gap for 90 s, and has no final sign
+   recorded on its disk, does not give way, so a trial restore cannot stop a healthy cluster.
    - Limit: a node that wakes from a suspension may first briefly grant a lock, or accept writes
      that are lost. An upload that it had already begun can still arrive, and the next recovery then
      needs an operator.
@@ -75,15 +76,16 @@ A clean deploy of a sole node
    `store_last_writes`).
 2. Its engine stops. If its process had started on an empty disk, and every destination has every
    write, it stores a final sign (`node/restores/handover.py`, `close`).
-3. The new node starts empty, and holds. It reads the destinations every 5 s
+3. The new node starts empty, and refuses reads. It reads the destinations every 5 s
    (`node/restores/automatic_recovery.py`, `_run_while_empty`), and the final sign lets it skip the
    silence (`recovery/automatic/rules.py`, `find_short_silence`).
 4. It downloads the state, and applies the rules again (`recovery/automatic/procedure.py`,
-   `_approve`). The restore is a forced bootstrap that also declares the old machines destroyed
-   (`node/restores/automatic_recovery.py`, `_restore`).
+   `_approve`). The restore takes the steps of a forced bootstrap, and also declares the old
+   machines destroyed (`node/restores/automatic_recovery.py`, `_restore`).
 5. It stores a claim, waits 3 s, and confirms its generation if it finds no rival and the final sign
    is unchanged (`node/restores/confirmation.py`, `_claim_and_confirm`). Even a standalone node does
-   this. Write-only destinations do not count toward the majority that it must check.
+   this. Write-only destinations do not count toward the majority of destinations that the node must
+   check.
 6. It grants locks once those of the old node have expired, which is immediately if none could still
    be held (`recovery/automatic/succession.py`, `compute_lock_pause_s`).
 7. It stores its own sign and a first snapshot, and `open` returns (`node/restores/handover.py`,
@@ -96,15 +98,15 @@ A deploy after a crash, or of several members
    them has a cluster (`recovery/automatic/rules.py`, `find_existing_cluster`).
 2. Otherwise the nodes wait for 90 s of silence (`recovery/automatic/observations.py`,
    `record_readings`).
-3. The holding node with the lowest member id restores (`recovery/automatic/rules.py`,
+3. The waiting node with the lowest member id restores (`recovery/automatic/rules.py`,
    `find_other_restorer`), claims and confirms as above. The other nodes join it.
 4. The cluster stores its sign and a first snapshot. It grants no locks for 120 s, the longest
    possible TTL, because it cannot know which were held (`raft/generations/lock_pause.py`).
 
 A deploy can itself be interrupted:
 
-- A sole node may be killed after it has stored its claim. The next start treats that as a crash
-  (`recovery/automatic/rules.py`, `list_lasting_claims`).
+- A sole node may be killed after it has stored its claim. The next empty node waits as after a
+  crash, and then ignores that claim (`recovery/automatic/rules.py`, `list_lasting_claims`).
 - In a quick rolling deploy, the old cluster may end before it has added a joining node. After 10 s
   without a leader or a peer that has a quorum (ten election timeouts, if that is longer), the node
   becomes empty again under a new member id, even if it has restarted meanwhile. It never does so
@@ -117,34 +119,38 @@ Repeated deploys
 Each deploy onto an empty disk leaves a generation and a claim at the destinations. Four rules keep
 them from slowing later starts:
 
-- After a final sign, a start reads only the two highest generations, and any that has stored a
-  snapshot since those began (`backup/inventory/catalog.py`, `find_first_recent_generation`). It
+- After a final sign, an empty node reads only the two highest generations, and any that has stored
+  a snapshot since those began (`backup/inventory/catalog.py`, `find_first_recent_generation`). It
   reads all generations if it has to retry, if two clusters have the same name, or if the restored
-  snapshot's `replaces` is empty. Every other kind of restore also reads all.
-- The conflict check, repair and retention read every generation, so they wait for `open`. They are
-  cancelled one second after the node begins to close, so that they do not delay its last upload.
+  snapshot does not list the timelines before its own (`replaces`). Every other kind of restore also
+  reads all.
+- The conflict check, repair and retention read every generation, so they wait until the node has
+  opened. They are cancelled one second after the node begins to close, so that they do not delay
+  its last upload.
 - A standalone node keeps only its last 20 ancestors in its lineage, and any that still has a
   snapshot. It keeps all if a destination cannot be listed, even a write-only one
   (`recovery/planning/ancestors.py`).
 - The claims of past deploys are never deleted. From generation 1,000 on, routine checks list only
   the recent ones (`recovery/source/claims.py`, `list_recent_claims`).
 
-An old disk may return, and write to a timeline that a starting node no longer reads. That still
-raises the alert `timeline_conflict`, because each successor inherits `replaces`, the snapshot field
-that says where the earlier timelines ended. The field names only the last 100 timelines. If an even
-older disk stores change segments but no snapshot, the alert lasts only until the next deploy, which
-gives those writes up.
+A node may start again with the disk of an earlier deploy, and write to a timeline that a starting
+node no longer reads. That still raises the alert `timeline_conflict`, because each successor
+inherits `replaces`, the snapshot field that says where the earlier timelines ended. The field names
+only the last 100 timelines. If an even older disk stores change segments but no snapshot, the alert
+lasts only until the next deploy, which gives those writes up.
 
 Terms
 -----
 
 - Claim: an object at each destination by which a restored node announces its timeline. A claim is
-  open while neither its generation nor a later one has a backup.
+  open while neither its generation nor a later one has a backup. It is marked as automatic if a
+  sole node stored it while recovering without an operator.
 - Confirm: to decide that a restored generation has no rival. Until then it stores no backups.
 - Copy: a second deployment with the key and destinations of a running cluster, such as a staging
   system that was given production's configuration.
 - Final sign: the sign that a sole node stores after a clean stop. It names the last revision.
-- Gap: more than 75 s in which a node has stored no sign at a destination. A start counts as a gap.
+- Gap: more than 75 s in which a node has stored no sign at a destination. A process that has just
+  started is also in a gap, until it has stored its first sign there.
 - Generation: one Raft history. Each recovery starts a new one, whose backups form a timeline.
 - Give way: to become read-only ("contested") because a successor exists.
 - Hold: the state of an empty node that waits, with a reason and a hint for the operator. The node

@@ -51,9 +51,10 @@ def read_destination(
 ) -> DestinationReading:
     """Read the sign and list the snapshots at one destination.
 
-    If a request is denied, a probe upload shows whether the credentials are write-only or broken.
-    Credentials may also allow only one of the two requests. The result of that request is kept,
-    because either a sign or a snapshot must keep the node from founding an empty cluster.
+    If a request is denied, uploading an empty test object shows whether the credentials are
+    write-only or broken. Credentials may also allow only one of the two requests. The result of the
+    allowed request is kept, because either a sign or a snapshot must keep the node from founding an
+    empty cluster.
 
     Raises:
         StorageError: The destination failed, and not because it is write-only.

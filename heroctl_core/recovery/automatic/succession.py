@@ -51,6 +51,7 @@ def find_objection_to_succession(
 
     A different sign means that another node has started, so the caller withdraws its claim and
     becomes read-only. A missing or unreadable sign could hide such a start, so the caller retries.
+    Write-only destinations are ignored if another one can be read.
     """
     if any(reading.sealed is not None and reading.final != final for reading in readings):
         return SIGN_REPLACED
@@ -66,11 +67,12 @@ def find_objection_to_succession(
 def find_objection_to_lapse(
     parent_timeline: str, readings: Sequence[DestinationReading]
 ) -> RestoreRefusal | None:
-    """Return why a restore that ignored an earlier start's claim must not confirm itself, or None.
+    """Return why a restore that ignored an earlier node's claim must not confirm itself, or None.
 
-    This node restored the backups of `parent_timeline`, and assumed that the earlier start had
-    crashed. That process may only have been suspended. A sign of life from a generation after
-    `parent_timeline` shows that it has continued, and an unreadable sign could hide that.
+    This node restored the backups of `parent_timeline`, and assumed that the earlier node had
+    crashed during its own recovery. That node may only have been suspended. A sign of life from a
+    generation after `parent_timeline` shows that it has continued, and an unreadable sign could
+    hide that.
     """
     signed = (reading.sign.timeline for reading in readings if reading.sign is not None)
     if any(is_successor(timeline, parent_timeline) for timeline in signed):
@@ -93,9 +95,10 @@ def compute_lock_pause_s(
 ) -> float:
     """Return for how long the old node's locks may still be held, or infinity if that is unknown.
 
-    With infinity, the caller pauses locks for the longest possible TTL. The final sign's shorter
-    pause is safe only if every readable destination has this node's claim. If the old node
-    restarts, it grants locks again as soon as one destination shows it no successor's claim.
+    With infinity, the caller pauses locks for the longest possible TTL. The final sign can record a
+    shorter pause. That pause is safe only if every readable destination has this node's claim,
+    because a restarted old node grants locks as soon as it finds one destination without a
+    successor's claim.
     """
     is_announced = all(is_claimed(reading.name) for reading in readings if reading.error is None)
     return final.lock_pause_ms / 1000 if is_announced and not final.has_locks else math.inf
