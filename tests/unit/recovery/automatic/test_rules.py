@@ -286,6 +286,17 @@ def test_disk_that_is_mounted_late_is_not_a_running_cluster() -> None:
     assert not record_readings(history, [SIGNED, replace(SIGNED, name="disk")], 5.0).has_changed
 
 
+def test_sign_on_a_late_disk_counts_as_a_change_only_when_it_is_renewed() -> None:
+    """A node encrypts its sign separately for each destination, so the bytes differ."""
+    history = SignHistory()
+    for now_s in (0.0, 5.0):
+        history = record_readings(history, [SIGNED, DestinationReading("disk")], now_s)
+    mounted = replace(SIGNED, name="disk", sealed=b"old")
+    history = record_readings(history, [SIGNED, mounted], 10.0)
+    assert (history.has_changed, history.silent_s) == (False, 0.0)
+    assert record_readings(history, [SIGNED, replace(mounted, sealed=b"new")], 15.0).has_changed
+
+
 def test_sign_is_bound_to_its_key_and_cluster() -> None:
     sealed = seal_sign(SIGN, "shop", KEY)
     assert open_sign(sealed, "shop", [KEY]) == SIGN
