@@ -354,7 +354,7 @@ def _report_deletion_warnings(results: Mapping[str, DeletionJson]) -> int:
     "different media, with 1 copy offsite. Exits with code 10 if the newest snapshot does not "
     "meet the rule. With a single destination, the code is therefore 10 even if every backup "
     "succeeds. The code also ignores the snapshot's age. To detect failed or overdue backups, a "
-    "monitoring script should check that `heroctl alert list -o json` prints an empty list.",
+    "monitoring script should read the active alerts from `heroctl alert list -o json`.",
 )
 @connection.add_connection_options
 def show_backup_status(addr: str | None) -> int:
