@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Any, Literal
 
 from ..errors import UsageError
 from .files import wrap_os_errors
-from .user import find_temp_dir
+from .temporary_files import temporary_directory
 
 
 def check_binary_file(name: str, file: object, wanted_mode: Literal["rb", "wb"] = "wb") -> None:
@@ -37,7 +36,7 @@ def copy_to_temporary_file(source: Any, parent: Path | None = None) -> Iterator[
     A restore needs the archive's size and reads it several times, which a pipe does not allow.
     """
     check_binary_file("source", source, "rb")
-    with tempfile.TemporaryDirectory(prefix="heroctl-", dir=parent or find_temp_dir()) as directory:
+    with temporary_directory(parent) as directory:
         path = Path(directory, "stream.tar.gz")
         with wrap_os_errors(path), path.open("wb") as copy:
             shutil.copyfileobj(source, copy)
