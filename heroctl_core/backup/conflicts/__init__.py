@@ -1,8 +1,9 @@
 """Detect that a destination holds a history that this cluster does not have, and protect it.
 
-A timeline is the backups of one cluster between two offline restores. A rival is another timeline
-that has not ended. The epoch is a counter that every restore increments, even an online one. A
-node's directory is the backup directory on that node's own disk.
+A timeline is the backups of one cluster between two offline restores. Forced bootstraps and
+automatic recoveries count as offline restores. A rival is another timeline that has not ended. The
+epoch is a counter that every restore increments, even an online one. A node's directory is the
+backup directory on that node's own disk.
 
 The leader looks for six situations. It records the first five in the replicated state:
 
@@ -16,8 +17,10 @@ The leader looks for six situations. It records the first five in the replicated
   has two histories. The alert is `timeline_conflict`.
 - Unrelated rival (`timeline_monitor`): the same alert, but every rival has another cluster id.
 - Earlier cluster (`timeline_monitor`): this cluster started empty, although the destinations hold
-  the backups of a stopped cluster with the same name. The status has a warning.
-- Outage (`timeline_survey`): a destination does not respond, so a conflict cannot be ruled out.
+  the backups of a stopped cluster with the same name. The status has a warning, and the stopped
+  cluster also counts as an unrelated rival.
+- Outage (`timeline_survey`): a destination cannot be read, so a conflict cannot be ruled out. A
+  write-only destination does not count.
 
 Situation       | Backups  | Deletions at     | Deletions in a   | Ends with
                 |          | all destinations | node's directory |
@@ -30,12 +33,13 @@ Earlier cluster | continue | continue         | continue         | Any restore, 
 Outage          | continue | stop             | continue         | A response
 
 If several situations apply, an activity stops if any of them stops it. `backup run --accept-older`
-ends every situation but an outage. Restoring another cluster's backup also ends the alert about
-missed writes, because the cluster keeps only one such record, and that restore overwrites it.
+ends every situation but an outage, although a rival that keeps storing backups is reported again.
+Restoring another cluster's backup also ends the alert about missed writes, because the cluster
+keeps only one such record, and that restore overwrites it.
 
 While backups continue, so must deletions in a node's directory, or snapshots would fill the Raft
-log's disk. But if that directory itself holds a rival's backups, deletions stop there, because
-those backups may have no other copy.
+log's disk. But if that directory itself shows a conflict, deletions stop there, because the other
+history's backups may have no other copy.
 
 In the table, backups are snapshot runs and uploads. `CollisionCheck.verdict` decides if they stop.
 
@@ -45,9 +49,10 @@ also list the backups again, in `TimelineSurveyor.check_before_deleting` and
 `missed_writes.check_destination`. Self-repair relies on the records alone, so it continues while
 another destination is down.
 
-`snapshot save FILE` and `snapshot delete` never stop.
+None of these situations stops `snapshot save FILE` or `snapshot delete`.
 
-Two rules elsewhere keep a rival history from arising. A restored cluster does no backup work until
-it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a node without peers stops
-uploading when it sees that another node has replaced it (`node/restores/sign_destination.py`).
+Two rules elsewhere keep a rival history from arising. A restored cluster does no background backup
+work until it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a node without
+peers stops uploading when it sees that another node has replaced it
+(`node/restores/sign_destination.py`).
 """

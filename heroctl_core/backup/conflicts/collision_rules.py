@@ -23,7 +23,7 @@ from ..naming.names import ArchiveName, SegmentName, parse_archive_name, parse_s
 from ..naming.ownership import Owner
 from ..storage.base import ListedObject
 
-# The allowance for comparing a store's timestamps with a node's. An object store rejects signed
+# The allowance for comparing a store's timestamps with a node's. Amazon S3 rejects signed
 # requests if the two clocks differ by more than this.
 SKEW_MS: Final = 900_000
 
@@ -33,7 +33,7 @@ class OwnHistory:
     """What a cluster knows about its own past.
 
     Attributes:
-        generation: The number and the restore id of the current generation.
+        generation: The number and the restore id of the current Raft history and its timeline.
         restored_revision: The revision at which the cluster continued after its last restore, or 0.
             That restore deliberately replaced every state with a lower revision.
         runs: The recorded backup runs, newest first.

@@ -4,10 +4,10 @@ This happens when a disk is rolled back to an image, or a machine is cloned. Bot
 directory then write to the same timeline (the backups since the last offline restore) in the same
 epoch (a counter of all restores).
 
-A collision stops all backup runs and uploads, because even a snapshot in the node's own directory
-would make `restore --latest` ambiguous. The leader records the collision in the replicated state. A
-later check could miss it, because new writes soon raise the cluster's revision above the backup's.
-catalogue/records/collisions.py says how a collision ends.
+A collision stops uploads and backup runs (except `--accept-older`), because even a snapshot in the
+node's own directory would make `restore --latest` ambiguous. The leader records the collision in
+the replicated state. A later check could miss it, because new writes soon raise the cluster's
+revision above the backup's. catalogue/records/collisions.py says how a collision ends.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class CollisionCheck:
                 raise error
 
     def check(self, destination: str) -> None:
-        """Check one destination, and record a collision. Raises StorageError if it fails."""
+        """Record any collision at one destination. Raises StorageError if the destination fails."""
         # A node's own backup directory is not in `_locations`. It needs no check, because no other
         # cluster writes to it.
         if destination in self._locations:
@@ -142,9 +142,9 @@ class CollisionCheck:
     def check_if_due(self, destination: str) -> None:
         """Call `check` when this node has become the leader, and then every hour.
 
-        This is called before each upload of a change segment. Even if no check is due, it raises
-        StorageError if another node may have replaced this one: a late upload from the old node
-        would block the replacement's next automatic recovery.
+        This is called periodically, and before each upload of a change segment. Even if no check is
+        due, it raises StorageError if another node may have replaced this one: a late upload from
+        the old node would block the replacement's next automatic recovery.
         """
         self._check_not_replaced(destination)
         if not is_active_leader(self._replicator):
@@ -294,8 +294,8 @@ def _is_name_trusted(doubt: Unproven, listed: ListedObject, own: OwnHistory) -> 
 
     The object may be a real backup that this node is not allowed to download, or whose key or
     format it does not know. Its name therefore counts as evidence, until an operator runs
-    `--accept-older` after the upload. The upload time decides this, and not the revision. Otherwise
-    a false name with a huge revision could stop the backups forever.
+    `--accept-older` after the upload (allowing for clock skew). The upload time decides this, and
+    not the revision. Otherwise a false name with a huge revision could stop the backups forever.
     """
     return doubt is Unproven.UNREADABLE and not own.was_accepted_after(listed.modified_ms)
 

@@ -5,7 +5,8 @@ then did not show those writes as lost, and retention would eventually delete th
 
 The restore therefore records the revisions that it saw, and the leader compares each destination
 with that record as soon as the destination responds. Missed writes raise an alert and stop
-retention, until an operator restores them or gives them up with `backup run --accept-older`.
+retention at the destinations, until an operator restores them or gives them up with
+`backup run --accept-older`.
 """
 
 from __future__ import annotations

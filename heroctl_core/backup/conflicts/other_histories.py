@@ -22,7 +22,7 @@ TIMELINES_CONFLICT: Final = "timelines of this cluster conflict"
 def describe_other_history(
     replicator: Replicator, backups: Backups, location: str, destinations: Iterable[str]
 ) -> str | None:
-    """Return why nothing may be deleted or replaced at `location`, or None. Never blocks."""
+    """Return why retention and self-repair must stop at `location`, or None. Never blocks."""
     if (collision := read_collision(replicator, backups, destinations)) is not None:
         return f"{collision.destination}: {collision.text}"
     # Missed writes and timeline conflicts do not stop new snapshots. A node must therefore keep

@@ -1,18 +1,18 @@
 """Read and overwrite a member's sign of life at one destination, and notice a successor there.
 
-The sign of life is an object that shows empty nodes that the cluster still runs. Every 30 s, each
-member reads it, and overwrites it unless another member has renewed it. So one member writes, and
-another takes over in about a minute. With write-only credentials, all members write. If only the
-leader signed, the cluster would look dead whenever the leader alone could not reach the
-destination.
+The sign of life is an object that shows empty nodes that the cluster still runs. About every 30 s,
+each member reads it, and overwrites it unless another member has renewed it. So one member writes,
+and another takes over within about a minute if the writer stops. With write-only credentials, all
+members write. If only the leader signed, the cluster would look dead whenever the leader alone
+could not reach the destination.
 
 After 90 s without a new sign, an empty node may restore the backups and become this node's
 successor. It first stores a claim, which announces the restore, and later its own sign.
 
-- A gap is more than 75 s in which this node has stored no sign here. A process that has just
-  started is also in a gap, until it has stored its first sign.
+- A gap is more than 75 s in which this node has neither stored a sign here nor seen another member
+  renew it. A process that has just started is also in a gap, until it has stored its first sign.
 - A final sign announces a clean stop, and lets a successor restore immediately. The final marker is
-  the file that records on this node's disk that it has stored such a sign.
+  a file that this node writes to its disk before it uploads such a sign.
 - A node is in doubt while it may have a successor: during a gap, for 90 s afterwards, and while it
   has the final marker.
 - A sole node has no peers or other members. If it reads a successor's sign while it is in doubt, it
@@ -186,9 +186,9 @@ class SignDestination:
         self.failure = None
         self.failing_since_s = math.inf
         if sign.final is None:
-            # Any final sign of the last shutdown is now overwritten, so the node may grant locks
-            # again unless a successor has stored a claim. After an error, the marker remains, the
-            # status warns about it, and the next attempt checks again.
+            # Any final sign of the last shutdown is now overwritten at this destination, so the
+            # node may grant locks again unless a successor has stored a claim here. After an error,
+            # the marker remains, the status warns about it, and the next attempt checks again.
             with suppress(HeroctlError):
                 if self._node.has_final_marker() and self._find_later_claim(sign) is None:
                     self._node.clear_final_marker()
@@ -207,8 +207,9 @@ class SignDestination:
             is_replaced = sign is None or self._may_be_replaced(sign)
         except StorageUnavailable:
             raise
-        # Allow the upload if the check is denied, as with write-only credentials. Unlike an outage,
-        # a denial does not end by itself, so waiting for the check would stop the backups.
+        # Allow the upload after any other error, such as a denial for write-only credentials.
+        # Unlike an outage, a denial does not end by itself, so waiting for the check would stop the
+        # backups.
         except HeroctlError:
             return
         # Another thread may have given way during the requests.

@@ -1,8 +1,8 @@
 """Store a running member's sign of life at every destination, as `cluster.recover` requires.
 
-The sign of life is an object that is overwritten every 30 s, so that empty nodes do not restore the
-backups of a running cluster. A final sign says that the cluster's only node has stopped cleanly.
-This module has the threads, and `node/restores/sign_destination.py` has the rules.
+The sign of life is an object that is overwritten about every 30 s, so that empty nodes do not
+restore the backups of a running cluster. A final sign says that the cluster's only node has stopped
+cleanly. This module has the threads, and `node/restores/sign_destination.py` has the rules.
 """
 
 from __future__ import annotations
@@ -109,7 +109,8 @@ class SignWriter:
         """Store the final sign, if any, and wait for the uploads. Call `stop` first.
 
         Uploads should finish before the node exits. If its replacement saw an ordinary sign arrive,
-        it would assume that this node still runs, and refuse to restore.
+        it would assume that this node still runs, and refuse to restore. Without a final sign, the
+        wait for the uploads is nevertheless limited to _CLOSE_TIMEOUT_S.
         """
         uploaders = self._uploaders.values()
         for uploader in uploaders:

@@ -33,7 +33,8 @@ limit. docs/how-to/automatic-recovery.md describes the resulting risks for users
    during a later outage either.
    - Limit: a cluster that is stopped, runs without `recover` or cannot store its sign can look lost
      to a copy that first starts at that time. If the original stores a final sign in a copy's first
-     two minutes, the copy takes itself for the replacement, and restores after 90 s of silence.
+     two minutes, the copy takes itself for the replacement, and restores after 90 s of silence. A
+     copy that loses its data directory forgets that it has seen a change.
    - Enforced: `recovery/automatic/rules.py`, `find_short_silence`; `recovery/automatic/rules.py`,
      `find_running_original`
    - Tested: `tests/harness/simulation/auto_recovery/checks.py`, `check_automatic_restore`
@@ -42,8 +43,8 @@ limit. docs/how-to/automatic-recovery.md describes the resulting risks for users
    - Limit: members that all start with a wrong data directory look empty.
    - Enforced: `recovery/automatic/rules.py`, `_decide_restore`
    - Tested: `tests/simulation/test_auto_recovery.py`, `FAILURES`
-4. A node never falls back to an older state. If the latest backups are damaged, or do not match the
-   sign, an operator decides.
+4. A node never falls back to an older state. If the latest state cannot be rebuilt completely, or
+   the sign suggests that newer writes exist, an operator decides.
    - Limit: a crash loses the writes that were not uploaded yet. A destination that the recovery
      skips may have newer writes (`recovery/automatic/observations.py`, `list_sources`).
    - Enforced: `recovery/automatic/rules.py`, `find_doubt_about_state`
@@ -84,12 +85,12 @@ A clean deploy of a sole node
    machines destroyed (`node/restores/automatic_recovery.py`, `_restore`).
 5. It stores a claim, waits 3 s, and confirms its generation if it finds no rival and the final sign
    is unchanged (`node/restores/confirmation.py`, `_claim_and_confirm`). Even a standalone node does
-   this. Write-only destinations do not count toward the majority of destinations that the node must
-   check.
+   this. The search for rivals must reach a majority of the destinations, not counting write-only
+   ones. If some are offsite, only those count.
 6. It grants locks once those of the old node have expired, which is immediately if none could still
    be held (`recovery/automatic/succession.py`, `compute_lock_pause_s`).
-7. It stores its own sign and a first snapshot, and `open` returns (`node/restores/handover.py`,
-   `wait_until_recoverable`).
+7. It stores its own sign and a first snapshot. `open` waits a limited time for both
+   (`node/restores/handover.py`, `wait_until_recoverable`).
 
 A deploy after a crash, or of several members
 ---------------------------------------------
@@ -120,24 +121,24 @@ Each deploy onto an empty disk leaves a generation and a claim at the destinatio
 them from slowing later starts:
 
 - After a final sign, an empty node reads only the two highest generations, and any that has stored
-  a snapshot since those began (`backup/inventory/catalog.py`, `find_first_recent_generation`). It
-  reads all generations if it has to retry, if two clusters have the same name, or if the restored
-  snapshot does not list the timelines before its own (`replaces`). Every other kind of restore also
-  reads all.
-- The conflict check, repair and retention read every generation, so they wait until the node has
-  opened. They are cancelled one second after the node begins to close, so that they do not delay
-  its last upload.
+  a snapshot since those began (`backup/inventory/recent_generations.py`,
+  `find_first_recent_generation`). It reads all generations if it has to retry, if two clusters have
+  the same name, or if the restored snapshot does not list the timelines before its own
+  (`replaces`). Every other kind of restore also reads all.
+- The conflict check, repair and retention read every generation. After a final sign, they therefore
+  wait until the node has opened. They are cancelled one second after the node begins to close, so
+  that they do not delay its last upload.
 - A standalone node keeps only its last 20 ancestors in its lineage, and any that still has a
-  snapshot. It keeps all if a destination cannot be listed, even a write-only one
-  (`recovery/planning/ancestors.py`).
+  snapshot. It keeps all if a destination is an empty directory or cannot be listed, even a
+  write-only one (`recovery/planning/ancestors.py`).
 - The claims of past deploys are never deleted. From generation 1,000 on, routine checks list only
   the recent ones (`recovery/source/claims.py`, `list_recent_claims`).
 
 A node may start again with the disk of an earlier deploy, and write to a timeline that a starting
-node no longer reads. That still raises the alert `timeline_conflict`, because each successor
-inherits `replaces`, the snapshot field that says where the earlier timelines ended. The field names
-only the last 100 timelines. If an even older disk stores change segments but no snapshot, the alert
-lasts only until the next deploy, which gives those writes up.
+node no longer reads. That still raises the alert `timeline_conflict`, because a successor that
+relies on a final sign inherits `replaces`, the snapshot field that says where the earlier timelines
+ended. The field names only the last 100 timelines. If an even older disk stores change segments but
+no snapshot, the alert lasts only until the next deploy, which gives those writes up.
 
 Terms
 -----
@@ -148,7 +149,7 @@ Terms
 - Confirm: to decide that a restored generation has no rival. Until then it stores no backups.
 - Copy: a second deployment with the key and destinations of a running cluster, such as a staging
   system that was given production's configuration.
-- Final sign: the sign that a sole node stores after a clean stop. It names the last revision.
+- Final sign: the sign that a sole node can store after a clean stop. It names the last revision.
 - Gap: more than 75 s in which a node has stored no sign at a destination. A process that has just
   started is also in a gap, until it has stored its first sign there.
 - Generation: one Raft history. Each recovery starts a new one, whose backups form a timeline.
@@ -156,7 +157,7 @@ Terms
 - Hold: the state of an empty node that waits, with a reason and a hint for the operator. The node
   refuses reads, and announces `bootstrap_expect: 0`, so that no peer of any release forms a cluster
   with it.
-- Sign of life, or sign: the object that a running cluster overwrites every 30 s. It names the
+- Sign of life, or sign: the object that a running cluster overwrites about every 30 s. It names the
   timeline and the voters. To sign is to store it.
 - Silence: the time for which an empty node could read the destinations, and saw no sign change.
 - Sole node: a node without peers or other members. A standalone node also has no Raft address.

@@ -1,7 +1,7 @@
 """Read what each destination shows of a cluster: its sign of life, and whether it has snapshots.
 
-The sign of life is the object that a running cluster overwrites every 30 s. It is stored beside the
-claims, by which restored nodes announce themselves.
+The sign of life is the object that a running cluster overwrites about every 30 s. It is stored
+beside the claims, by which restored nodes announce themselves.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The sign of life: the one object that shows whether a cluster runs, and on which machines.
 
-Running members overwrite it at each backup destination every 30 s. An empty node needs it before a
-restore, because backups do not name the voters, and an idle cluster may store no backup for hours.
-Having the old voters' addresses does not prove that they are gone: a copy of the deployment, such
-as staging, can use the same addresses in another network.
+Running members overwrite it at each backup destination about every 30 s. An empty node needs it
+before a restore, because backups do not name the voters, and an idle cluster may store no backup
+for hours. Having the old voters' addresses does not prove that they are gone: a copy of the
+deployment, such as staging, can use the same addresses in another network.
 
 A final sign is the last one of a cluster's only node, and says that the node has stopped cleanly.
 docs/internals/archive-format.md has the format.
