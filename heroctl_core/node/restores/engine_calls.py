@@ -37,10 +37,11 @@ def call_on_engine(runtime: Runtime, function: Callable[[], T]) -> T:
 
 
 def freeze_node(runtime: Runtime, check: Callable[[], None]) -> None:
-    """Stop the node's Raft activity, unless `check` raises on the engine thread.
+    """Stop the node's Raft activity, or raise if it has a quorum or `check` raises.
 
-    If the call times out after it has started, the node may still freeze when the caller has
-    already given up. An unfreeze is queued behind it, so that the node does not stay frozen.
+    `check` runs on the engine thread. If the call times out after it has started, the node may
+    still freeze when the caller has already given up. An unfreeze is then queued after the call, so
+    that the node does not stay frozen.
     """
 
     def freeze() -> None:

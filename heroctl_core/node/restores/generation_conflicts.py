@@ -1,10 +1,10 @@
 """Operator commands that resolve a split-brain conflict between generations.
 
-A generation is one Raft history; each offline restore starts a new one. It is unconfirmed until the
-old cluster is known to be gone. If it meets an old cluster that still has a quorum, or another
-restore, an unconfirmed generation becomes contested, which means read-only. The operator then
-either resumes it and keeps its state, or yields: the node sets its state aside and joins the other
-generation.
+A generation is one Raft history; each offline restore starts a new one. It is unconfirmed until
+most of the old voters have left the old cluster for it, or they are declared destroyed and a check
+finds no rival. If it meets an old cluster that still has a quorum, or another restore, an
+unconfirmed generation becomes contested, which means read-only. The operator then either resumes it
+and keeps its state, or yields: the node sets its state aside and joins the other generation.
 """
 
 from __future__ import annotations
@@ -64,8 +64,8 @@ class GenerationConflicts:
     ) -> None:
         """Confirm the generation `restore_id`, or raise RecoveryError and change nothing.
 
-        A contested node is confirmed only with `overrides_conflict`, and only if the conflicting
-        nodes no longer respond.
+        A contested node is confirmed only with `overrides_conflict`, and only if a new probe finds
+        no conflicting node.
 
         A restored cluster grants no locks while clients may still hold those of the old cluster. If
         the caller knows that the old locks expire within `lock_pause_s`, that pause is shortened.
@@ -97,7 +97,7 @@ class GenerationConflicts:
         self._on_engine(confirm_on_engine)
 
     def contest(self, restore_id: str, reason: str, *, even_if_confirmed: bool = False) -> bool:
-        """Make the generation `restore_id` read-only, and return whether this call did so.
+        """Make this node read-only in generation `restore_id`. Return whether this call did so.
 
         A confirmed generation is left alone, unless `even_if_confirmed` is set. The node stays
         read-only until `resume` or a restart.
@@ -159,7 +159,7 @@ class GenerationConflicts:
             time.sleep(0.02)
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
-        """Quarantine this node's state, join the generation of node `name`, and report that."""
+        """Set this node's state aside, start joining the generation of `name`, and report that."""
         from ...raft.generations import operator_decisions
 
         if confirm_cluster != self._cluster:

@@ -3,12 +3,12 @@
 A successor needs a snapshot and the sign of life, the object that a running cluster overwrites at
 each destination. After starting empty, a node therefore waits a limited time for both to be stored
 before `open` returns and it reports that it is ready. Otherwise, if a new release of the program
-crashed immediately, the rollback could not recover the cluster. Readiness waits at most
-_UNREADY_MAX_S after the node has confirmed its restore and has a quorum.
+crashed immediately, the rollback could not recover the cluster. The node reports that it is ready
+even without the snapshot and the sign once it has been able to serve for _UNREADY_MAX_S.
 
 A sole node (one without peers or other members) that started empty stores a final sign when it
-closes, provided that every destination has every write. That sign lets the successor restore
-without waiting.
+closes, provided that every destination has every write. A successor that starts after that sign is
+stored can restore without waiting.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 
 _POLL_S: Final = 0.05
 _UNREADY_MAX_S: Final = 30.0  # A destination that fails must not keep the service down.
-# How long a starting node waits for the destinations if the last shutdown stored a final sign,
-# which invited another node to take over. The wait is longer than usual, because this node cannot
-# grant locks until it knows that none did.
+# The longest that a starting node waits for the destinations if the last shutdown stored a final
+# sign, which invited another node to take over. The wait is longer than usual, because this node
+# cannot grant locks until it knows that none did.
 _AFTER_FINAL_SIGN_S: Final = 10.0
 _CLOSE_TIMEOUT_S: Final = 2.0
 
@@ -75,7 +75,7 @@ class Handover:
 
     @property
     def obstacle(self) -> str | None:
-        """Why the node should get no traffic yet although it has a quorum, or None."""
+        """Why the node should get no traffic yet even if it has a quorum, or None."""
         if not self._is_ready:
             return "this node is waiting until its sign of life and a first snapshot are stored"
         return None
@@ -100,7 +100,7 @@ class Handover:
             time.sleep(_POLL_S / 10)
 
     def wait_until_recoverable(self, until_s: float) -> None:
-        """Block until an empty node could recover this one, or warn at the monotonic `until_s`."""
+        """Block until `_has_finished_starting`, the monotonic time `until_s`, or `stop`."""
         while not (self._closing.is_set() or self._has_finished_starting()):
             if time.monotonic() >= until_s:
                 if self._may_serve():
@@ -110,7 +110,7 @@ class Handover:
         self._is_ready = True
 
     def stop(self) -> None:
-        """Stop signing. Call this while the engine still runs."""
+        """Stop renewing the sign of life. Call this while the engine still runs."""
         if self._closing.is_set():
             return
         self._closing.set()
@@ -123,7 +123,7 @@ class Handover:
             self._last_sign = self._member.describe_cluster()
 
     def close(self) -> None:
-        """Store the final sign if every write is stored. Call this after the engine has stopped."""
+        """Store the final sign, if this node may leave one. Call this after the engine stops."""
         self._signs.close(self._record_final_sign())
 
     def _record_final_sign(self) -> SignOfLife | None:
@@ -141,10 +141,11 @@ class Handover:
             return None
 
     def _run(self) -> None:
-        """Mark the node ready once a successor could recover it, or after _UNREADY_MAX_S.
+        """Mark the node ready when it has finished starting, or has served for _UNREADY_MAX_S.
 
-        `wait_until_recoverable` delays only the caller of `open`. Callers of `connect` and the
-        clients of a server wait for the node's readiness instead.
+        Until the node is ready, `/readyz` fails, so `connect` waits and a load balancer can keep
+        traffic away. Direct requests are still served. `open` waits separately, in
+        `wait_until_recoverable`, which can also mark the node ready.
         """
         until_s = math.inf
         while not (self._is_ready or self._closing.wait(_POLL_S)):
@@ -156,7 +157,7 @@ class Handover:
                 self._become_ready_without_backup()
 
     def _has_finished_starting(self) -> bool:
-        """Return whether the sign and a snapshot are stored, or only an operator could help."""
+        """Return whether the sign and a snapshot are stored, or the node's state prevents that."""
         runtime = self._runtime
         is_fenced = runtime.status().fencing in ("contested", "suspended")
         if is_fenced or runtime.fault or runtime.machine.is_paused or runtime.machine.is_rehearsal:

@@ -1,7 +1,8 @@
 """Operations on the data directory of a stopped node: save, restore, join and bootstrap.
 
 This is the offline counterpart of node/wiring.py: it selects the adapters and passes them down.
-The directory is locked during each operation. If another process holds the lock, Busy names it.
+These operations lock the directory before they read its state or change it. If another process
+holds the lock, Busy names that process.
 
 A data directory is claimed if its node belongs to a cluster or is about to join one. Any other
 directory counts as new. A timeline is the backups of one cluster between two offline restores.
@@ -139,8 +140,8 @@ class OfflineSnapshot:
 
     Attributes:
         snapshot: The description of the saved archive.
-        uncommitted: The number of uncommitted log entries. They are in the snapshot only if the
-            caller asked for that.
+        uncommitted: The number of log entries not known to be committed. The snapshot has them only
+            with `include_uncommitted`.
         unapplied: Set if the saved state ends before an entry that cannot be applied.
             `snapshot.warning` then says so.
     """
@@ -333,10 +334,10 @@ def _list_ca_warnings(local: LocalSettings, options: RestoreOptions) -> tuple[st
 
 
 def _takes_archived_settings(data_dir: DataDirectory | None, archive: ArchiveReader) -> bool:
-    """Return whether the restored node will use the shared configuration in the archive.
+    """Return whether the archive may supply the restored node's shared configuration.
 
-    The node uses the archive's configuration if it has none of its own: the directory is empty, or
-    its node stopped while joining the archive's cluster, before it had received that configuration.
+    That requires a node without a shared configuration of its own: the directory is empty, or its
+    node stopped while joining the archive's cluster, before it had received that configuration.
     """
     if data_dir is None or data_dir.header is None:
         return True
@@ -383,10 +384,9 @@ def _find_ends(local: LocalSettings, archived: Sequence[Storage]) -> StoredEnds:
 def open_undo(
     local: LocalSettings, options: RestoreOptions, *, probe: Probe, clock: Clock | None = None
 ) -> Iterator[PreparedRestore]:
-    """Prepare to undo the latest restore in a stopped node's data directory.
+    """Prepare to undo the latest offline restore in a stopped node's data directory.
 
-    The directory stays locked for the duration of the block. Nothing changes unless the caller
-    calls `execute`.
+    The directory stays locked during the block. Nothing changes unless the caller calls `execute`.
 
     Raises:
         RecoveryError: There is nothing to undo.
@@ -422,7 +422,7 @@ def _build_restore_target(
 ) -> DataDirTarget:
     """Build the restore target for a data directory. `names` is (node, cluster).
 
-    If the target has to create the directory, `stack` closes it.
+    If the target creates the data directory, that directory stays open until `stack` exits.
     """
     node_name, cluster_name = names
 

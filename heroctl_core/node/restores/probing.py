@@ -1,8 +1,8 @@
 """Find running nodes before a restore or a join.
 
 To probe an address is to perform only the Raft handshake, in which a node reports its cluster and
-whether it has a quorum. A restore probes so that it does not start a second cluster beside one that
-still works.
+whether it has a quorum. An offline restore or a forced bootstrap probes so that it does not start a
+second cluster beside one that still works.
 """
 
 from __future__ import annotations
@@ -63,8 +63,9 @@ def probe_peers(
 ) -> list[ProbedPeer]:
     """Return the cluster members that respond at `addresses`, for the restore plan.
 
-    One of `keys` must be the cluster's secrets key. `config` supplies the TLS certificates to
-    present. With `tls.auto`, the certificates are derived from `keys`, and no key file is read.
+    One of `keys` must be the key that the members authenticate with.
+    `config` supplies the TLS certificates to present. With `tls.auto`, the certificates are derived
+    from `keys`, and no key file is read.
 
     An address that accepts the connection but does not complete the handshake may be a running
     member, so it is returned with a `problem`. `with_empty` includes the nodes that have no cluster

@@ -1,4 +1,4 @@
-"""Call each extension's `after_restore` until it has succeeded once for the latest restore.
+"""Call each extension's `after_restore` for the latest restore, and record its success.
 
 A restore is identified by its revision. Each file in DATA_DIR/hooks/ holds one such revision:
 
@@ -47,8 +47,8 @@ class RestoreHooks:
     def call_due(self, restored_revision: int, *, force: bool = False) -> None:
         """Call the hooks that have not seen this restore, or all of them with `force`.
 
-        This process does not retry a hook that fails. Only success is recorded on disk, so the hook
-        is called again after a restart.
+        Without `force`, this process does not retry a failed hook for the same restore. Only
+        success is recorded on disk, so the hook is called again after a restart.
         """
         for extension in self.extensions:
             if force or restored_revision not in (0, self._handled[extension.name]):

@@ -149,8 +149,9 @@ class DrillHost(Service):
                 # An earlier test that was killed may have left production rows behind. Wipe them
                 # first, or the restore would keep them on this disk in its safety copy.
                 self._lifecycle.wipe(RESTORE_TEST_ACTOR)
-                # The restore pauses the cluster, but too late: a metric sample that this cluster
-                # records about itself could count as a restored row. So pause it now.
+                # The restore pauses the cluster only when it commits. One of this cluster's own
+                # metric samples could then be in flight, and count as a restored row. So pause the
+                # cluster now.
                 since = ModeStart(since_ms=self._replicator.time_ms())
                 PAUSED.write(self._catalogue.backups, since, RESTORE_TEST_ACTOR)
                 return self._restore_and_verify(archive, key, examined)

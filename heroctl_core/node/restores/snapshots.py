@@ -105,7 +105,8 @@ class Snapshots(Service):
             expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
             encrypted: If false, accept an unencrypted archive, which anyone could have written.
             revoke_tokens: Revoke every token in the archive.
-            paused: Pause backups, retention, alerts and expiry until `heroctl cluster resume`.
+            paused: Pause backups, retention, alerts, tasks and expiry until
+                `heroctl cluster resume`.
             without: The sections to leave out: "metrics" or "ext-NAME".
             force_bootstrap: Continue with this node as the only voter, in a cluster that has
                 permanently lost its quorum. Only the operator may do this.
@@ -114,7 +115,7 @@ class Snapshots(Service):
             actor: The caller, who needs `restore` permission on `snapshot`.
 
         Returns:
-            A report of what was lost and where the safety copy of the previous state is.
+            A report of what was lost, and of any safety copy of the previous state.
 
         Raises:
             RecoveryError: A preflight check refused the restore. The error says why and what to do.
@@ -178,7 +179,7 @@ def restore(
         data_dir: The data directory of a node without a configuration.
         key_file: The cluster key file of a node without a configuration.
         listen: The address of a cluster member without a configuration, as in `ControlPlane.open`.
-        peers: The addresses of all members. The restore is refused while they have a quorum.
+        peers: The addresses of all members. While one runs, the restore needs `force_bootstrap`.
         name: The name of that member, as in `ControlPlane.open`.
         advertise: That member's entry in `peers`, as in `ControlPlane.open`.
         confirm_cluster: The name of the cluster. If the directory belongs to another cluster than
@@ -187,7 +188,7 @@ def restore(
         expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
         encrypted: If false, accept an unencrypted archive, which anyone could have written.
         revoke_tokens: Revoke every token in the archive.
-        paused: Pause backups, retention, alerts and expiry until `heroctl cluster resume`.
+        paused: Pause backups, retention, alerts, tasks and expiry until `heroctl cluster resume`.
         without: The sections to leave out: "metrics" or "ext-NAME".
         force_bootstrap: Proceed even if other nodes are running, as long as none has a quorum.
         rehearsal: Prevent the restored cluster from writing to backup destinations or sending
@@ -199,7 +200,7 @@ def restore(
             recovery.
 
     Returns:
-        A report of what was lost and where the safety copy of the previous state is.
+        A report of what was lost, and of any safety copy of the previous state.
 
     Raises:
         Busy: The data directory is in use.
