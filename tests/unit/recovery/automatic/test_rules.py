@@ -297,6 +297,14 @@ def test_sign_on_a_late_disk_counts_as_a_change_only_when_it_is_renewed() -> Non
     assert record_readings(history, [SIGNED, replace(mounted, sealed=b"new")], 15.0).has_changed
 
 
+@pytest.mark.parametrize("sign", [replace(SIGN, time_ms=SIGN.time_ms + 90_001), None])
+def test_newer_or_unknown_sign_on_a_late_disk_counts_as_a_change(sign: SignOfLife | None) -> None:
+    """A running cluster may be unable to renew its sign at the other destination."""
+    history = record_readings(SignHistory(), [SIGNED, DestinationReading("disk")], 0.0)
+    mounted = DestinationReading("disk", True, b"new", sign)
+    assert record_readings(history, [SIGNED, mounted], 5.0).has_changed
+
+
 def test_sign_is_bound_to_its_key_and_cluster() -> None:
     sealed = seal_sign(SIGN, "shop", KEY)
     assert open_sign(sealed, "shop", [KEY]) == SIGN
