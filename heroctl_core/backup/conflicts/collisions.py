@@ -51,7 +51,8 @@ from .collision_rules import OwnHistory, list_current_segments, list_unknown_sna
 
 CHECK_INTERVAL_S: Final = 3600.0
 _CALL_TIMEOUT_S: Final = 10.0
-# The highest revision that fits in a segment's name. It marks the end of one cluster's segments.
+# The highest revision that fits in a segment's name. A name built from it sorts after all of a
+# cluster's segments, so a listing can stop there.
 _LAST_REVISION: Final = 10**12 - 1
 
 log: Final = logging.getLogger("heroctl.backup")

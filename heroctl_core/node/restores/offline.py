@@ -491,7 +491,7 @@ def classify_data_dir(path: Path) -> DataDirStage:
     """Return whether a directory is empty, freshly bootstrapped or restored, or in use.
 
     It is IN_USE if a node runs or has run on its state. Raises UsageError if the directory contains
-    unrelated files.
+    unrelated files and no node.json.
     """
     check_no_foreign_files(path)
     if not (path / IDENTITY_FILE).exists():

@@ -196,9 +196,11 @@ def _log_unexpected_error(attempt: Future[None]) -> None:
 def describe_cluster(replicator: Replicator) -> SignOfLife | None:
     """Return this node's sign of life, or None unless it is a member of a confirmed cluster.
 
+    A restored cluster is confirmed once it has ruled out that another copy of it still runs.
+
     A member keeps signing without a quorum. Its data may be newer than the backups, so no empty
-    node should restore them. A node that is still joining does not sign, because it knows only the
-    cluster's first voters, which may have changed since.
+    node should restore them. A node that is still joining does not sign, because the sign lists
+    the voters, and that node's list may be outdated.
     """
     status = replicator.status()
     machine = replicator.machine
