@@ -1,4 +1,4 @@
-"""Temporary directories whose errors tell the operator how to choose a larger disk."""
+"""Temporary directories whose errors explain how to choose a larger disk."""
 
 from __future__ import annotations
 

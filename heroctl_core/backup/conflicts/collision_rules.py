@@ -1,4 +1,4 @@
-"""Pick the stored backups that may have writes that the cluster lacks. This module does no I/O.
+"""Pick the stored backups that may have writes that the cluster is missing, without any I/O.
 
 Such a backup is a collision if it belongs to the cluster's own timeline (its backups since the last
 offline restore). collisions.py reads the candidates and decides. A backup is no candidate if it was

@@ -1,4 +1,4 @@
-"""Detect a collision: one of the cluster's own backups has writes that the cluster lacks.
+"""Detect a collision: one of the cluster's own backups has writes that the cluster is missing.
 
 This happens when a disk is rolled back to an image, or a machine is cloned. Both copies of the data
 directory then write to the same timeline (the backups since the last offline restore) in the same
@@ -159,7 +159,7 @@ class CollisionCheck:
             self._checked[destination] = leadership, now_s + CHECK_INTERVAL_S
 
     def has_unknown_state(self, destination: str) -> bool:
-        """Return whether a destination has writes that this member lacks.
+        """Return whether a destination has writes that this member is missing.
 
         A member that is not the leader asks this before it uploads changes. The check needs no
         quorum, so the member may merely be behind the rest of its cluster. That is why no collision
@@ -253,7 +253,7 @@ class CollisionCheck:
     def _find_foreign_segment(
         self, storage: BackupStorage, listing: Sequence[ListedObject], own: OwnHistory
     ) -> Collision | None:
-        """Return a collision if the newest change segment has writes that this cluster lacks.
+        """Return a collision if the newest change segment has writes that this cluster is missing.
 
         A file that only has a segment's name (junk) is skipped, so that it can neither stop the
         backups nor hide a real collision.

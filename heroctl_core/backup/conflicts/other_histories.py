@@ -1,4 +1,4 @@
-"""Tell retention and self-repair whether the backups hold writes that the cluster lacks.
+"""Tell retention and self-repair whether the backups hold writes that the cluster is missing.
 
 Deleting or replacing a backup could then destroy the only copy of those writes. The answer comes
 from the leader's records of collisions, missed writes and timeline conflicts, which the package
