@@ -22,14 +22,10 @@ from heroctl_core.config.model import Api, Backup, Cluster, Config, Limits, Log,
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto import pki
+from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.interpreter import freeze_gc, let_threads_alternate
-
-try:
-    from heroctl_core.config.flatten import to_json_tree
-except ModuleNotFoundError:  # `--baseline` runs this module on 0.9.0 and older.
-    from heroctl_core.config.values import to_json_tree
 
 T = TypeVar("T")
 Workload = Callable[[ControlPlane], dict[str, Any]]
