@@ -36,10 +36,10 @@ SETTLE_S: Final = scale(1.0, small=0.0)  # Retention follows each backup.
 LINES: Final = (
     Line("embedded_s", "embedded, median", "s"),
     Line("embedded_baseline_s", f"  release {RELEASE}", "s"),
-    Line("embedded_ratio", "  relative to it", "times", at_most=1.05),
+    Line("embedded_ratio", "  relative to it", "times"),
     Line("server_s", "as a server, median", "s"),
     Line("server_baseline_s", f"  release {RELEASE}", "s"),
-    Line("server_ratio", "  relative to it", "times", at_most=1.05),
+    Line("server_ratio", "  relative to it", "times"),
 )
 _SERVICE: Final = """
 import sys

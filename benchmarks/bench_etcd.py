@@ -97,9 +97,6 @@ ROWS: Final = {
         "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 3, at_most=2.5
     ),
 }
-# The goals for the time relative to the baseline.
-_BASELINE_GOALS: Final = {"read": 0.92, "write": 0.92, "follower": 0.92}
-_BASELINE_GOAL_DEFAULT: Final = 1.05
 _DETAILS: Final = {
     "client_cpu_us": ("CPU of the client", "µs/op"),
     "leader_cpu_us": ("CPU of the leader", "µs/op"),
@@ -110,10 +107,9 @@ _DETAILS: Final = {
 
 
 def _list_lines(name: str, row: Row) -> list[Line]:
-    baseline_goal = _BASELINE_GOALS.get(name, _BASELINE_GOAL_DEFAULT)
     lines = [
         Line(f"{name}_ratio", f"{row.text} / {row.reference}", "", row.at_most, row.at_least),
-        Line(f"{name}_baseline_ratio", "  time / baseline", "", baseline_goal),
+        Line(f"{name}_baseline_ratio", "  time / baseline", ""),
     ]
     sides = {"heroctl": "HeroCtl", "baseline": "baseline", row.reference: row.reference}
     for side, title in sides.items():

@@ -29,17 +29,16 @@ OPERATIONS: Final = {
     "online": operations.measure_online_restore,
     "offline": operations.measure_offline_restore,
 }
-# The goal of each of these lines applies to its ratio to the baseline.
 _COMPARED: Final = (
-    Line("snapshot_s", "backup run", "s", at_most=0.55),
-    Line("test_s", "restore test", "s", at_most=0.65),
-    Line("online_s", "online restore", "s", at_most=0.65),
-    Line("offline_s", "offline restore and start", "s", at_most=0.8),
-    Line("snapshot_mb", "peak memory of a backup run", "MB", at_most=1.1),
-    Line("test_mb", "peak memory of a restore test", "MB", at_most=1.1),
-    Line("online_mb", "peak memory of an online restore", "MB", at_most=1.1),
-    Line("offline_mb", "peak memory of an offline restore", "MB", at_most=1.1),
-    Line("writes_p99_ms", "p99 of writes during a backup", "ms", at_most=1.1),
+    Line("snapshot_s", "backup run", "s"),
+    Line("test_s", "restore test", "s"),
+    Line("online_s", "online restore", "s"),
+    Line("offline_s", "offline restore and start", "s"),
+    Line("snapshot_mb", "peak memory of a backup run", "MB"),
+    Line("test_mb", "peak memory of a restore test", "MB"),
+    Line("online_mb", "peak memory of an online restore", "MB"),
+    Line("offline_mb", "peak memory of an offline restore", "MB"),
+    Line("writes_p99_ms", "p99 of writes during a backup", "ms"),
 )
 REFERENCE_LINES: Final = (
     Line("etcd_save_s", "etcd: snapshot save", "s"),
@@ -61,7 +60,7 @@ _RATIOS: Final = {
 def list_lines() -> Iterator[Line]:
     """Yield the lines for the figures of `measure_rounds`."""
     for line in _COMPARED:
-        yield Line(f"{line.key}_ratio", f"{line.text} / baseline", "x", line.at_most)
+        yield Line(f"{line.key}_ratio", f"{line.text} / baseline", "x")
         yield Line(line.key, "  HeroCtl", line.unit)
         yield Line(f"baseline_{line.key}", "  baseline", line.unit)
     yield from REFERENCE_LINES

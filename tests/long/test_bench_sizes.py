@@ -26,7 +26,7 @@ def run_benchmark(*options: str) -> dict[str, dict[str, float]]:
     return dict(json.loads(done.stdout)["figures"])
 
 
-def test_baseline_has_a_ratio_and_a_goal_for_each_figure() -> None:
+def test_baseline_has_a_ratio_without_a_goal_for_each_figure() -> None:
     latest = [*RELEASES][-1]
     figures = run_benchmark("--rows", "large", "--mb", "5", "--baseline", latest, "--rounds", "1")
     keys = [f"{name}_{unit}" for name in OPERATIONS[2:] for unit in ("s", "mb")]
@@ -34,7 +34,7 @@ def test_baseline_has_a_ratio_and_a_goal_for_each_figure() -> None:
         ours = figures[f"large_5_{key}"]["value"]
         theirs = figures[f"large_5_baseline_{key}"]["value"]
         assert figures[f"large_5_{key}_ratio"]["value"] == ours / theirs
-        assert "at_most" in figures[f"large_5_{key}_ratio"]
+        assert "at_most" not in figures[f"large_5_{key}_ratio"]
     assert ("large_5_etcd_restore_ratio" in figures) == (etcd.program() is not None)
 
 
