@@ -13,7 +13,7 @@ from .base.blocks import OpenBlocks
 from .base.clock import Clock, SystemClock
 from .base.deadlines import check_timeout
 from .base.hidden_names import UNLISTED
-from .base.properties import ForwardedAttribute, atomic_cached_property
+from .base.properties import atomic_cached_property
 from .base.service import attach_service, attach_services
 from .base.threads import is_library_thread
 from .catalogue.access_control.authorization import OPERATOR, Actor, check_actor_type
@@ -70,10 +70,6 @@ class ControlPlane(NodeCoordination):
     config: Config
     local_config: Config
     alerts: Alerts
-    if not TYPE_CHECKING:  # A reload replaces these in the wiring.
-        config = ForwardedAttribute("_wiring")
-        local_config = ForwardedAttribute("_wiring")
-        alerts = ForwardedAttribute("_wiring")
 
     def __init__(
         self,
@@ -105,6 +101,7 @@ class ControlPlane(NodeCoordination):
         self._serving = ApiListeners(self, config.socket_path())
         self._blocks = OpenBlocks()
         self._wiring = wiring = NodeWiring(
+            self,
             config,
             _clock or SystemClock(),
             validate_extensions(extensions),

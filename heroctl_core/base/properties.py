@@ -30,7 +30,6 @@ class ForwardedAttribute:
 
     def __init__(self, holder: str) -> None:
         self._holder = holder
-        self.__doc__ = None  # Otherwise `help` would describe this class.
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -42,6 +41,3 @@ class ForwardedAttribute:
 
     def __set__(self, instance: object, value: object) -> None:
         setattr(getattr(instance, self._holder), self._name, value)
-
-    def __delete__(self, instance: object) -> None:  # `mock.patch.object` needs this.
-        delattr(getattr(instance, self._holder), self._name)

@@ -9,7 +9,7 @@ import os
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
-from ..base.properties import atomic_cached_property
+from ..base.properties import ForwardedAttribute, atomic_cached_property
 from ..interpreter import suspend_gc
 
 if TYPE_CHECKING:
@@ -43,10 +43,18 @@ class NodeWiring:
         alerts: The alert service. It is missing until the node starts.
     """
 
+    config: Config
+    local_config: Config
     alerts: Alerts
+    # These are stored in the `ControlPlane`, where subclasses and mocks expect plain attributes.
+    if not TYPE_CHECKING:
+        config = ForwardedAttribute("_owner")
+        local_config = ForwardedAttribute("_owner")
+        alerts = ForwardedAttribute("_owner")
 
     def __init__(
         self,
+        owner: object,
         config: Config,
         clock: Clock,
         extensions: Sequence[Extension],
@@ -57,6 +65,7 @@ class NodeWiring:
         on_shared_config_change: Callable[[], None],
     ) -> None:
         """Lock the data directory and build the parts. A failure leaves nothing open."""
+        self._owner = owner
         self.config = self.local_config = config
         self._open_backup_commands = open_backup_commands
         self._on_shared_config_change = on_shared_config_change

@@ -429,6 +429,20 @@ def test_reloadable_attribute_can_be_patched(tmp_path, name):
     assert getattr(node, name) is original
 
 
+def test_subclass_can_declare_and_assign_reloadable_attributes(tmp_path):
+    class Subclass(ControlPlane):
+        alerts = None
+
+        def __init__(self, config, **options):
+            self.config = config
+            super().__init__(config, **options)
+
+    with Subclass.open(data_dir=tmp_path) as node:
+        node.reload(replace(node.config, backup=replace(node.config.backup, retention_days=9)))
+        assert vars(node)["config"].backup.retention_days == 9
+        assert node.alerts is not None
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("is_leader", [True, False])
 def test_member_closes_while_it_applies_the_shared_configuration(tmp_path, monkeypatch, is_leader):
