@@ -13,6 +13,7 @@ There is no lock, because a signal handler or the garbage collector may return a
 from __future__ import annotations
 
 import math
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -65,7 +66,7 @@ def borrow_companion() -> Iterator[DaemonThreadPool]:
         is_reusable = True
         raise
     finally:
-        if is_reusable and len(_idle) < _IDLE_MAX:
+        if is_reusable and len(_idle) < _IDLE_MAX and not _are_threads_greenlets():
             _idle.append(companion)
         else:
             companion.shutdown(wait=False)
@@ -99,6 +100,16 @@ def release_companions(keeper: object) -> None:
     """End the idle companions. Those in use end when they are returned, unless a keeper is left."""
     _keepers.discard(keeper)
     _end_idle_companions(wait=True)
+
+
+def _are_threads_greenlets() -> bool:
+    """Check whether gevent has replaced threads with greenlets, which are not worth keeping.
+
+    A greenlet has no arena. If a worker of gevent's thread pool has started it, it also stops
+    running when that worker becomes idle, so its next borrower would wait forever.
+    """
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
 def _end_idle_companions(*, wait: bool) -> None:

@@ -2,7 +2,10 @@
 
 import math
 import os
+import subprocess
+import sys
 import threading
+from io import BytesIO
 from weakref import WeakSet
 
 import pytest
@@ -102,3 +105,40 @@ def test_snapshots_reuse_a_companion_until_the_node_closes(tmp_path):
         plane.snapshot.save(tmp_path / "second")
         assert first and list_companions() == first
     assert not list_companions()
+
+
+@pytest.mark.process
+def test_task_saves_to_an_open_file_on_its_own_thread(tmp_path):
+    writers = set()
+
+    class RecordingFile(BytesIO):
+        def write(self, data):
+            writers.add(threading.current_thread())
+            return super().write(data)
+
+    def save():
+        plane.snapshot.save(RecordingFile())
+        return threading.current_thread()
+
+    generate_key_file(tmp_path / "key")
+    with ControlPlane.open(data_dir=tmp_path / "data", key_file=tmp_path / "key") as plane:
+        for number in range(3):
+            plane.settings.put(f"row/{number}", os.urandom(90_000).hex())
+        caller = call_on_new_node_thread(save)
+    assert writers == {caller}
+
+
+@pytest.mark.process
+def test_companion_from_the_thread_pool_of_gevent_is_not_lent_again():
+    program = """
+from gevent import get_hub, monkey
+monkey.patch_all()
+from heroctl_core.base import companions
+def borrow():
+    with companions.borrow_companion() as companion:
+        return companion.submit(int).result()
+companions.keep_companions(borrow)
+get_hub().threadpool.apply(borrow)
+borrow()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=DEADLINE_S)
