@@ -51,7 +51,7 @@ def show_timelines(
 
     Exit with code 10 if the report is incomplete.
     """
-    if (repository := _open_repository(addr, key_files, source)) is not None:
+    if (repository := _open_repository(addr, key_files, source, needs_key=False)) is not None:
         from .reporter import TerminalReporter
 
         report = repository.describe_timelines(dest, TerminalReporter()).to_json()
@@ -78,7 +78,7 @@ def verify_backups(
 
     Exit with code 7 for damage or a gap, 8 for a missing key, and 10 if a read failed.
     """
-    if (repository := _open_repository(addr, key_files, source)) is not None:
+    if (repository := _open_repository(addr, key_files, source, needs_key=True)) is not None:
         from .reporter import TerminalReporter
 
         report = repository.verify(dest, TerminalReporter()).to_json()
@@ -98,7 +98,11 @@ def verify_backups(
 
 
 def _open_repository(
-    addr: str | None, key_files: tuple[Path, ...], source: url_source.UrlSource | None
+    addr: str | None,
+    key_files: tuple[Path, ...],
+    source: url_source.UrlSource | None,
+    *,
+    needs_key: bool,
 ) -> BackupRepository | None:
     """Open the URL, or the destinations of the local server.yaml or of a stopped program.
 
@@ -106,7 +110,7 @@ def _open_repository(
     read the backups.
     """
     if source is not None:
-        return source.open_repository(key_files)
+        return source.open_repository(key_files, needs_key=needs_key)
     machine = states.resolve_backup_reader_settings(addr, key_files)
     if machine.config is None:
         if key_files:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -156,7 +157,10 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
             for destination, plan in plans.items()
         }
     output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
-    _advise_freeing_space({name: plans[name] for name in results if _has_kept_all(results[name])})
+    # Outside a terminal, a routine prune writes nothing to stderr, because cron would mail it.
+    if sys.stderr.isatty() or any(map(_has_problem, plans.values(), results.values())):
+        unchanged = [name for name, result in results.items() if _has_kept_all(result)]
+        _advise_freeing_space({name: plans[name] for name in unchanged})
     return _report_deletion_warnings(results) or code
 
 
@@ -164,6 +168,10 @@ def _count_deletions(plan: RetentionPlanJson) -> int:
     changes = plan.get("changes")
     segment_count = changes["delete"] if changes else 0
     return segment_count + sum(archive["delete"] for archive in plan["archives"])
+
+
+def _has_problem(plan: RetentionPlanJson, result: DeletionJson) -> bool:
+    return bool(plan["blocked"] or plan["doubt"] or result["warning"])
 
 
 def _has_kept_all(result: DeletionJson) -> bool:

@@ -19,7 +19,6 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import ConfigError, FileFault, UsageError
 
 from ..cluster import local
-from ..cluster.local_arguments import warn_once
 from ..setup import destination
 from ..setup.keys import list_known_destinations, read_key_option
 from ..terminal import output
@@ -59,13 +58,18 @@ class UrlSource:
         node = model.Node(data_dir=Path(os.devnull))  # The backups of a local node do not count.
         return model.Config(cluster, node, backup=model.Backup(storage=(storage,)))
 
-    def open_repository(self, key_files: tuple[Path, ...]) -> BackupRepository:
-        """Open this destination and, given a key, those to which the backups have moved since."""
+    def open_repository(self, key_files: tuple[Path, ...], *, needs_key: bool) -> BackupRepository:
+        """Open this destination and, given a key, those to which the backups have moved since.
+
+        With `needs_key`, use the keys of the local server if no others are found.
+        """
         # These imports are slow.
         from heroctl_core.recovery.source.discovery import follow_moved_backups
         from heroctl_core.recovery.source.repository import BackupRepository
 
         keys = read_keys(key_files)
+        if needs_key and not keys and _resolve_machine(()).key_files:
+            keys = local.load_readable_keys(())
         config = self.build_config(key_files)
         if keys:
             config = follow_moved_backups(config, keys)
@@ -81,17 +85,16 @@ def _resolve_machine(key_files: tuple[Path, ...]) -> local.LocalMachine:
     regular = tuple(filter(os.path.isfile, key_files))  # A pipe can be read only once.
     try:
         return local.resolve_local_machine(None, regular, for_restore=True)
-    except (ConfigError, FileFault) as error:
-        warn_once(f"ignoring the local node: {error.message}")
+    except (ConfigError, FileFault):
         return local.LocalMachine(Path(os.devnull), (), None)
 
 
 def read_keys(files: tuple[Path, ...]) -> list[BackupKey]:
-    """Read the kits of --key-file or HEROCTL_KEY_FILE, or else the keys of the local node."""
+    """Read the kits of --key-file or HEROCTL_KEY_FILE, or else the key of an embedded node."""
     names = [*map(str, files)] or [*filter(None, [os.environ.get("HEROCTL_KEY_FILE")])]
-    if names:
-        return [read_key_option(name) for name in names]
-    return local.load_readable_keys(()) if _resolve_machine(()).key_files else []
+    if not names and os.environ.get("HEROCTL_DATA_DIR") and not os.environ.get("HEROCTL_CONFIG"):
+        return local.load_readable_keys(()) if _resolve_machine(()).is_embedded else []
+    return [read_key_option(name) for name in names]
 
 
 def add_url_source(function: F) -> F:

@@ -152,13 +152,15 @@ def test_prune_deletes_oldest_first_and_clears_the_warning(
 
 @pytest.mark.parametrize("options", [(), ("--yes",)])
 def test_prune_that_frees_nothing_says_what_would(
-    cli: Cli, served: ServedNode, names: list[str], options: tuple[str, ...]
+    cli: Cli, served: ServedNode, names: list[str], options: tuple[str, ...], monkeypatch
 ) -> None:
     now_ms = served.node.replicator.time_ms() + 1
     served.node.backups.put_run(Run(now_ms, now_ms, "memory", "m1", state=RunState.FAILED))
     assert "to free space at far, resolve the warning" in cli("snapshot", "prune", *options).err
     for name in names[4:]:
         served.node.far.delete(name)
+    assert cli("snapshot", "prune", "--yes").err == "", "cron would mail this"
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert "lower backup.retention_days" in cli("snapshot", "prune", *options).err
 
 

@@ -69,3 +69,22 @@ def test_options_that_would_be_ignored_are_refused(
 ) -> None:
     for words in ((url, "--dest", "far"), (url, "--addr", "unix:/none"), ("--cluster", "shop")):
         assert cli(*command, *words).code == 2, words
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize("config", ["backup: {encryption_key_file: missing}", "unknown: 1"])
+def test_broken_local_server_causes_no_warning(cli, url, tmp_path, monkeypatch, command, config):
+    store_snapshot(url, "shop")
+    expected = cli(*command, url)
+    (tmp_path / "server.yaml").write_text(config)
+    monkeypatch.setenv("HEROCTL_CONFIG", str(tmp_path / "server.yaml"))
+    result = cli(*command, url)
+    assert (result.code, result.err) == (0, expected.err)
+
+
+def test_only_verify_uses_the_key_of_the_local_server(cli, url, kit, tmp_path, monkeypatch):
+    store_snapshot(url, "shop")
+    (tmp_path / "server.yaml").write_text(f"backup: {{encryption_key_file: {kit}}}")
+    monkeypatch.setenv("HEROCTL_CONFIG", str(tmp_path / "server.yaml"))
+    assert cli("backup", "verify", url).code == 0
+    assert f"missing keys: {KEY.key_id}" in cli("backup", "timeline", url).out
