@@ -153,6 +153,9 @@ def _try_routes(routes: Sequence[Storage], shell: AwsDefaults, probe: Probe) -> 
         if (other := get_endpoint(route, shell)) != endpoint:
             place = f"{format_destination(route)} at {other or 'AWS'}"
             output.warn(redact(f"reading {place} instead of {endpoint}: {failures[0].error}"))
+        elif unused := {get_endpoint(each, shell) for each in routes} - {endpoint}:
+            place = f"{format_destination(route)} at its recorded endpoint {endpoint or 'AWS'}"
+            output.warn(redact(f"using {place}, although your AWS settings name {min(unused)}"))
         return attempt
     # An emptied bucket may keep former versions, so prefer a route that has reached it.
     for failure in failures:

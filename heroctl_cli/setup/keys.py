@@ -27,6 +27,7 @@ from heroctl_core.base.files import read_private_file, wrap_os_errors, write_ato
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import IS_WINDOWS
 from heroctl_core.base.text import TextParseError, decode
+from heroctl_core.config.aws_defaults import AwsDefaults
 from heroctl_core.config.destinations import RECOVER_HINT, format_recover_command, parse_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.config.s3_providers import ADDRESSING_STYLES
@@ -235,6 +236,17 @@ def merge_kits(kits: Sequence[BackupKey], newest_ids: Collection[str] = ()) -> B
     return combine_keys(ordered[0], ordered)
 
 
+def _add_aws_settings(storage: Storage, aws: AwsDefaults) -> Storage:
+    """Complete a server's destination, but take a CA file only together with an endpoint.
+
+    Otherwise AWS_CA_BUNDLE may serve a proxy at this site, and be missing on the new machine.
+    """
+    completed = aws.apply(storage)
+    if completed.endpoint_url == storage.endpoint_url:
+        return replace(completed, ca_file=storage.ca_file)
+    return completed
+
+
 def write_kit(file: str, key: BackupKey, config: Config) -> None:
     """Write the local node's recovery kit to a new file, or to stdout if `file` is `-`."""
     data_dir = find_embedded_data_dir()
@@ -243,7 +255,7 @@ def write_kit(file: str, key: BackupKey, config: Config) -> None:
     if data_dir is not None:
         storage = list_embedded_destinations(data_dir, key)
     elif aws is not None:
-        storage = tuple(map(aws.apply, storage))
+        storage = tuple(_add_aws_settings(each, aws) for each in storage)
     if aws is not None and aws.is_region_guessed:
         from .buckets import replace_rejected_region  # This import is slow.
 

@@ -90,6 +90,8 @@ def test_url_is_found_through_the_profile_or_the_kit(cli: Cli, dead_endpoint: st
     for line in lines:
         succeed(cli, f"{line} --key-file kit")
     succeed(cli, f"backup verify {URL} --key-file -", stdin=kit)
+    shown = succeed(cli, f"snapshot verify {URL}{name} --key-file kit")
+    assert f"although your AWS settings name {dead_endpoint}" in shown
 
 
 def test_backups_of_a_killed_program_are_read(cli: Cli, store: S3Faults) -> None:
@@ -121,13 +123,17 @@ def test_servers_profile_reaches_its_kit_and_commands(cli: Cli, store: S3Faults)
     del os.environ["AWS_PROFILE"]
     os.environ["HEROCTL_CONFIG"] = "server.yaml"
     assert f"--endpoint {store.server.endpoint_url}" in succeed(cli, "key kit -")
-    succeed(cli, "backup verify")
+    assert "warning" not in succeed(cli, "backup verify")
     succeed(cli, f"backup verify {URL}")
     with s3_server(Path("other").absolute()) as other:
         shutil.move(store.upstream.directory / "prod", other.directory / "prod")
         os.environ.update(other.build_environment())
         assert "instead of" not in cli("backup", "verify").err
         assert cli("backup", "verify", URL).code != 0
+    config = Path("server.yaml")
+    endpoint = f"endpoint_url: '{store.server.endpoint_url}'"
+    config.write_text(config.read_text().replace("type: s3", f"type: s3, {endpoint}"))
+    assert "--s3-ca-file" not in succeed(cli, "key kit -")
 
 
 @pytest.mark.long
@@ -181,6 +187,8 @@ def test_options_choose_the_key_and_a_terminal_is_asked_last(
     assert "no credentials" in cli(*line.split(), "--s3-role").err
     os.environ["AWS_ACCESS_KEY_ID"] = "unrelated"
     succeed(cli, f"snapshot list {URL} --s3-credentials s3.env")
+    Path(".aws/config").write_text("[profile shop]\ns3 =\naddressing_style = path\n")
+    succeed(cli, f"{line} --s3-credentials s3.env")
     os.environ["AWS_PROFILE"] = "deleted"
     succeed(cli, f"{line} --s3-credentials s3.env")
     for name in ("AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
