@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +44,9 @@ class ConfigValidator:
                 self._record_problem((*path, name), "is missing")
             else:
                 arguments[key.attribute] = key.make_default()
-        for name in (name for name in tree if name not in keys):
+        # A program may pass the result of `dataclasses.asdict`, which includes private fields.
+        private = {field.name for field in fields(block) if field.name.startswith("_")}
+        for name in (name for name in tree if name not in keys and name not in private):
             # A name that is not a plain word may be part of a secret, so it is not shown.
             shown_path = (*path, name) if is_plain_word(name) else path
             place = self._document.keys.get((*path, name))

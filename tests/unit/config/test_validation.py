@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -206,3 +208,10 @@ def test_duplicate_destination_name_or_location_is_rejected(
     first = "{type: local, name: near, path: /mnt/a}"
     (line,) = list_config_errors(tmp_path, f"backup:\n  storage: [{first}, {second}]")
     assert line.startswith("2:") and expected in line
+
+
+def test_destination_can_be_given_as_the_fields_of_its_dataclass(tmp_path: Path) -> None:
+    storage = model.Storage(type="s3", name="far", bucket="backups")
+    keys = {name: value for name, value in asdict(storage).items() if value is not None}
+    file = write_config(tmp_path, json.dumps({"backup": {"storage": [keys]}}))
+    assert load.load(file).backup.storage[0].bucket == "backups"
