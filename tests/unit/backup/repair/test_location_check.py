@@ -245,6 +245,16 @@ def test_follower_replaces_only_its_copy_of_the_newest_snapshot(node, monkeypatc
     assert newest.read_bytes() == content
 
 
+def test_local_snapshot_that_was_moved_away_causes_no_new_one(node, monkeypatch):
+    for store in node.stores.values():
+        monkeypatch.setattr(store, "get", fail_with(PermissionMissing("denied")))
+    get_snapshot_file(node, "backups").unlink()
+    for _ in range(3):
+        node.repair(HOUR_S)
+    assert not get_snapshot_file(node, "backups").exists()
+    assert node.count_repair_snapshots() == 0
+
+
 def let_snapshots_leave_the_window(node):
     node.take_snapshot()
     node.clock.advance(8 * DAY_S)
