@@ -174,7 +174,10 @@ def _build_write_only_finding(destination: str, name: str) -> Finding:
         "write-only: uploads work and nothing else is allowed, so a compromised node cannot "
         "delete backups, but restore tests cannot use this destination"
     )
-    action = f"add a lifecycle rule that deletes old backups and the probe object {name}"
+    action = (
+        f"add a lifecycle rule that deletes old backups and the probe object {name}; "
+        "enable versioning or object lock, because this key can still overwrite backups"
+    )
     return Finding(Level.OK, destination, text, action)
 
 

@@ -61,6 +61,7 @@ def open_retention(
         check_timelines=surveyor.check_before_deleting,
         has_moved=has_moved,
         interval_ms=Schedule(config.backup.schedule).estimate_longest_gap_ms(),
+        is_bucket=any(each.name == storage.name for each in config.backup.storage if each.bucket),
     )
 
 

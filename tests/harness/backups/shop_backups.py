@@ -84,6 +84,7 @@ class Shop:
         keys: Sequence[BackupKey] = (),
         changes: BackupStorage | None = None,
         changes_days: int = 0,
+        is_bucket: bool = False,
     ) -> Retention:
         """Return a node's retention for a destination."""
         policy = RetentionPolicy(days, keep_at_least=3, changes_days=changes_days)
@@ -92,6 +93,7 @@ class Shop:
             cluster="shop",
             node=node,
             keys=keys,
+            is_bucket=is_bucket,
             changes=changes,
             destinations=("near", "far"),
         )

@@ -242,6 +242,17 @@ def test_write_only_destination_causes_no_warning(shop: Shop) -> None:
     assert shop.backups.pruned()["far"].warning is None
 
 
+def test_expired_copies_at_a_write_only_destination_are_forgotten(shop: Shop) -> None:
+    storage = MemoryStorage("far")
+    names = shop.fill(storage, range(7))
+    for name in names:
+        unread = partial(replace_archive_copy, "far", Copy(CopyState.OK, NOW_MS))
+        shop.backups.change_archive(name, unread)
+    storage.failures["list"] = PermissionMissing("far: AccessDenied")
+    shop.retention(storage).prune_due()
+    assert [each.name for each in shop.backups.archives() if "far" in each.copies] == names[:5]
+
+
 class LockedStorage(MemoryStorage):
     """A storage with a one-year object lock."""
 

@@ -208,6 +208,30 @@ def test_denied_segment_deletion_is_not_retried_for_each(
     assert len(tried) <= 8
 
 
+@pytest.mark.parametrize("kind", ["backup", "change segment"])
+@pytest.mark.parametrize(("oldest_days", "warns"), [(32, False), (40, True)])
+def test_bucket_that_denies_deletions_gets_time_for_its_lifecycle_rule(
+    shop: Shop, kind: str, oldest_days: int, warns: bool
+) -> None:
+    snapshots = MemoryStorage("far")
+    segments = MemoryStorage("far", shop.clock)
+    shop.fill(snapshots, range(oldest_days if kind == "backup" else 30))
+    if kind == "change segment":
+        age_days = oldest_days - 20  # The recovery window is that much shorter.
+        shop.clock.set_time_ms(NOW_MS - age_days * DAY_MS)
+        segments.put_bytes(segment_name(age_days), b"changes")
+        shop.clock.set_time_ms(NOW_MS)
+    for storage in (snapshots, segments):
+        storage.failures["delete"] = PermissionMissing("far: AccessDenied")
+    retention = shop.retention(
+        snapshots, days=30, changes=segments, changes_days=10, is_bucket=True
+    )
+    for _ in range(2):
+        retention.prune_due()
+    warning = shop.backups.pruned()["far"].warning
+    assert f"old {kind}" in warning if warns else warning is None
+
+
 def test_deletion_resumes_after_an_outage_or_time_limit() -> None:
     storage = MemoryStorage("far")
     names = [f"{number:03}" for number in range(100)]
