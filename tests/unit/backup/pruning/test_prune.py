@@ -273,6 +273,21 @@ def test_missing_copy_is_forgotten_once_it_has_expired(shop: Shop) -> None:
     assert left[names[4]]["far"].state is CopyState.MISSING
 
 
+def test_expired_copy_is_not_even_briefly_missing(shop: Shop, monkeypatch) -> None:
+    storage = MemoryStorage("far")
+    storage.delete(shop.fill(storage, range(7))[6])
+    change_archive = shop.backups._change_archive
+    states = set()
+
+    def change_and_record_states(*arguments):
+        change_archive(*arguments)
+        states.update(c.state for each in shop.backups.archives() for c in each.copies.values())
+
+    monkeypatch.setattr(shop.backups, "_change_archive", change_and_record_states)
+    shop.retention(storage).prune_due()
+    assert states == {CopyState.OK}
+
+
 def test_locked_object_is_kept_with_its_lock_date(shop: Shop) -> None:
     storage = LockedStorage("far")
     names = shop.fill(storage, range(31))
