@@ -1,15 +1,17 @@
 """Clusters of the latest release are upgraded under load, and recover after losing all disks.
 
 The steps are those of docs/how-to/upgrading.md, with real processes, MinIO and default timers.
-A client of the old release writes and follows a cache throughout, and repeats no failed write.
+A client of the old release writes, holds a lock and follows a cache throughout, and repeats no
+failed write.
 
-No write may fail, no job may restart, no task run may be repeated, no empty copy may take over, and
-every flushed write must be restored. The builds are pure Python, and run without systemd or
-containers.
+No write may fail, no job may restart, no task run may be repeated, no alert may fire without a
+cause, no empty copy may take over, and every flushed write must be restored. The builds are pure
+Python, and run without systemd or containers.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
@@ -44,6 +46,7 @@ pytestmark = pytest.mark.timeout(1800)
 SILENCE_S = 90
 LOCK_PAUSE_S = 120
 COPY_WAIT_S = SILENCE_S + 30
+LOGGED_ALERT = re.compile(r"(?:WARNING|ERROR) +heroctl\.alerts:? (\w+): (.*)")
 COPY_WARNING = "another cluster was running with this destination"
 
 
@@ -79,6 +82,7 @@ def test_servers_with_an_agent(tmp_path: Path, old: Path, s3: S3Server) -> None:
             upgrade_members(site, writer, after_step=check_jobs)
             restart_agent(site, agent, NEW)
             check_jobs("new-agent")
+            check_alerts(site)
 
             turn_recover_on(site, writer)
             recover_from_total_loss(site, writer)
@@ -95,6 +99,7 @@ def test_embedded_members_with_an_extension(tmp_path: Path, old: Path, s3: S3Ser
         site.create_cluster()
         with closing(OldClient(site, "client", PUT_UNDER_LOCK, CALL, STAMPED)) as writer:
             upgrade_members(site, writer)
+            check_alerts(site)
             turn_recover_on(site, writer)
             recover_from_total_loss(site, writer)
         check_old_client_writes(site, PUT, CALL, STAMPED)
@@ -107,7 +112,7 @@ def test_members_with_recover_are_not_replaced_by_copies(
 ) -> None:
     with EmbeddedSite(tmp_path, old, s3) as site:
         create_cluster_with_recover(site)
-        with closing(OldClient(site, "client", PUT)) as writer:
+        with closing(OldClient(site, "client", PUT, PUT_UNDER_LOCK)) as writer:
 
             def restart_and_lead(name: str, release: Path) -> None:
                 site.restart(name, release)
@@ -130,6 +135,7 @@ def test_members_with_recover_are_not_replaced_by_copies(
         assert read_setting_keys(site.client, acknowledged) == set(acknowledged)
         wait_for_task_run(site)
         site.run("a", "backup", "flush")
+        check_alerts(site)
         site.kill()
         check_logs(site)
 
@@ -290,6 +296,17 @@ def check_old_client_writes(site: RollingSite, *writers: str) -> None:
     assert site.client.settings.get("client-version").value != __version__
     wait(lambda: not site.client.continuous_backup.flush().behind, every_s=1)
     site.run("a", "backup", "verify")
+
+
+def check_alerts(site: RollingSite) -> None:
+    """Require that no member has logged an alert, other than those that the setup causes."""
+    logs = (each.log_file.read_text() for each in site.machines if each.log_file.exists())
+    alerts = dict(LOGGED_ALERT.findall("".join(logs)))
+    # The key is confirmed only after the first start, and one machine may have been replaced.
+    alerts.pop("key_not_copied", None)
+    if "d" in site.nodes:
+        alerts.pop("member_joined", None)
+    assert alerts == {}
 
 
 def check_logs(site: RollingSite) -> None:
