@@ -111,7 +111,7 @@ class ControlPlane(NodeCoordination):
             on_shared_config_change=self._apply_shared_config,
         )
         super().__init__(wiring.catalogue, config.node.name)
-        self._runner = NodeRunner(wiring, self._serving, self)
+        self._node_runner = NodeRunner(wiring, self._serving, self)
         self.rotation = wiring.rotation
         # The API server and the doctor use these.
         self._runtime = wiring.runtime
@@ -229,7 +229,7 @@ class ControlPlane(NodeCoordination):
             node_config, alone=alone, bootstrap=bootstrap, extensions=extensions, _clock=_clock
         )
         try:
-            node._runner.open(
+            node._node_runner.open(
                 alert_arguments.functions,
                 alone=alone,
                 socket=socket,
@@ -424,7 +424,7 @@ class ControlPlane(NodeCoordination):
             ConfigError: A file that the configuration names is unusable. Nothing was changed.
             OutcomeUnknown: The reload has not finished within 30 seconds, and continues.
         """
-        self._runner.reload(config)
+        self._node_runner.reload(config)
 
     def wait(self) -> None:
         """Block until another thread or a signal handler closes the node, or it stops itself.
@@ -443,7 +443,7 @@ class ControlPlane(NodeCoordination):
         # This polls, because a signal handler that sets an Event can deadlock with the thread that
         # waits for it, and because a signal that reaches another thread does not end such a wait.
         while self.fault is None and not (
-            self._is_closing if is_own_thread else self._runner.is_closed
+            self._is_closing if is_own_thread else self._node_runner.is_closed
         ):
             time.sleep(_WAIT_POLL_S)
         if self.fault is not None:
@@ -465,7 +465,7 @@ class ControlPlane(NodeCoordination):
         seven seconds, and raises that exception. A further signal ends the upload. If work was
         still running, another call finishes closing the node.
         """
-        self._runner.close()
+        self._node_runner.close()
 
     def __repr__(self) -> str:
         return f"<ControlPlane {self._description}>"
@@ -539,4 +539,4 @@ class ControlPlane(NodeCoordination):
         return LocalBackupCommands(self, actor, self._runtime.check_running)
 
     def _apply_shared_config(self) -> None:
-        self._runner.apply_shared_config()
+        self._node_runner.apply_shared_config()

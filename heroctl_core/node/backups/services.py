@@ -363,13 +363,17 @@ class NodeBackups:
         from ...backup.continuous.flush import ContinuousBackup
         from ...backup.inventory.catalog import open_location
 
+        def check_not_closed() -> None:
+            if self._get_config().backup.continuous:  # Otherwise the flush says that it is off.
+                self._check_not_closed()
+
         return ContinuousBackup(
             self._replicator,
             self._backups,
             lambda: self.services.continuous,
             self._clock,
             _open_locations=lambda: [*map(open_location, self.services.config.backup.storage)],
-            _check_not_closed=self._check_not_closed,
+            _check_not_closed=check_not_closed,
         )
 
     def locate_for_recovery(self, flush: bool, *, needs_all: bool = True) -> ClusterPosition:

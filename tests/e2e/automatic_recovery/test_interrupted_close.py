@@ -140,7 +140,7 @@ def test_without_running_tasks_the_node_closes_but_waits_for_no_hook(service, mo
         assert started.wait(DEADLINE_S)
         service.write(node)
         interrupt_once = Mock(side_effect=chain([KeyboardInterrupt], repeat(None)))
-        monkeypatch.setattr(node._runner, "_stop_recovery", interrupt_once)
+        monkeypatch.setattr(node._node_runner, "_stop_recovery", interrupt_once)
         with pytest.raises(KeyboardInterrupt):
             node.close()
         assert node._wiring.backups.find_final_revision() == service.read_latest()[0]
@@ -174,7 +174,7 @@ def test_upload_keeps_its_deadline_and_ends_at_the_second_signal(service, monkey
 
     def interrupt_twice(*_):
         timeouts_s.append(limit_wait(DEADLINE_S))
-        node._runner._deadlines_from_s -= DEADLINE_S / 4  # The upload has used this time.
+        node._node_runner._deadlines_from_s -= DEADLINE_S / 4  # The upload has used this time.
         if len(timeouts_s) <= 2:
             signal.raise_signal(signal.SIGUSR1)
 

@@ -24,7 +24,7 @@ from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.threads import is_library_thread
 from heroctl_core.catalogue.records.declarations import FLUSH
 from heroctl_core.config.model import AlertChannel, Secret
-from heroctl_core.errors import FileFault, NodeFault, OutcomeUnknown
+from heroctl_core.errors import FileFault, NodeFault, OutcomeUnknown, UsageError
 from heroctl_core.node import runner
 from heroctl_core.node.backups import assembly
 from heroctl_core.node.backups.services import NodeBackups
@@ -67,13 +67,13 @@ class Hold:
         monkeypatch.setattr(owner, name, call_when_released)
 
     def release_when_close_waits(self, monkeypatch, node):
-        wait_for_reload = node._runner._wait_for_reload
+        wait_for_reload = node._node_runner._wait_for_reload
 
         def release_and_wait():
             self.release.set()
             wait_for_reload()
 
-        monkeypatch.setattr(node._runner, "_wait_for_reload", release_and_wait)
+        monkeypatch.setattr(node._node_runner, "_wait_for_reload", release_and_wait)
 
 
 @pytest.fixture(autouse=True)
@@ -273,6 +273,13 @@ def test_task_that_a_reload_cancels_is_not_logged_as_a_failure(service):
         node._wiring.backups.services.scheduler._run_task(cancelled)
 
 
+def test_closed_node_without_backups_says_that_they_are_off(tmp_path):
+    with ControlPlane.open(data_dir=tmp_path) as node:
+        pass
+    with pytest.raises(UsageError, match="is off"):
+        node.continuous_backup.flush()
+
+
 def test_closed_node_starts_no_work(service):
     node = service.open()
     config = node.config
@@ -436,6 +443,7 @@ def test_subclass_can_declare_and_assign_reloadable_attributes(tmp_path):
         def __init__(self, config, **options):
             self.config = config
             super().__init__(config, **options)
+            self._runner = None
 
     with Subclass.open(data_dir=tmp_path) as node:
         node.reload(replace(node.config, backup=replace(node.config.backup, retention_days=9)))

@@ -173,7 +173,7 @@ class SiteMachine:
         self.is_dead = False
         with start_process(self.name):
             self._node = ControlPlane(config, alone=False, bootstrap=False)
-            self._node._runner.start()
+            self._node._node_runner.start()
             self._node._serving.listen(config, on_socket=True, on_network=False)
         wait_for_quorum(self._node._runtime, 30)
 

@@ -91,8 +91,8 @@ def test_signal_before_close_has_begun_still_stores_the_writes(service, monkeypa
     service.store_first_write(node)
     service.write(node)
     with monkeypatch.context() as patch:
-        patch.setattr(node._runner, "_closing_thread", closer)
-        patch.setattr(node._runner, "_close_lock", Mock(acquire=Mock(side_effect=SystemExit)))
+        patch.setattr(node._node_runner, "_closing_thread", closer)
+        patch.setattr(node._node_runner, "_close_lock", Mock(acquire=Mock(side_effect=SystemExit)))
         with pytest.raises(SystemExit):
             node.close()
     assert not service.list_lost()
