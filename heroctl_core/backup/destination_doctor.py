@@ -172,12 +172,10 @@ def advise_expiring_versions(storage: BackupStorage, prefix: str, config: Config
 def _build_write_only_finding(destination: str, name: str) -> Finding:
     text = (
         "write-only: uploads work and nothing else is allowed, so a compromised node cannot "
-        "delete backups, but restore tests cannot use this destination"
+        "delete backups if versioning or object lock is on, but restore tests cannot use this "
+        "destination"
     )
-    action = (
-        f"add a lifecycle rule that deletes old backups and the probe object {name}; "
-        "enable versioning or object lock, because this key can still overwrite backups"
-    )
+    action = f"add a lifecycle rule that deletes old backups and the probe object {name}"
     return Finding(Level.OK, destination, text, action)
 
 
