@@ -318,6 +318,8 @@ class StoredBackups(Service):
         deleted = call_in_parallel({retention.name: call})[retention.name]
         if isinstance(deleted, HeroctlError):
             raise deleted
+        if deleted.warning and retention.is_bucket:
+            return deleted  # Only an automatic pass checks whether a lifecycle rule is overdue.
         # Record the result, so that the alert about blocked retention ends.
         retention.record_result(
             Pruned(self._replicator.clock_ms(), len(deleted.names), deleted.warning)

@@ -242,15 +242,18 @@ def test_write_only_destination_causes_no_warning(shop: Shop) -> None:
     assert shop.backups.pruned()["far"].warning is None
 
 
-def test_expired_copies_at_a_write_only_destination_are_forgotten(shop: Shop) -> None:
+@pytest.mark.parametrize(("count", "kept"), [(7, 5), (30, 30)], ids=["routine", "doubtful policy"])
+def test_expired_copies_at_a_write_only_destination_are_forgotten(
+    shop: Shop, count: int, kept: int
+) -> None:
     storage = MemoryStorage("far")
-    names = shop.fill(storage, range(7))
+    names = shop.fill(storage, range(count))
     for name in names:
         unread = partial(replace_archive_copy, "far", Copy(CopyState.OK, NOW_MS))
         shop.backups.change_archive(name, unread)
     storage.failures["list"] = PermissionMissing("far: AccessDenied")
     shop.retention(storage).prune_due()
-    assert [each.name for each in shop.backups.archives() if "far" in each.copies] == names[:5]
+    assert [each.name for each in shop.backups.archives() if "far" in each.copies] == names[:kept]
 
 
 class LockedStorage(MemoryStorage):
@@ -273,9 +276,12 @@ def test_missing_copy_is_forgotten_once_it_has_expired(shop: Shop) -> None:
     assert left[names[4]]["far"].state is CopyState.MISSING
 
 
-def test_expired_copy_is_not_even_briefly_missing(shop: Shop, monkeypatch) -> None:
+@pytest.mark.parametrize(
+    ("ages", "lost"), [(range(7), 6), ((0, 7, 14, 21), 2)], ids=["daily", "weekly"]
+)
+def test_expired_copy_is_not_even_briefly_missing(shop: Shop, monkeypatch, ages, lost) -> None:
     storage = MemoryStorage("far")
-    storage.delete(shop.fill(storage, range(7))[6])
+    storage.delete(shop.fill(storage, ages)[lost])
     change_archive = shop.backups._change_archive
     states = set()
 

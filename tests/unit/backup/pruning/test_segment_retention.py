@@ -210,21 +210,21 @@ def test_denied_segment_deletion_is_not_retried_for_each(
 
 @pytest.mark.parametrize("kind", ["backup", "change segment"])
 @pytest.mark.parametrize(("oldest_days", "warns"), [(32, False), (40, True)])
+@pytest.mark.parametrize("window_days", [10, 28])
 def test_bucket_that_denies_deletions_gets_time_for_its_lifecycle_rule(
-    shop: Shop, kind: str, oldest_days: int, warns: bool
+    shop: Shop, window_days: int, kind: str, oldest_days: int, warns: bool
 ) -> None:
     snapshots = MemoryStorage("far")
     segments = MemoryStorage("far", shop.clock)
     shop.fill(snapshots, range(oldest_days if kind == "backup" else 30))
     if kind == "change segment":
-        age_days = oldest_days - 20  # The recovery window is that much shorter.
-        shop.clock.set_time_ms(NOW_MS - age_days * DAY_MS)
-        segments.put_bytes(segment_name(age_days), b"changes")
+        shop.clock.set_time_ms(NOW_MS - oldest_days * DAY_MS)
+        segments.put_bytes(segment_name(oldest_days), b"changes")
         shop.clock.set_time_ms(NOW_MS)
     for storage in (snapshots, segments):
         storage.failures["delete"] = PermissionMissing("far: AccessDenied")
     retention = shop.retention(
-        snapshots, days=30, changes=segments, changes_days=10, is_bucket=True
+        snapshots, days=30, changes=segments, changes_days=window_days, is_bucket=True
     )
     for _ in range(2):
         retention.prune_due()

@@ -28,6 +28,7 @@ from heroctl_core.backup.naming.names import (
     parse_archive_name,
 )
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.planned import Planned
 from heroctl_core.catalogue.records.backup_records import (
     Copy,
@@ -221,6 +222,16 @@ def test_prune_without_delete_permission_exits_5(
     assert done.code == 5
     assert "warning: 3 old backups cannot be deleted with these credentials: far: Acc" in done.err
     assert list_far_objects(served) == names
+
+
+@pytest.mark.parametrize("is_bucket", [False, True])
+def test_denied_prune_raises_no_alert_at_a_bucket(
+    cli: Cli, served: ServedNode, names: list[str], monkeypatch, is_bucket: bool
+) -> None:
+    monkeypatch.setattr(Retention, "is_bucket", property(lambda _: is_bucket), raising=False)
+    served.node.far.failures["delete"] = StorageDenied("far: AccessDenied")
+    assert cli("snapshot", "prune", "--yes").code == 5
+    assert ("far" not in served.node.backups.pruned()) == is_bucket
 
 
 def test_stale_plan_cannot_delete_a_retained_backup(served: ServedNode, names: list[str]) -> None:
