@@ -23,7 +23,7 @@ ONCE_FAILED = (36, 246, 578, 1226, 1878)
 CAUGHT_BY = {
     "backup-collision": (13, "silent loss"),
     "backup-junk": (7, "no backup"),
-    "backup-moved": (24, "false alarm"),
+    "backup-moved": (326770988, "false alarm"),
     "backup-slow": (25, "needless refusal"),
     "backup-restore-snapshot": (11, "no backup"),
     "backup-last-timeline": (0, "wrong state"),

@@ -266,10 +266,12 @@ def test_bucket_error_in_init(bucket: BucketSite, proxy: S3Faults, name: str) ->
 
 @pytest.mark.parametrize("is_recovery", [False, True], ids=["init", "recover"])
 def test_bucket_with_an_unknown_certificate(bucket: BucketSite, *, is_recovery: bool) -> None:
+    ca_file = bucket.server.ca_file
     if is_recovery:
         bucket.create_cluster().kill()
+        # A recovery would otherwise take the CA file from the kit.
+        bucket.kit.write_text(bucket.kit.read_text().replace(f" --s3-ca-file {ca_file}", ""))
     node = bucket.add_machine()
-    ca_file = bucket.server.ca_file
     complete = node.recover_command if is_recovery else node.init_command
     command = [word for word in complete if word not in ("--s3-ca-file", ca_file)]
     with node.operate(FILE=ca_file) as operator:

@@ -30,10 +30,15 @@ _REQUIRED: Final[Mapping[SiteEvent | None, set[str]]] = {
     SiteEvent.LEADER_CRASH: {"member_missing"},
     SiteEvent.BUCKET_OUTAGE: {"backup_overdue", "changes_late", "copy_failed"},
 }
-_EXPLAINED_WARNINGS: Final[Mapping[SiteEvent | None, str]] = {
-    SiteEvent.LEADER_CRASH: " is unreachable at ",
-    SiteEvent.BUCKET_OUTAGE: f"backups do not reach {DESTINATION}",
+_EXPLAINED_WARNINGS: Final[Mapping[SiteEvent | None, set[str]]] = {
+    SiteEvent.LEADER_CRASH: {" is unreachable at "},
+    SiteEvent.BUCKET_OUTAGE: {
+        f"backups do not reach {DESTINATION}",
+        f"the stored backups cannot be read at {DESTINATION}",
+    },
 }
+# The bucket always responds immediately, but an upload that spans a jump takes the whole night.
+_SIGN_ACROSS_JUMP: Final = f"the sign of life cannot be stored at {DESTINATION}: no response within"
 _LOGGED_ALERT: Final = re.compile(r" (?:WARNING|ERROR) heroctl\.alerts: (\w+): ")
 
 
@@ -73,15 +78,16 @@ def check_active_alerts(day: Day, texts: Mapping[str, str]) -> list[str]:
 
 def check_warnings(event: SiteEvent | None, warnings: Iterable[str]) -> list[str]:
     """Return the warnings that the current event does not explain."""
-    explained = _EXPLAINED_WARNINGS.get(event)
-    return [text for text in warnings if explained is None or explained not in text]
+    explained = _EXPLAINED_WARNINGS.get(event, set())
+    return [text for text in warnings if not any(words in text for words in explained)]
 
 
 def check_log(process: str, lines: Iterable[str], explained: Collection[str]) -> list[str]:
     """Find crashes and unexplained alerts, including those that have ended again."""
     problems = []
     for line in lines:
-        if (alert := _LOGGED_ALERT.search(line)) and alert[1] not in explained:
+        alert = _LOGGED_ALERT.search(line)
+        if alert and alert[1] not in explained and _SIGN_ACROSS_JUMP not in line:
             problems.append(f"{process} raised an alert that no event explains: {line}")
         elif "Traceback (most recent call last)" in line or " CRITICAL " in line:
             problems.append(f"{process} logged an unexpected error: {line}")

@@ -143,6 +143,10 @@ class Instance:
             self.lock_until_s = -math.inf
             with suppress(HeroctlError):
                 node.within(0.1).locks.release("lock", holder=self.disk.name)
+        elif self.has_lock:
+            # The client still relies on the longer TTL, which the stored lock no longer shows.
+            with suppress(HeroctlError):
+                node.within(0.1).locks.hold("lock", holder=self.disk.name, ttl_s=_LOCK_TTL_S / 2)
         node.close()
         self.has_exited = True
 
