@@ -67,10 +67,6 @@ class ControlPlane(NodeCoordination):
         "spool_dir stored"
     )
 
-    config: Config
-    local_config: Config
-    alerts: Alerts
-
     def __init__(
         self,
         config: Config,
@@ -100,6 +96,10 @@ class ControlPlane(NodeCoordination):
         self._config_file: Path | None = None  # `heroctl server` reloads it.
         self._serving = ApiListeners(self, config.socket_path())
         self._blocks = OpenBlocks()
+        # The wiring sets these three, and a reload replaces them.
+        self.config: Config
+        self.local_config: Config
+        self.alerts: Alerts
         self._wiring = wiring = NodeWiring(
             self,
             config,

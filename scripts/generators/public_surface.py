@@ -28,7 +28,6 @@ from heroctl_cli.main import heroctl
 from heroctl_core import AsyncClient, Client, ControlPlane, errors, toolkit
 from heroctl_core.base.deprecation import DeprecatedAlias
 from heroctl_core.base.hidden_names import HiddenAlias, HidesNames
-from heroctl_core.base.properties import ForwardedAttribute
 from heroctl_core.config.keys import KEYS
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.server.openapi import build_openapi_document
@@ -188,8 +187,6 @@ def members(path: str, of: type, *, without: Collection[str] = ()) -> Iterator[N
     for name in dict.fromkeys(written):
         if not name.startswith("_") and name not in without:
             value = inspect.getattr_static(of, name, None)
-            if isinstance(value, ForwardedAttribute):  # `attributes` yields its value.
-                continue
             if isinstance(value, DeprecatedAlias | HiddenAlias):
                 value = getattr(of, name)
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
@@ -197,11 +194,8 @@ def members(path: str, of: type, *, without: Collection[str] = ()) -> Iterator[N
 
 def attributes(path: str, part: object) -> Iterator[Name]:
     """Yield the public instance attributes of a service object."""
-    declared = vars(type(part)).items()
-    forwarded = [name for name, value in declared if isinstance(value, ForwardedAttribute)]
-    for name in (*vars(part), *forwarded):
+    for name, value in vars(part).items():
         if not name.startswith("_") and name not in INSIDE:
-            value = getattr(part, name)
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
 
 
