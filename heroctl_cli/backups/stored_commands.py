@@ -148,17 +148,17 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
             output.print_result(
                 all_plans, text=lambda: _print_retention_plans(plans, empty_message)
             )
-            _advise_freeing_space(
-                {name: plan for name, plan in plans.items() if not _count_deletions(plan)}
-            )
+            if _should_advise(plans):
+                _advise_freeing_space(
+                    {name: plan for name, plan in plans.items() if not _count_deletions(plan)}
+                )
             return code
         results = {
             destination: _prune_destination(client, destination, plan, versions=versions)
             for destination, plan in plans.items()
         }
     output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
-    # Outside a terminal, a routine prune writes nothing to stderr, because cron would mail it.
-    if sys.stderr.isatty() or any(map(_has_problem, plans.values(), results.values())):
+    if _should_advise(plans) or any(result["warning"] for result in results.values()):
         unchanged = [name for name, result in results.items() if _has_kept_all(result)]
         _advise_freeing_space({name: plans[name] for name in unchanged})
     return _report_deletion_warnings(results) or code
@@ -170,8 +170,9 @@ def _count_deletions(plan: RetentionPlanJson) -> int:
     return segment_count + sum(archive["delete"] for archive in plan["archives"])
 
 
-def _has_problem(plan: RetentionPlanJson, result: DeletionJson) -> bool:
-    return bool(plan["blocked"] or plan["doubt"] or result["warning"])
+def _should_advise(plans: Mapping[str, RetentionPlanJson]) -> bool:
+    """Check for a terminal or a problem. Otherwise stderr stays empty, because cron mails it."""
+    return sys.stderr.isatty() or any(plan["blocked"] or plan["doubt"] for plan in plans.values())
 
 
 def _has_kept_all(result: DeletionJson) -> bool:

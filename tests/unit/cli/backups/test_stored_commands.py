@@ -160,7 +160,8 @@ def test_prune_that_frees_nothing_says_what_would(
     assert "to free space at far, resolve the warning" in cli("snapshot", "prune", *options).err
     for name in names[4:]:
         served.node.far.delete(name)
-    assert cli("snapshot", "prune", "--yes").err == "", "cron would mail this"
+    for routine in (("--yes",), ("-o", "json")):
+        assert cli("snapshot", "prune", *routine).err == "", "cron would mail this"
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert "lower backup.retention_days" in cli("snapshot", "prune", *options).err
 
