@@ -82,6 +82,8 @@ def find_bucket(
     routes = list_url_routes(
         named, options, sources, shell, may_change_endpoint=may_change_endpoint
     )
+    if not may_change_endpoint:  # Otherwise, the attempts show which endpoint is used.
+        _warn_if_endpoint_is_unused(routes[0], get_endpoint(named, shell), shell)
     has_key = named.access_key_id is not None
     may_ask = not (has_key or options.uses_role) and sys.stdin.isatty()
     needs_shell = get_endpoint(routes[0]) != get_endpoint(routes[0], shell)
@@ -154,8 +156,7 @@ def _try_routes(routes: Sequence[Storage], shell: AwsDefaults, probe: Probe) -> 
             place = f"{format_destination(route)} at {other or 'AWS'}"
             output.warn(redact(f"reading {place} instead of {endpoint}: {failures[0].error}"))
         elif unused := {get_endpoint(each, shell) for each in routes} - {endpoint}:
-            place = f"{format_destination(route)} at its recorded endpoint {endpoint or 'AWS'}"
-            output.warn(redact(f"using {place}, although your AWS settings name {min(unused)}"))
+            _warn_if_endpoint_is_unused(route, min(unused), shell)
         return attempt
     # An emptied bucket may keep former versions, so prefer a route that has reached it.
     for failure in failures:
@@ -163,6 +164,14 @@ def _try_routes(routes: Sequence[Storage], shell: AwsDefaults, probe: Probe) -> 
         if is_same_store and isinstance(failure.error, ObjectMissing):
             return failure
     return failures[0]
+
+
+def _warn_if_endpoint_is_unused(route: Storage, expected: str, shell: AwsDefaults) -> None:
+    """Keep a check of the recorded bucket from being mistaken for a check of its replica."""
+    endpoint = get_endpoint(route, shell)
+    if expected not in ("", endpoint):
+        place = f"{format_destination(route)} at its recorded endpoint {endpoint or 'AWS'}"
+        output.warn(redact(f"using {place}, although your AWS settings name {expected}"))
 
 
 def _try_route(route: Storage, probe: Probe) -> _Attempt:

@@ -88,10 +88,9 @@ def test_url_is_found_through_the_profile_or_the_kit(cli: Cli, dead_endpoint: st
     kit = write_kit(cli)
     os.environ["AWS_ENDPOINT_URL"] = dead_endpoint
     for line in lines:
-        succeed(cli, f"{line} --key-file kit")
+        shown = succeed(cli, f"{line} --key-file kit")
+        assert shown.count(f"although your AWS settings name {dead_endpoint}") == 1, line
     succeed(cli, f"backup verify {URL} --key-file -", stdin=kit)
-    shown = succeed(cli, f"snapshot verify {URL}{name} --key-file kit")
-    assert f"although your AWS settings name {dead_endpoint}" in shown
 
 
 def test_backups_of_a_killed_program_are_read(cli: Cli, store: S3Faults) -> None:
