@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.naming.names import strip_version
+from heroctl_core.backup.naming.ownership import TimelineCheck
 from heroctl_core.backup.storage.base import BackupStorage, ObjectHead
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.clock import DAY_MS
@@ -292,6 +293,31 @@ def test_expired_copy_is_not_even_briefly_missing(shop: Shop, monkeypatch, ages,
     monkeypatch.setattr(shop.backups, "_change_archive", change_and_record_states)
     shop.retention(storage).prune_due()
     assert states == {CopyState.OK}
+
+
+@pytest.mark.parametrize(
+    ("timelines", "has_run_failed", "is_forgotten"),
+    [
+        (TimelineCheck(outage="near: AccessDenied"), False, True),
+        (TimelineCheck(), True, True),
+        (TimelineCheck(other_history="another cluster writes here"), False, False),
+    ],
+    ids=["outage elsewhere", "failed run", "rival history"],
+)
+def test_expired_missing_copy_while_retention_is_blocked(
+    shop: Shop, timelines: TimelineCheck, has_run_failed: bool, is_forgotten: bool
+) -> None:
+    storage = MemoryStorage("far")
+    names = shop.fill(storage, range(7))
+    if has_run_failed:
+        shop.clock.set_time_ms(NOW_MS + 1)
+        shop.ran(None)
+    storage.delete(names[3])
+    storage.delete(names[6])
+    shop.retention(storage).reconcile_records(timelines)
+    copies = {each.name: each.copies for each in shop.backups.archives()}
+    assert copies[names[3]]["far"].state is CopyState.MISSING
+    assert ("far" not in copies[names[6]]) is is_forgotten
 
 
 def test_locked_object_is_kept_with_its_lock_date(shop: Shop) -> None:

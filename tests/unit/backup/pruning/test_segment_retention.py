@@ -214,13 +214,15 @@ def test_denied_segment_deletion_is_not_retried_for_each(
 def test_bucket_that_denies_deletions_gets_time_for_its_lifecycle_rule(
     shop: Shop, window_days: int, kind: str, oldest_days: int, warns: bool
 ) -> None:
-    snapshots = MemoryStorage("far")
+    snapshots = MemoryStorage("far", shop.clock)
     segments = MemoryStorage("far", shop.clock)
-    shop.fill(snapshots, range(oldest_days if kind == "backup" else 30))
-    if kind == "change segment":
-        shop.clock.set_time_ms(NOW_MS - oldest_days * DAY_MS)
+    shop.fill(snapshots, range(30))
+    shop.clock.set_time_ms(NOW_MS - oldest_days * DAY_MS)
+    if kind == "backup":
+        shop.put(snapshots, outline_of(oldest_days))
+    else:
         segments.put_bytes(segment_name(oldest_days), b"changes")
-        shop.clock.set_time_ms(NOW_MS)
+    shop.clock.set_time_ms(NOW_MS)
     for storage in (snapshots, segments):
         storage.failures["delete"] = PermissionMissing("far: AccessDenied")
     retention = shop.retention(
@@ -230,6 +232,14 @@ def test_bucket_that_denies_deletions_gets_time_for_its_lifecycle_rule(
         retention.prune_due()
     warning = shop.backups.pruned()["far"].warning
     assert f"old {kind}" in warning if warns else warning is None
+
+
+def test_lifecycle_rule_counts_from_the_upload_of_a_repaired_copy(shop: Shop) -> None:
+    snapshots = MemoryStorage("far", shop.clock)
+    shop.fill(snapshots, range(45))
+    snapshots.failures["delete"] = PermissionMissing("far: AccessDenied")
+    shop.retention(snapshots, days=30, is_bucket=True).prune_due()
+    assert shop.backups.pruned()["far"].warning is None
 
 
 def test_deletion_resumes_after_an_outage_or_time_limit() -> None:
