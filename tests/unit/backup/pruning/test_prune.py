@@ -320,6 +320,17 @@ def test_expired_missing_copy_while_retention_is_blocked(
     assert ("far" not in copies[names[6]]) is is_forgotten
 
 
+def test_newest_copy_stays_missing_although_it_is_older_than_the_retention(shop: Shop) -> None:
+    storage = MemoryStorage("far")
+    newest = shop.fill(storage, range(6, 11))[0]
+    shop.clock.set_time_ms(NOW_MS + 1)
+    shop.ran(None)
+    storage.delete(newest)
+    shop.retention(storage).reconcile_records()
+    copies = {each.name: each.copies for each in shop.backups.archives()}
+    assert copies[newest]["far"].state is CopyState.MISSING
+
+
 def test_locked_object_is_kept_with_its_lock_date(shop: Shop) -> None:
     storage = LockedStorage("far")
     names = shop.fill(storage, range(31))
