@@ -77,13 +77,26 @@ def find_bucket(
     """
     if named.type != "s3":
         return named
+    shell = _find_shell_defaults() or read_aws_variables()
+    route = _choose_route(named, options, sources, probe, may_change_endpoint=may_change_endpoint)
+    if not may_change_endpoint:  # Otherwise, the attempts have shown which endpoint is used.
+        _warn_if_endpoint_is_unused(route, get_endpoint(named, shell), shell)
+    return route
+
+
+def _choose_route(
+    named: Storage,
+    options: BucketOptions,
+    sources: Sequence[Sequence[Storage]],
+    probe: Probe,
+    *,
+    may_change_endpoint: bool,
+) -> Storage:
     found = _find_shell_defaults()
     shell = found or read_aws_variables()
     routes = list_url_routes(
         named, options, sources, shell, may_change_endpoint=may_change_endpoint
     )
-    if not may_change_endpoint:  # Otherwise, the attempts show which endpoint is used.
-        _warn_if_endpoint_is_unused(routes[0], get_endpoint(named, shell), shell)
     has_key = named.access_key_id is not None
     may_ask = not (has_key or options.uses_role) and sys.stdin.isatty()
     needs_shell = get_endpoint(routes[0]) != get_endpoint(routes[0], shell)
@@ -94,7 +107,9 @@ def find_bucket(
     if may_ask and isinstance(error, StorageDenied):
         output.print_notice(error.message)
         named = ask_for_access_key(named)
-        return find_bucket(named, options, sources, probe, may_change_endpoint=may_change_endpoint)
+        return _choose_route(
+            named, options, sources, probe, may_change_endpoint=may_change_endpoint
+        )
     if may_hide and error is not None:
         _hide_shell_if_that_helps(route, probe)
     return route
