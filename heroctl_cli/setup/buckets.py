@@ -77,11 +77,11 @@ def find_bucket(
     """
     if named.type != "s3":
         return named
-    shell = _find_shell_defaults() or read_aws_variables()
-    route = _choose_route(named, options, sources, probe, may_change_endpoint=may_change_endpoint)
-    if not may_change_endpoint:  # Otherwise, the attempts have shown which endpoint is used.
+    if not may_change_endpoint:  # Otherwise, the attempts show which endpoint is used.
+        shell = _find_shell_defaults() or read_aws_variables()
+        route = list_url_routes(named, options, sources, shell)[0]
         _warn_if_endpoint_is_unused(route, get_endpoint(named, shell), shell)
-    return route
+    return _choose_route(named, options, sources, probe, may_change_endpoint=may_change_endpoint)
 
 
 def _choose_route(

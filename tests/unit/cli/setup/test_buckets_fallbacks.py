@@ -85,11 +85,13 @@ def test_operator_is_asked_for_a_key_only_if_none_was_chosen_and_one_is_needed(
     assert buckets.find_bucket(named, options, []).access_key_id == key_id
 
 
-def test_unused_endpoint_is_reported_once_although_a_key_is_asked_for(world: World, capsys) -> None:
+def test_unused_endpoint_is_reported_once_before_a_key_is_asked_for(world: World, capsys) -> None:
     world.shell = SHELL
     world.respond = lambda route: SNAPSHOT if route.access_key_id else DENIED
     assert buckets.find_bucket(URL, NO_OPTIONS, [[KIT]]).access_key_id == "typed"
-    assert capsys.readouterr().err.count(SHELL.endpoint_url) == 1
+    before, _, after = capsys.readouterr().err.partition(DENIED.message)
+    assert before.count(SHELL.endpoint_url) == 1
+    assert after and SHELL.endpoint_url not in after
 
 
 def test_shells_key_is_used_if_that_of_the_node_cannot_read(world: World) -> None:
