@@ -248,13 +248,13 @@ def read_frame(data: bytes, offset: int, salt: int) -> LogFrame | None:
     return LogFrame(number, previous, crc, start, stop, stop + _U32.size)
 
 
-def find_later_frame(data: bytes, offset: int, number: int, salt: int) -> int | None:
-    """Search `data` from `offset` for a log frame numbered above `number`.
+def find_later_frame(data: bytes, number: int, salt: int) -> int | None:
+    """Search `data` for a log frame numbered above `number`.
 
     Returns the frame's position, or None. A valid frame header is enough, because a later frame is
     written only after frame `number` is durable.
     """
-    position = data.find(MAGIC, offset)
+    position = data.find(MAGIC)
     while position >= 0:
         head = _read_frame_head(data, position, salt)
         if head is not None and head[1] > number:

@@ -123,7 +123,7 @@ class _SegmentBuffer:
                     last_start = start
                     last_block = block
         self._used_bytes = last_start + len(last_block.rstrip(b"\0"))
-        data = cast("bytes", self._mapping)  # The scanner only slices, searches and unpacks it.
+        data = cast("bytes", self._mapping)  # The scanner only slices and unpacks it.
         return data, self._used_bytes
 
 
@@ -221,9 +221,12 @@ class _SegmentScanner:
         torn_bytes = written_bytes - self._end
         if torn_bytes <= 0:  # The last frame may itself end in zeros.
             return 0
-        later = records.find_later_frame(data, self._end, self._number + 1, self._salt)
+        # Search a copy: before Python 3.11.5, mmap.find can read past the end of the mapping and
+        # crash the process. The copy includes the zeros in which a frame's header may end.
+        tail = data[self._end : written_bytes + records.HEAD_BYTES]
+        later = records.find_later_frame(tail, self._number + 1, self._salt)
         if not is_last or later is not None:
-            where = "in a later segment" if later is None else f"at byte {later}"
+            where = "in a later segment" if later is None else f"at byte {self._end + later}"
             problem = f"frame {self._number + 1} is invalid, but a later frame follows {where}"
             raise segments.make_damaged_error(segment.path, self._end, problem)
         return torn_bytes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import mmap
 import os
 import shutil
 from contextlib import closing
@@ -102,6 +103,36 @@ def test_log_accepts_entries_after_a_torn_write(folder: Path) -> None:
     log.close()
     assert [term for _, _, term in reopened(folder).entries] == [0, 1, 1, 1] + [2] * 500
     assert end < len(whole)
+
+
+def test_torn_write_is_not_searched_in_a_mapping(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Before Python 3.11.5, such a search can crash, depending on what follows the mapping."""
+
+    class UnsearchableMapping(mmap.mmap):
+        find = rfind = None
+
+    path, start, _ = log_with_last_frame(folder, 9000)
+    whole = path.read_bytes()
+    path.write_bytes(whole[: start + 5000] + bytes(len(whole) - start - 5000))
+    monkeypatch.setattr(mmap, "mmap", UnsearchableMapping)
+    assert reopened(folder).last_index == 4
+
+
+def test_later_header_that_ends_in_zeros_is_damage(folder: Path) -> None:
+    path, start, end = log_with_last_frame(folder, 40)
+    scan = scan_log(folder)
+    salt = segments.derive_crc_salt(scan.log_id)
+    frames = (records.encode_frame(scan.frame_number + 1, n, [], salt) for n in itertools.count())
+    heads = (frame[: records.HEAD_BYTES] for frame, _ in frames)
+    head = next(head for head in heads if head.endswith(b"\0"))
+    damaged = bytearray(path.read_bytes())
+    damaged[start] ^= 0x10
+    damaged[end : end + len(head)] = head
+    path.write_bytes(damaged)
+    with pytest.raises(Damaged, match=f"a later frame follows at byte {end}\n"):
+        scan_log(folder)
 
 
 def test_flipped_bit_in_the_last_frame_is_a_torn_write(folder: Path) -> None:
