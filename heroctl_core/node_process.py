@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from . import limits
 from .base import portable
-from .base.files import chown_to_match_owner
+from .base.ownership import chown_to_match_owner
 from .base.redaction import redact
 from .errors import HeroctlError, NodeFault
 from .interpreter import dedicate_process, freeze_gc, suspend_gc

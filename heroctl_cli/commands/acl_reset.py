@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.base.files import chown_to_match_owner
+from heroctl_core.base.ownership import chown_to_match_owner
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Api
@@ -63,19 +63,20 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> TokenWrittenJson:
         config = None
     if config is not None:
         config = replace(config, api=Api(socket=config.api.socket))
-    with ControlPlane.open(
+    plane = ControlPlane.open(
         config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
-    ) as plane:
-        try:
+    )
+    try:
+        with plane:
             return plane.acl.reset(actor=operator(os.getuid(), get_login_name())).to_json()
-        except NotApplied as error:
-            error.hint = (
-                "start the other nodes first; if they are permanently lost: heroctl snapshot "
-                "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
-            )
-            raise
-        finally:
-            chown_to_match_owner(directory, directory)
+    except NotApplied as error:
+        error.hint = (
+            "start the other nodes first; if they are permanently lost: heroctl snapshot "
+            "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
+        )
+        raise
+    finally:
+        chown_to_match_owner(directory, directory)  # The node also writes files while it closes.
 
 
 def print_bootstrap_token(response: TokenWrittenJson) -> None:

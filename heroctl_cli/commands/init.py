@@ -20,12 +20,10 @@ from heroctl_core.crypto.keys import generate_key
 from heroctl_core.errors import RecoveryError, StorageError, UsageError
 from heroctl_core.node.backups.destination_check import check_new_destinations
 from heroctl_core.node.first_start import refuse_while_members_dial
-from heroctl_core.node.keys.cache import write_key_cache
 from heroctl_core.node.restores import offline
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_copy,
-    store_initial_shared_config,
 )
 
 from ..backups.redundancy import describe_3_2_1_gap
@@ -110,12 +108,11 @@ def create_cluster(
     for warning in warnings:
         output.warn(warning)
 
-    files.write(key, config)
+    files.write(key, config, KeyState(key.key_id, is_tentative=True))
     if not kit.exists():
         write_atomic(kit, kit_content, overwrite=False)
-    offline.bootstrap(files.describe_node(config, key), exist_ok=True)
-    write_key_cache(files.data_dir, KeyState(key.key_id, is_tentative=True))
-    store_initial_shared_config(files.data_dir, key, SharedConfig(backup=effective.backup))
+    shared = SharedConfig(backup=effective.backup)
+    offline.bootstrap(files.describe_node(config, key), exist_ok=True, shared=shared)
     node.start_if_requested()
     steps = [
         f"move the recovery kit to a vault, because backups cannot be read without it: {kit}",
@@ -143,7 +140,7 @@ def _check_service_owns(directory: Path | None, node: NodeOptions) -> None:
 
 
 def _is_complete(present: model.Config) -> bool:
-    """Check that no earlier `init` was interrupted before its last step."""
+    """Check that an earlier `init` has left backup settings that the node can use."""
     data_dir = present.node.data_dir
     return (
         read_copy(data_dir) is not None

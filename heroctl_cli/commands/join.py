@@ -14,7 +14,6 @@ from heroctl_core.config.model import Config
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, combine_keys, expand_keys, list_key_ids
 from heroctl_core.errors import RecoveryError, Unreachable, UsageError, WrongKey
-from heroctl_core.node.keys.cache import write_key_cache
 from heroctl_core.node.restores import offline
 from heroctl_core.node.restores.probing import identify_member, probe_peers
 from heroctl_core.recovery.facts import ProbedPeer
@@ -73,9 +72,8 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     _check_reachable_by(peer.members, config)
     config = add_peers(config, peer.members)
 
-    files.write(key, config)
+    files.write(key, config, KeyState(key_id, is_tentative=True))
     offline.join(files.describe_node(config, key), member)
-    write_key_cache(files.data_dir, KeyState(key_id, is_tentative=True))
     node.start_if_requested()
     summary = f"node {config.node.name} joins cluster {cluster} when its server starts"
     node.print_result(summary, config, ["check that it is a voter: heroctl status"])

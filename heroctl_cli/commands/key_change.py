@@ -12,11 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Config
-from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.key_state import KeyStage
 from heroctl_core.crypto.keys import combine_keys, generate_key, list_key_ids, load_key_file
 from heroctl_core.errors import Busy, NoKey, NotApplied, OutcomeUnknown, UsageError, WrongKey
@@ -95,10 +93,8 @@ def write_new_kit(kit: str) -> None:
     _refuse_second_kit(kit, config)
     key = combine_keys(generate_key(), load_keys_for_kit(config))
     check_members_can_read(format_kit(key, config))
-    write_kit(kit, key, config)
     ca_file = f"{kit}.ca.crt" if config.tls.auto and kit != "-" else None
-    if ca_file is not None:
-        write_atomic(ca_file, export_ca_certificate(key, config.cluster.name), mode=0o644)
+    write_kit(kit, key, config, ca_file)
     steps = _list_steps(kit, ca_file, config)
     summary = f"recovery kit with the new key {key.key_id}"
     text = "\n".join([summary, "next:", *(f"  {step}" for step in steps)])

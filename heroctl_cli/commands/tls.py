@@ -144,6 +144,11 @@ def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Pat
 def _print_issued_certificate_paths(
     subject: dict[str, str], certificate: IssuedCertificate
 ) -> None:
+    if certificate.has_existing_key:
+        output.warn(
+            f"{certificate.key_file} already existed, so the certificate is for that key; "
+            "for a new key, move both files away and repeat the command"
+        )
     expires_at = f"{certificate.not_after:%Y-%m-%dT%H:%M:%SZ}"
     paths = {"cert_file": str(certificate.cert_file), "key_file": str(certificate.key_file)}
     output.print_result(

@@ -23,7 +23,7 @@ from typing import Final
 
 import click
 
-from heroctl_core.base.files import read_private_file, wrap_os_errors, write_atomic
+from heroctl_core.base.files import AtomicFile, read_private_file, wrap_os_errors, write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import IS_WINDOWS
 from heroctl_core.base.text import TextParseError, decode
@@ -247,8 +247,11 @@ def _add_aws_settings(storage: Storage, aws: AwsDefaults) -> Storage:
     return completed
 
 
-def write_kit(file: str, key: BackupKey, config: Config) -> None:
-    """Write the local node's recovery kit to a new file, or to stdout if `file` is `-`."""
+def write_kit(file: str, key: BackupKey, config: Config, ca_file: str | None = None) -> None:
+    """Write the local node's recovery kit to a new file, or to stdout if `file` is `-`.
+
+    `ca_file` receives the certificate of the CA that is derived from `key`.
+    """
     data_dir = find_embedded_data_dir()
     storage = config.backup.storage
     aws = load_aws_defaults(data_dir or config.node.data_dir)
@@ -263,7 +266,13 @@ def write_kit(file: str, key: BackupKey, config: Config) -> None:
     config = replace(config, backup=replace(config.backup, storage=storage))
     kit = format_kit(key, config, is_embedded=data_dir is not None)
     if file != "-":
-        write_atomic(file, kit, overwrite=False)
+        # The kit appears last, because a command that finds it refuses to run again.
+        with AtomicFile(file, overwrite=False) as target:
+            target.write(kit)
+            if ca_file is not None:
+                from heroctl_core.crypto.derived_ca import export_ca_certificate  # This is slow.
+
+                write_atomic(ca_file, export_ca_certificate(key, config.cluster.name), mode=0o644)
     elif sys.stdout.isatty() or output.get_settings().output_format in ("json", "yaml"):
         raise UsageError(
             "a recovery kit is not written to a terminal, or as JSON or YAML",

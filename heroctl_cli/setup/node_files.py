@@ -1,8 +1,11 @@
 """Check and write the key file and server.yaml of a node that is being set up.
 
-A command first checks everything and then writes the key, server.yaml and the data directory, in
+A command first checks everything and then writes the key, server.yaml and the node's state, in
 this order. Each write is atomic and accepts its own earlier result, so repeating a killed command
 finishes it. A state therefore belongs to an earlier attempt only if server.yaml does too.
+
+After a power failure, the server may start before the command is repeated. The write that makes
+the node part of a cluster must therefore come last.
 """
 
 from __future__ import annotations
@@ -14,13 +17,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_core.base.files import AtomicFile, wrap_os_errors
+from heroctl_core.base.files import AtomicFile, create_directory, wrap_os_errors
 from heroctl_core.config import model
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.peers import name_peers
 from heroctl_core.config.yaml_text import dump
+from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file
 from heroctl_core.errors import FileFault, RecoveryError, WrongKey
+from heroctl_core.node.keys.cache import write_key_cache
 from heroctl_core.node.restores.offline import DataDirStage, LocalSettings, classify_data_dir
 
 from .keys import merge_kits, read_key_option
@@ -168,16 +173,20 @@ class NodeFiles:
             peers=config.raft.peers,
         )
 
-    def write(self, key: BackupKey, config: model.Config) -> None:
-        """Install the key and server.yaml. `config` is the result of `check_config`."""
-        with wrap_os_errors(self.config_file.parent):
-            self.config_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    def write(self, key: BackupKey, config: model.Config, state: KeyState) -> None:
+        """Install the key, the `state` in which the node starts with it, and server.yaml.
+
+        `config` is the result of `check_config`.
+        """
+        create_directory(self.config_file.parent)
         present = list_key_ids([load_key_file(self.key_file)]) if self.key_file.exists() else []
         if present != (key_ids := list_key_ids([key])):
             keeps_all = bool(present) and set(present).issubset(key_ids)
             with AtomicFile(self.key_file, overwrite=keeps_all) as file:
                 file.write(format_key_file(key))
                 file.keep_owner()
+        create_directory(self.data_dir)
+        write_key_cache(self.data_dir, state)
         if self.edited_config is not None:
             return
         text = _format_config(config, [config.raft.advertised, *config.raft.peers.values()])

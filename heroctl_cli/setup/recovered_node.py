@@ -16,7 +16,7 @@ from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import ConfigError, Damaged, FileFault, NoKey, WrongKey
 from heroctl_core.interpreter import suspend_gc
-from heroctl_core.node.keys.cache import list_ca_warnings, write_key_cache
+from heroctl_core.node.keys.cache import list_ca_warnings
 from heroctl_core.node.restores import offline
 from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions
@@ -195,10 +195,8 @@ def set_up_and_restore(
         if dry_run:
             return serialize_plan(plan)
         plan = replace(plan, next_steps=_list_next_steps(setup, plan))
-        files.write(key, config)
-        report = replace(opened, plan=plan).execute(restores.report_stage)
-    write_key_cache(files.data_dir, setup.key_state)
-    return report.to_json()
+        files.write(key, config, setup.key_state)
+        return replace(opened, plan=plan).execute(restores.report_stage).to_json()
 
 
 def _list_warnings(setup: Setup, plan: RestorePlan) -> tuple[str, ...]:

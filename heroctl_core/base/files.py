@@ -23,7 +23,7 @@ from .. import limits
 from ..errors import Busy, FileFault, UsageError
 from ..interpreter import is_dedicated_process
 from . import portable
-from .access_advice import advise_service_access
+from .access_advice import advise_handover, advise_service_access
 from .forks import detect_fork, register_fork_cleanup
 from .formatting import shell_quote
 from .hidden_values import HiddenBytes
@@ -66,6 +66,8 @@ def wrap_os_errors(path: Path | str) -> Iterator[None]:
 
 def advise_access(path: str | os.PathLike[str], *, through_group: bool = False) -> str:
     """Return the hint for a denied path. `advise_service_access` describes `through_group`."""
+    if not through_group and (advice := advise_handover(Path(path), LOCK_NAME)):
+        return advice
     if is_dedicated_process():
         return advise_service_access(Path(path), through_group=through_group)
     return _OWNER_HINT
@@ -75,6 +77,26 @@ def fsync_dir(path: Path | str) -> None:
     """Fsync a directory so that changes to its entries are durable."""
     with wrap_os_errors(path):
         portable.sync_directory(path)
+
+
+def create_directory(path: Path) -> None:
+    """Durably create a private directory and its missing parents, unless it exists."""
+    with wrap_os_errors(path):
+        if path.is_dir():
+            return
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)  # The workers of `connect` race here.
+    fsync_parents(path)
+
+
+def fsync_parents(path: Path) -> None:
+    """Make the name of `path` durable, and those of its parents on the same file system."""
+    with wrap_os_errors(path):
+        device = path.stat().st_dev
+        for parent in path.resolve().parents:
+            if parent.stat().st_dev != device:
+                return
+            if os.access(parent, os.R_OK):
+                fsync_dir(parent)
 
 
 def write_all(fd: int, data: bytes | memoryview) -> None:
@@ -429,42 +451,6 @@ def require_local_disk(path: Path | str) -> None:
             f"{path} is on a network file system ({kind}), whose locks and fsync are not safe",
             hint="put the data directory on a local disk",
         )
-
-
-def chown_to_match_owner(path: Path | str, like: Path | str) -> None:
-    """Recursively change the owner of `path` to the owner of `like`, if running as root.
-
-    When root runs a command on a service's directory, the service must be able to read what the
-    command wrote. Symbolic links are not followed. Files with several hard links are skipped,
-    because another link may be outside the directory.
-    """
-    if portable.IS_WINDOWS or os.geteuid() != 0:
-        return
-    with wrap_os_errors(path):
-        owner = Path(like).stat()
-        _chown_entry(os.fspath(path), owner)
-        # Walk by descriptor, because the owner could replace a directory with a link during the
-        # walk.
-        for _, names, files, directory_fd in os.fwalk(path):
-            for name in (*names, *files):
-                try:
-                    _chown_entry(name, owner, directory_fd)
-                except FileNotFoundError:
-                    pass  # It was a partial file of another process that works in the directory.
-
-
-def _chown_entry(name: str, owner: os.stat_result, directory_fd: int | None = None) -> None:
-    # Use a descriptor, because the owner could meanwhile replace the entry with a hard link to one
-    # of root's files.
-    with portable.open_entry(name, directory_fd) as entry:
-        if entry is None:
-            return
-        fd, target = entry
-        status = os.fstat(fd)
-        if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
-            return
-        if (status.st_uid, status.st_gid) != (owner.st_uid, owner.st_gid):
-            os.chown(target, owner.st_uid, owner.st_gid)
 
 
 def select_expired_safety_copies(paths: Iterable[Path]) -> list[Path]:

@@ -184,6 +184,16 @@ def open_entry(name: str, directory_fd: int | None) -> Iterator[tuple[int, int |
         os.close(fd)
 
 
+def sync_entry(target: int | str) -> None:
+    """Make the owner and mode of a file or directory durable. `target` comes from `open_entry`."""
+    # On Linux, that function's descriptor cannot be synced.
+    fd = os.dup(target) if isinstance(target, int) else os.open(target, os.O_RDONLY)
+    try:
+        sync_file(fd)
+    finally:
+        os.close(fd)
+
+
 @contextmanager
 def open_memory_file(data: bytes) -> Iterator[str]:
     """Yield a path from which this process can read `data`, for libraries that only take paths.

@@ -8,6 +8,7 @@ are verified by the TLS layer, in raft/network/credentials.py.
 from __future__ import annotations
 
 import ipaddress
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -21,9 +22,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .. import limits
 from ..base.addresses import is_host
-from ..base.files import read_private_file, wrap_os_errors, write_atomic
+from ..base.files import create_directory, read_private_file, wrap_os_errors, write_atomic
+from ..base.portable import IS_WINDOWS
 from ..base.text import check_name
-from ..errors import ConfigError, HeroctlError, UsageError
+from ..errors import ConfigError, FileFault, UsageError
 from .pem import CERTIFICATE_SLACK_S, certificate_uri
 from .renewal import plan_ca_replacement
 
@@ -43,24 +45,33 @@ class IssuedCertificate:
     key_file: Path
     not_after: datetime
     warning: str | None = None  # Set if the CA's expiry shortens the validity.
+    has_existing_key: bool = False  # The key file was there already, without a certificate.
+
+
+@dataclass(frozen=True, slots=True)
+class _PreparedFiles:
+    """The paths of a certificate that is about to be issued and of its key, and that key."""
+
+    cert_file: Path
+    key_file: Path
+    key: ec.EllipticCurvePrivateKey
+    has_existing_key: bool
 
 
 def create_ca(directory: Path, cluster: str, *, now: datetime | None = None) -> IssuedCertificate:
     """Create a CA for `cluster` in `directory`, as ca.crt and ca.key (mode 0600).
 
     Raises:
-        UsageError: One of the files already exists.
+        UsageError: The certificate exists, or a key file that cannot be used.
     """
     _check_subject_name_is_valid(cluster)
-    key = ec.generate_private_key(ec.SECP256R1())
+    files = _prepare_files(directory / CA_CERTIFICATE, directory / CA_KEY)
+    key = files.key
     name = f"HeroCtl {cluster[:40]}"
     validity = _compute_validity(CA_DAYS, now)
     serial = x509.random_serial_number()
     builder = build_ca_certificate(name, key.public_key(), cluster, serial, validity)
-    certificate = builder.sign(key, hashes.SHA256())
-    return _write_key_and_certificate(
-        directory / CA_CERTIFICATE, directory / CA_KEY, certificate, key
-    )
+    return _write_files(files, builder.sign(key, hashes.SHA256()))
 
 
 def issue_certificate(
@@ -78,16 +89,15 @@ def issue_certificate(
     defaults to the cluster of the CA.
 
     Raises:
-        UsageError: One of the files already exists.
+        UsageError: The certificate exists, or a key file that cannot be used.
         ConfigError: The CA is unusable or has expired.
     """
     now = now or datetime.now(UTC)
     _check_subject_name_is_valid(node)
     ca = _read_certificate(ca_dir / CA_CERTIFICATE)
-    ca_key = _read_ca_private_key(ca_dir / CA_KEY)
+    ca_key = _read_private_key(ca_dir / CA_KEY)
     if ca_key.public_key() != ca.public_key():
         raise ConfigError(f"{ca_dir / CA_KEY} is not the key of {ca_dir / CA_CERTIFICATE}")
-    key = ec.generate_private_key(ec.SECP256R1())
     cluster = cluster or _read_cluster_name(ca, ca_dir)
     validity = _compute_validity(NODE_DAYS, now)
     ca_end = ca.not_valid_after_utc
@@ -98,12 +108,13 @@ def issue_certificate(
             f"shows {now:%Y-%m-%d})",
             hint=hint,
         )
-    builder = build_node_certificate(ca, key.public_key(), cluster, node, addresses, validity)
-    certificate = builder.sign(ca_key, hashes.SHA256())
     target = ca_dir if out is None else out
-    issued = _write_key_and_certificate(
-        target / f"{node}.crt", target / f"{node}.key", certificate, key
-    )
+    files = _prepare_files(target / f"{node}.crt", target / f"{node}.key")
+    public_key = files.key.public_key()
+    if public_key == ca.public_key():  # The operator would copy the CA's key to the node.
+        raise _build_exists_error(files.key_file)
+    builder = build_node_certificate(ca, public_key, cluster, node, addresses, validity)
+    issued = _write_files(files, builder.sign(ca_key, hashes.SHA256()))
     if ca_end >= validity[1]:
         return issued
     warning = f"this certificate expires with its CA on {ca_end:%Y-%m-%d}; before then, {hint}"
@@ -228,7 +239,7 @@ def _read_certificate(path: Path) -> x509.Certificate:
         raise ConfigError(f"{path} is not a PEM certificate", hint=hint) from error
 
 
-def _read_ca_private_key(path: Path) -> ec.EllipticCurvePrivateKey:
+def _read_private_key(path: Path) -> ec.EllipticCurvePrivateKey:
     text = read_private_file(path, max_bytes=limits.KEY_FILE_BYTES)
     try:
         key = serialization.load_pem_private_key(text, None)
@@ -253,23 +264,39 @@ def _read_cluster_name(ca: x509.Certificate, ca_dir: Path) -> str:
         ) from error
 
 
-def _write_key_and_certificate(
-    cert_file: Path, key_file: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
-) -> IssuedCertificate:
-    """Write the key and then the certificate, so that a certificate always has its key."""
-    for path in (cert_file, key_file):
-        if path.exists():
-            hint = (
-                "existing files are never overwritten: choose another directory, or move the file"
-            )
-            raise UsageError(f"{path} already exists", hint=hint)
+def _prepare_files(cert_file: Path, key_file: Path) -> _PreparedFiles:
+    """Choose a new key, or the one that an interrupted command has left without a certificate."""
     with wrap_os_errors(cert_file.parent):
-        cert_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    pem = serialization.Encoding.PEM
-    write_atomic(key_file, encode_private_key(key), mode=0o600, overwrite=False)
+        if cert_file.exists():
+            raise _build_exists_error(cert_file)
+        if not key_file.exists():
+            key = ec.generate_private_key(ec.SECP256R1())
+            return _PreparedFiles(cert_file, key_file, key, has_existing_key=False)
+        # In a shared directory, another user may have planted a key.
+        if not IS_WINDOWS and key_file.lstat().st_uid != os.geteuid():
+            raise _build_exists_error(key_file)
     try:
-        write_atomic(cert_file, certificate.public_bytes(pem), mode=0o644, overwrite=False)
-    except HeroctlError:
-        key_file.unlink(missing_ok=True)  # Otherwise the leftover key would block a retry.
-        raise
-    return IssuedCertificate(cert_file, key_file, certificate.not_valid_after_utc)
+        key = _read_private_key(key_file)
+    except (ConfigError, FileFault) as error:
+        raise _build_exists_error(key_file) from error
+    return _PreparedFiles(cert_file, key_file, key, has_existing_key=True)
+
+
+def _build_exists_error(path: Path) -> UsageError:
+    hint = "existing files are never overwritten: choose another directory, or move the file"
+    return UsageError(f"{path} already exists", hint=hint)
+
+
+def _write_files(files: _PreparedFiles, certificate: x509.Certificate) -> IssuedCertificate:
+    """Write the key and then the certificate, so that a certificate always has its key."""
+    create_directory(files.cert_file.parent)
+    if not files.has_existing_key:
+        write_atomic(files.key_file, encode_private_key(files.key), mode=0o600, overwrite=False)
+    pem = certificate.public_bytes(serialization.Encoding.PEM)
+    write_atomic(files.cert_file, pem, mode=0o644, overwrite=False)
+    return IssuedCertificate(
+        files.cert_file,
+        files.key_file,
+        certificate.not_valid_after_utc,
+        has_existing_key=files.has_existing_key,
+    )

@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
+from ..base.files import create_directory
 from ..base.local_ports import find_free_ports
 from ..client.blocking.client import Client
 from ..config.model import Backup, Config, Node, Raft
 from ..control_plane import ControlPlane
 from ..crypto.keys import generate_key_file
 from ..errors import NotApplied, UsageError
-from ..raft.datadir.checks import create_data_directory
 from ..state.extensions import Extension
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class LocalCluster:
 
     def __init__(self, directory: str | Path, *, extensions: Sequence[Extension] = ()) -> None:
         key_file = Path(directory, "backup.key").absolute()
-        create_data_directory(key_file.parent)
+        create_directory(key_file.parent)
         generate_key_file(key_file)
         addresses = _find_free_addresses()
         self._configs = [

@@ -17,7 +17,7 @@ from typing import BinaryIO, Final
 
 from ... import limits
 from ...base.file_limit import EXHAUSTED
-from ...base.files import wrap_os_errors, write_atomic
+from ...base.files import create_directory, wrap_os_errors, write_atomic
 from ...base.mapped_buffer import read_off_heap
 from ...errors import FileFault
 from ..naming.names import parse_segment_name
@@ -35,8 +35,8 @@ class Spool:
         """Load the segments that are already in `directory`. Raises FileFault."""
         self._directory = directory
         self._lock = threading.Lock()
+        create_directory(directory)
         with wrap_os_errors(directory):
-            directory.mkdir(mode=0o700, exist_ok=True)
             files = {path: _parse_spool_file(path) for path in directory.iterdir()}
             for path, segment in files.items():
                 if segment is None:  # The process was killed while writing this file.

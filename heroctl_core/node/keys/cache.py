@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from ...base.files import chown_to_match_owner
 from ...crypto.key_state import KeyState, parse_key_state
 from ...crypto.keys import BackupKey, expand_keys
 from ...errors import WrongKey
@@ -31,7 +30,6 @@ def read_key_cache(data_dir: Path) -> KeyState | None:
 def write_key_cache(data_dir: Path, state: KeyState) -> None:
     """Durably replace the cached state."""
     write_json(data_dir / KEY_STATE_FILE, asdict(state))
-    chown_to_match_owner(data_dir / KEY_STATE_FILE, data_dir)
 
 
 def choose_offline_backup_key(data_dir: Path, keys: Sequence[BackupKey]) -> list[BackupKey]:

@@ -118,9 +118,11 @@ def gather_status(wiring: NodeWiring) -> Status:
 def _describe_empty_node(config: Config) -> str:
     """Explain the wait of a node that never forms a cluster, which is endless if none is left."""
     restore = "to restore the cluster: heroctl snapshot restore --latest"
+    is_from_init = config.cluster.shared and not config.raft.peers
+    init = "If its setup was interrupted, stop it and repeat heroctl init. " if is_from_init else ""
     return (
-        "this node has no data, and waits for a member to add it. Only if every member has lost "
-        f"its data, stop one node; there, {restore if config.backup.storage else RECOVER_HINT}"
+        f"this node has no data, and waits for a member to add it. {init}Only if every member has "
+        f"lost its data, stop one node; there, {restore if config.backup.storage else RECOVER_HINT}"
     )
 
 

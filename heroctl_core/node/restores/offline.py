@@ -20,11 +20,12 @@ from typing import BinaryIO
 
 from ...backup.runs.save import count_saved_objects, unwrap_keyring, write_view
 from ...base.clock import Clock, SystemClock
-from ...base.files import chown_to_match_owner
+from ...base.ownership import chown_to_match_owner
 from ...base.user import find_temp_dir
 from ...client.local_socket import get_login_name
 from ...config.destinations import format_recover_command
 from ...config.model import Config, Storage
+from ...config.shared import SharedConfig
 from ...crypto.keys import BackupKey, expand_keys, generate_key_file, load_key_file
 from ...crypto.recipients import Recipient
 from ...errors import (
@@ -42,7 +43,7 @@ from ...errors import (
 from ...raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
 from ...raft.datadir.checks import is_claimed as is_claimed
 from ...raft.datadir.directory import DataDirectory
-from ...raft.datadir.header import RESTORED_INDEX
+from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import IDENTITY_FILE, read_identity
 from ...raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
 from ...recovery.applying.execution import PreparedRestore
@@ -56,7 +57,12 @@ from ...recovery.planning.restored_settings import (
     restores_shared_config,
     warn_if_settings_may_be_outdated,
 )
-from ...recovery.shared_config import COPY_FILE, awaits_shared_config, read_archived_shared_config
+from ...recovery.shared_config import (
+    COPY_FILE,
+    awaits_shared_config,
+    read_archived_shared_config,
+    store_initial_shared_config,
+)
 from ...snapshot.archive import ArchiveReader, KeyWrapper, open_archive
 from ...snapshot.manifest import ManifestHeader
 from ...state.extensions import SHARED_CONFIG
@@ -522,11 +528,14 @@ def join(local: LocalSettings, address: str) -> None:
         data_dir.set_join_address(address)
 
 
-def bootstrap(local: LocalSettings, *, exist_ok: bool = False) -> None:
+def bootstrap(
+    local: LocalSettings, *, exist_ok: bool = False, shared: SharedConfig | None = None
+) -> None:
     """Create a one-member cluster in the empty data directory of a stopped node.
 
-    With `exist_ok`, an earlier bootstrap is kept, and completed if it was interrupted. Raises Busy,
-    RecoveryError or UsageError.
+    The node publishes `shared`, sealed with `local.wrapping`, at its first start. With `exist_ok`,
+    an earlier bootstrap is kept, and completed if it was interrupted. Raises Busy, RecoveryError or
+    UsageError.
     """
     if local.peers:
         raise UsageError(
@@ -534,23 +543,32 @@ def bootstrap(local: LocalSettings, *, exist_ok: bool = False) -> None:
             hint="start all the nodes instead: peers form their cluster automatically",
         )
     with _open_configured_data_dir(local) as (data_dir, node_name, cluster_name):
-        if data_dir.header is not None:
-            if exist_ok:
-                return
+
+        def complete(header: Header) -> None:
+            # A node that started before this would run without backups, or find root's files.
+            if shared is not None:
+                assert local.wrapping is not None
+                cluster = header.cluster_id, cluster_name
+                store_initial_shared_config(data_dir.path, local.wrapping, shared, cluster)
+            chown_to_match_owner(data_dir.path, data_dir.path)
+
+        if data_dir.header is None:
+            members = {data_dir.member_id: (node_name, local.address or "")}
+            data_dir.bootstrap_cluster(cluster_name, members, before_switch=complete)
+        elif exist_ok:
+            complete(data_dir.header)
+        else:
             raise RecoveryError(
                 f"{data_dir.path} already belongs to cluster {data_dir.header.cluster_name}",
                 hint="start its node: heroctl server",
             )
-        data_dir.bootstrap_cluster(
-            cluster_name, {data_dir.member_id: (node_name, local.address or "")}
-        )
 
 
 @contextmanager
 def _open_configured_data_dir(local: LocalSettings) -> Iterator[tuple[DataDirectory, str, str]]:
     """Open or create the data directory, and yield it with the node and cluster names.
 
-    Files that root creates are handed to the directory's owner, who will run the node.
+    What root has created so far is handed to the directory's owner, who will run the node.
     """
     node_name = local.node_name
     cluster_name = local.cluster_name
@@ -560,8 +578,6 @@ def _open_configured_data_dir(local: LocalSettings) -> Iterator[tuple[DataDirect
             hint="create one with cluster.name, node.name and raft.listen",
         )
     data_dir = DataDirectory.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
-    try:
-        yield data_dir, node_name, cluster_name
-    finally:
+    with closing(data_dir):
         chown_to_match_owner(data_dir.path, data_dir.path)
-        data_dir.close()
+        yield data_dir, node_name, cluster_name

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import is_valid_duration_s
-from ...base.files import wrap_os_errors
+from ...base.files import create_directory, wrap_os_errors
 from ...base.forks import detect_fork
 from ...base.formatting import shell_quote
 from ...base.group_access import RUN_DIRECTORY, reset_data_directory_modes
@@ -31,7 +31,7 @@ from ...config.arguments import parse_alerts
 from ...config.model import Config
 from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
-from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
+from ...raft.datadir.checks import check_no_foreign_files
 from ..keys.files import find_missing_key
 from ..opening import (
     MemberArguments,
@@ -309,7 +309,7 @@ def _create_run_directory(directory: RunDirectory) -> None:
     """Create the directory, and check that no other user controls what the workers will execute."""
     data_dir = directory.path.parent
     check_no_foreign_files(data_dir)
-    create_data_directory(data_dir)
+    create_directory(data_dir)
     if (owner := data_dir.stat().st_uid) not in (0, os.geteuid()):
         raise UsageError(f"{data_dir} belongs to user {owner}", hint="run the service as that user")
     directory.create()

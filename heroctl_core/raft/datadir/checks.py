@@ -36,19 +36,6 @@ _KNOWN_NAMES: Final = {
 }
 
 
-def create_data_directory(path: Path) -> None:
-    """Durably create the data directory and its parents if it does not exist."""
-    if path.exists():
-        return
-    missing = path
-    with files.wrap_os_errors(path):
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)  # The workers of `connect` race here.
-    while missing != missing.parent:
-        missing = missing.parent
-        if os.access(missing, os.R_OK):
-            files.fsync_dir(missing)
-
-
 def is_claimed(path: Path) -> bool:
     """Check whether a data directory's node belongs to a cluster, or is about to join one.
 

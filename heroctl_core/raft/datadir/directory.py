@@ -13,13 +13,14 @@ import os
 import secrets
 import shutil
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
 from ...base import files, portable
 from ...base.clock import rfc3339
+from ...base.ownership import write_owned_file
 from ...errors import Damaged, NodeFault, UsageError
 from ..interface import Generation
 from ..log.entry_log import RaftLog
@@ -31,7 +32,6 @@ from .checks import (
     check_no_foreign_files,
     check_no_orphaned_data,
     check_not_removed,
-    create_data_directory,
     is_claimed,
     read_current_generation_name,
     read_header,
@@ -78,7 +78,7 @@ class DataDirectory:
         path = Path(path).absolute()
         # Check first, so that no lock file is left in an unrelated directory.
         check_no_foreign_files(path)
-        create_data_directory(path)
+        files.create_directory(path)
         lock = files.lock_dir(path)
         try:
             check_no_foreign_files(path)
@@ -88,6 +88,7 @@ class DataDirectory:
             identity = read_identity(path)
             if identity is None:
                 check_no_orphaned_data(path)
+                files.fsync_parents(path)  # The program itself may have just created the directory.
                 identity = Identity(node_name, cls.new_id(), cluster_name)
                 write_identity(path, identity)
             if identity.cluster_name != cluster_name and is_claimed(path):
@@ -193,11 +194,15 @@ class DataDirectory:
     # -- Generations
 
     def bootstrap_cluster(
-        self, cluster_name: str, members: Mapping[str, tuple[str, str]]
+        self,
+        cluster_name: str,
+        members: Mapping[str, tuple[str, str]],
+        before_switch: Callable[[Header], None] = lambda _: None,
     ) -> Header:
         """Create generation 1 of a new cluster.
 
-        `members` maps the id of each initial voter to its name and address.
+        `members` maps the id of each initial voter to its name and address. `before_switch` is
+        called when the generation is written, but a start would not use it yet.
         """
         specs = {m: MemberSpec(name, address, voter=True) for m, (name, address) in members.items()}
         header = Header(
@@ -209,12 +214,15 @@ class DataDirectory:
             created_at=rfc3339(time.time_ns() // 1_000_000),
         )
         self._create_generation(header)
+        before_switch(header)
+        self.make_current(header)
         return header
 
     def adopt_generation(self, value: Mapping[str, Any]) -> Header:
         """Create the generation of the cluster that this node joins, with an empty log."""
         header = parse_header({**value, "origin": "join"})
         self._create_generation(header)
+        self.make_current(header)
         return header
 
     def _create_generation(self, header: Header) -> None:
@@ -226,7 +234,6 @@ class DataDirectory:
             (directory / "dumps").mkdir(mode=0o700)
         RaftLog.create(directory / "log").close()
         self.write_header(directory, header)
-        self.make_current(header)
 
     def write_header(self, directory: Path, header: Header) -> None:
         """Durably write header.json, the last step in creating a generation's directory."""
@@ -238,7 +245,7 @@ class DataDirectory:
         """Atomically point CURRENT at the generation described by `header`."""
         if self.header is not None:
             _start_retention_period(self.generation_directory)
-        files.write_atomic(self.path / "CURRENT", f"{header.directory_name}\n".encode())
+        write_owned_file(self.path / "CURRENT", f"{header.directory_name}\n".encode())
         self._markers.clear()
         self.reload()
         self.copy_cluster_id_to_identity_file()

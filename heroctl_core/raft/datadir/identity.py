@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from ...base import files
 from ...base.group_access import IDENTITY_FILE as IDENTITY_FILE
+from ...base.ownership import write_owned_file
 from ...errors import Damaged, UnsupportedVersion
 
 FORMAT: Final = 1
@@ -33,7 +34,7 @@ _RECOVERY_HINT: Final = (
 
 def write_json(path: Path, value: Mapping[str, Any]) -> None:
     """Write `value` with a checksum, atomically and durably."""
-    files.write_atomic(path, _encode_with_checksum(value))
+    write_owned_file(path, _encode_with_checksum(value))
 
 
 def read_json(path: Path, *, hint: str = _RECOVERY_HINT) -> dict[str, Any]:

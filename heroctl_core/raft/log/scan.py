@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import mmap
 import os
 import re
@@ -10,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
 
+from ...base.files import advise_access
 from ...errors import LogFault, NotAnArchive
 from . import records, segments
 from .entries import REGULAR, get_kind
@@ -55,9 +57,9 @@ def scan_log(directory: Path) -> LogScan:
             reader.read_segment(segment, is_last=segment is run[-1])
     except OSError as error:
         text = (error.strerror or str(error)).lower()
-        raise LogFault(
-            f"cannot read the log in {directory}: {text}", hint=segments.CORRUPTION_HINT
-        ) from error
+        is_denied = error.errno == errno.EACCES
+        hint = advise_access(error.filename or directory) if is_denied else segments.CORRUPTION_HINT
+        raise LogFault(f"cannot read the log in {directory}: {text}", hint=hint) from error
     return reader.build_result(directory, leftovers)
 
 

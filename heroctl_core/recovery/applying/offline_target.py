@@ -15,9 +15,16 @@ from typing import Final, cast
 
 from ...base import files
 from ...base.clock import rfc3339
+from ...base.ownership import chown_to_match_owner
 from ...crypto.keys import BackupKey
-from ...errors import ArchiveError, FileFault, NodeFault, RecoveryError
-from ...raft.datadir.checks import RECEIPT_FILE, Receipt, read_header, read_receipt
+from ...errors import ArchiveError, FileFault, HeroctlError, NodeFault, RecoveryError
+from ...raft.datadir.checks import (
+    RECEIPT_FILE,
+    Receipt,
+    read_current_generation_name,
+    read_header,
+    read_receipt,
+)
 from ...raft.datadir.directory import GENERATION_RECEIPT_FILE, DataDirectory
 from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import Identity, read_json, write_json
@@ -38,7 +45,7 @@ from ..planning.copies import is_copy
 from ..planning.plan import RestorePlan
 from ..shared_config import StoredRow, awaits_shared_config, read_copy, rebind_row, write_copy
 from .former_generations import write_final_state, write_seen_revisions
-from .target import TargetState
+from .target import TargetState, note_state_was_replaced
 
 FIRST_TERM: Final = 1
 
@@ -225,6 +232,7 @@ class DataDirTarget:
         for path in (self.spool, self.backups, self._data_dir.generations):
             with files.wrap_os_errors(path):
                 path.mkdir(mode=0o700, exist_ok=True)
+        chown_to_match_owner(self._data_dir.path, self._data_dir.path)
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Write the new generation to the spool, removing it again on failure."""
@@ -288,7 +296,7 @@ class DataDirTarget:
         write_seen_revisions(staged, plan.stored)
         write_final_state(staged, plan.options._final)
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
-        files.chown_to_match_owner(staged, self._data_dir.path)
+        chown_to_match_owner(staged, self._data_dir.path)
 
     def note_progress(self) -> None:
         """Do nothing, because a staged generation does not expire."""
@@ -303,10 +311,24 @@ class DataDirTarget:
         files.fsync_dir(self.spool)
 
     def switch(self, plan: RestorePlan, over: TargetState | None = None) -> int:
-        """Make the new generation current. This always succeeds, as there are no writers."""
-        self._data_dir.make_current(self._build_generation_header(plan))
-        files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
+        """Make the new generation current. There are no writers that could prevent this."""
+        chown_to_match_owner(self._data_dir.path, self._data_dir.path)
+        header = self._build_generation_header(plan)
+        try:
+            self._data_dir.make_current(header)
+        except HeroctlError as error:
+            if self._is_current(header):
+                note_state_was_replaced(error, plan)
+            raise
         return plan.revision
+
+    def _is_current(self, header: Header) -> bool:
+        """Check whether the file CURRENT is known to name this generation."""
+        try:
+            name = read_current_generation_name(self._data_dir.path / "CURRENT")
+        except HeroctlError:
+            return False
+        return name == header.directory_name
 
     def get_replaced_state(self, before: TargetState) -> TargetState:
         """Return `before`, because nothing writes to a stopped node's directory."""
@@ -323,7 +345,7 @@ class DataDirTarget:
             cluster = (receipt["cluster_id"], self._cluster_name)
             write_copy(self._data_dir.path, None if row is None else StoredRow(row, cluster))
         write_json(self._data_dir.path / RECEIPT_FILE, receipt)
-        files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
+        chown_to_match_owner(self._data_dir.path, self._data_dir.path)
 
     def _build_generation_header(self, plan: RestorePlan) -> Header:
         identity = self._data_dir.identity

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from ...catalogue.records.backup_records import Check
 from ...crypto.keys import BackupKey
+from ...errors import HeroctlError
 from ...raft.datadir.checks import Receipt
 from ...state.audit import Audit
 from ...state.machine import DumpState, View
@@ -101,6 +102,16 @@ class RestoreTarget(Protocol):
 
     def write_receipt(self, receipt: Receipt) -> None:
         """Record that the restore is complete. This is the last step."""
+
+
+def note_state_was_replaced(error: HeroctlError, plan: RestorePlan) -> None:
+    """Rewrite an error that followed the switch, because other errors mean that nothing changed."""
+    error.message = f"the state was already replaced, but a later step failed: {error.message}"
+    error.args = (error.message,)
+    if plan.present.runs:
+        error.hint = "correct that error, but do not repeat the restore; see: heroctl status"
+    else:
+        error.hint = "correct that error, then run the same command again to finish the restore"
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from ...base.clock import rfc3339
-from ...base.files import wrap_os_errors, write_atomic
+from ...base.files import create_directory, fsync_dir, wrap_os_errors
+from ...base.ownership import ensure_subdirectory, write_owned_file
 from ...catalogue.records.backup_records import Check, RestoreTest, to_json
 from ...responses.backups import EvidenceJson
 
@@ -161,8 +162,10 @@ def store_report(directory: Path, name: str, evidence: Evidence) -> Path:
         FileFault: The report cannot be written.
     """
     path = directory / f"{name.replace(':', '')}{_MAIN_SUFFIX}"
+    create_directory(directory.parent)
+    ensure_subdirectory(directory)
+    fsync_dir(directory.parent)
     with wrap_os_errors(directory):
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if path.exists():
             return path
         for old in sorted(directory.glob(f"*{_MAIN_SUFFIX}"))[: 1 - MAX_STORED_REPORTS]:
@@ -170,7 +173,7 @@ def store_report(directory: Path, name: str, evidence: Evidence) -> Path:
                 old.with_suffix(suffix).unlink(missing_ok=True)
     report = evidence.to_json()
     for suffix in sorted(RENDERERS, key=_MAIN_SUFFIX.__eq__):
-        write_atomic(
+        write_owned_file(
             path.with_suffix(suffix), render_report(report, suffix).encode(errors="replace")
         )
     return path

@@ -28,7 +28,6 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_archived_shared_config,
-    store_initial_shared_config,
 )
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.injectors.s3_faults import S3Faults, s3_faults
@@ -194,10 +193,10 @@ def test_initial_configuration_is_in_the_first_backup_and_serves_offline_command
     key = load_key_file(site.key_file)
     address = site.blocks["raft"]["listen"]
     initial = SharedConfig(Backup(enabled=True, storage=(Storage("local", "far", path=far),)))
-    offline.bootstrap(
-        offline.LocalSettings(site.data_dir, node_name="n1", cluster_name="prod", address=address)
+    local = offline.LocalSettings(
+        site.data_dir, wrapping=key, node_name="n1", cluster_name="prod", address=address
     )
-    store_initial_shared_config(site.data_dir, key, initial)
+    offline.bootstrap(local, shared=initial)
     with site.open() as plane:
         archive = wait_for_backup(plane, far)
     with open_archive(archive, [key]) as opened:
@@ -205,7 +204,7 @@ def test_initial_configuration_is_in_the_first_backup_and_serves_offline_command
         assert archived == replace(initial, members={"n1": address})
         with pytest.raises(WrongKey):
             read_archived_shared_config(opened, [generate_key_file(tmp_path / "other.key")])
-    store_initial_shared_config(site.data_dir, key, SharedConfig())  # It is too late for this.
+    offline.bootstrap(local, exist_ok=True, shared=SharedConfig())  # It is too late for this.
     shutil.rmtree(site.data_dir / "backups")
     assert site.run("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "prod") == 0
     output = capfd.readouterr().out

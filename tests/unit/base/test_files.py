@@ -15,12 +15,13 @@ import pytest
 from heroctl_core.base.files import (
     UNSYNCED_BYTES_MAX,
     AtomicFile,
-    chown_to_match_owner,
+    create_directory,
     fsync_dir,
     read_private_file,
     wrap_os_errors,
     write_atomic,
 )
+from heroctl_core.base.ownership import chown_to_match_owner
 from heroctl_core.errors import Busy, FileFault, UsageError
 
 
@@ -264,3 +265,15 @@ def test_chown_like_works_as_root_and_skips_links(tmp_path: Path) -> None:
     for path in (created, created / "deep", created / "deep" / "file"):
         assert (path.stat().st_uid, path.stat().st_gid) == expected
     assert (outside / "file").stat().st_uid == os.geteuid()
+
+
+def test_another_worker_may_create_the_directory_first(tmp_path, monkeypatch):
+    mkdir = Path.mkdir
+
+    def lose_the_race(path, **options):
+        mkdir(path, mode=0o700)
+        mkdir(path, **options)
+
+    monkeypatch.setattr(Path, "mkdir", lose_the_race)
+    create_directory(tmp_path / "state")
+    assert (tmp_path / "state").is_dir()

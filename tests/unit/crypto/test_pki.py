@@ -62,13 +62,46 @@ def test_existing_ca_and_certificate_files_are_not_overwritten(ca_dir: Path) -> 
     with pytest.raises(UsageError, match=r"ca\.crt already exists"):
         pki.create_ca(ca_dir, "prod")
     pki.issue_certificate(ca_dir, "node-1")
-    (ca_dir / "node-1.crt").unlink()
-    with pytest.raises(UsageError, match=r"node-1\.key already exists"):
+    with pytest.raises(UsageError, match=r"node-1\.crt already exists"):
         pki.issue_certificate(ca_dir, "node-1")
     assert {path: path.read_bytes() for path in before} == before
 
 
-def test_failed_certificate_write_leaves_no_key(tmp_path: Path) -> None:
+def test_key_that_an_interruption_left_gets_its_certificate(ca_dir: Path) -> None:
+    (ca_dir / "ca.crt").unlink()
+    ca_key = (ca_dir / "ca.key").read_bytes()
+    assert pki.create_ca(ca_dir, "prod").has_existing_key
+    assert not pki.issue_certificate(ca_dir, "node-1").has_existing_key
+    (ca_dir / "node-1.crt").unlink()
+    node_key = (ca_dir / "node-1.key").read_bytes()
+    assert pki.issue_certificate(ca_dir, "node-1").has_existing_key
+    assert (ca_dir / "ca.key").read_bytes() == ca_key
+    assert (ca_dir / "node-1.key").read_bytes() == node_key
+    assert not load_credentials(tls_files_in(ca_dir)).warnings
+
+
+@pytest.mark.parametrize("problem", ["junk", "public", "another user's", "the CA's"])
+def test_unsuitable_key_is_neither_used_nor_overwritten(
+    ca_dir: Path, monkeypatch: pytest.MonkeyPatch, problem: str
+) -> None:
+    issued = pki.issue_certificate(ca_dir, "node-1")
+    issued.cert_file.unlink()
+    if problem == "junk":
+        issued.key_file.write_text("mine")
+    elif problem == "public":
+        issued.key_file.chmod(0o644)
+    elif problem == "another user's":
+        monkeypatch.setattr(os, "geteuid", lambda: issued.key_file.stat().st_uid + 1)
+    else:
+        issued.key_file.write_bytes((ca_dir / "ca.key").read_bytes())
+    before = issued.key_file.read_bytes()
+    with pytest.raises(UsageError, match=r"node-1\.key already exists"):
+        pki.issue_certificate(ca_dir, "node-1")
+    assert issued.key_file.read_bytes() == before
+    assert not issued.cert_file.exists()
+
+
+def test_failed_certificate_write_can_be_repeated(tmp_path: Path) -> None:
     """The same command must work once there is space again."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (300, before[1]))  # A key has 241 bytes.

@@ -194,7 +194,7 @@ def test_setup_replaces_a_key_file_only_with_a_kit_that_contains_it(tmp_path: Pa
     files = NodeFiles(tmp_path / "server.yaml", tmp_path / "data")
     write_key(files.key_file, OLD)
     config = model.Config(backup=model.Backup(encryption_key_file=(files.key_file,)))
-    files.write(files.load_key([KIT]), config)
+    files.write(files.load_key([KIT]), config, KeyState(NEW.key_id))
     assert expand_keys([files.load_key([OLD])]) == [NEW, OLD]
     with pytest.raises(WrongKey):
         files.load_key([RIVAL])

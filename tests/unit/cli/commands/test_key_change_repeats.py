@@ -45,6 +45,24 @@ def test_repeated_change_continues_with_the_first_kit(cli: Cli, key_file: Path) 
     assert load_key_file(kit) == key
 
 
+def test_kit_is_written_only_with_its_ca(cli: Cli, key_file: Path) -> None:
+    with key_file.with_name("server.yaml").open("a") as config:
+        config.write("\ntls: {auto: true}")
+    kit = key_file.with_name("kit")
+    ca_file = key_file.with_name("kit.ca.crt")
+    ca_file.mkdir()
+    assert "is a directory" in cli("key", "change", kit).err
+    assert not kit.exists()
+    ca_file.rmdir()
+    ca_file.write_text("of an interrupted attempt")
+    assert cli("key", "change", kit).code == 0
+    expected = export_ca_certificate(load_key_file(kit), "heroctl")
+    assert ca_file.read_bytes() == expected
+    kit.write_text("something else")
+    assert "already exists" in cli("key", "change", kit).err
+    assert ca_file.read_bytes() == expected
+
+
 def test_installing_the_old_kit_says_that_it_stays_valid(cli: Cli, key_file: Path) -> None:
     old = write_key(key_file.with_name("old"), OLD)
     new = write_key(key_file.with_name("new"), KIT)

@@ -1,4 +1,4 @@
-"""Tests for `heroctl tls ca`."""
+"""Tests for `heroctl tls`."""
 
 from __future__ import annotations
 
@@ -47,3 +47,11 @@ def test_cluster_name_comes_from_the_kit_and_is_never_guessed(
     config.write_text("cluster: {name: staging}")
     done = cli("tls", "ca", "--key-file", "-", stdin=kit)
     assert done.code == 2 and "--cluster shop or --cluster staging" in done.err
+
+
+def test_repeated_init_says_that_it_kept_the_key(cli: Callable[..., Any], tmp_path: Path) -> None:
+    command = ("tls", "init", "--cluster", "prod", "--out", tmp_path)
+    assert "already existed" not in cli(*command).err
+    (tmp_path / "ca.crt").unlink()
+    done = cli(*command)
+    assert done.code == 0 and f"{tmp_path}/ca.key already existed" in done.err

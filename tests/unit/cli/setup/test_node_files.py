@@ -11,6 +11,7 @@ import pytest
 
 from heroctl_cli.setup.node_files import NodeFiles
 from heroctl_core.config.model import Backup, Config
+from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, combine_keys, generate_key
 from tests.harness.paths import ROOT
 
@@ -29,7 +30,8 @@ def files(tmp_path: Path) -> NodeFiles:
 
 
 def write(files: NodeFiles, key: BackupKey = KEY) -> None:
-    files.write(key, Config(backup=Backup(encryption_key_file=(files.key_file,))))
+    config = Config(backup=Backup(encryption_key_file=(files.key_file,)))
+    files.write(key, config, KeyState(key.key_id))
 
 
 def read_access(path: Path) -> tuple[int, int, int]:

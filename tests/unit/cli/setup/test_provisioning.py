@@ -109,7 +109,7 @@ def test_repeated_init_changes_nothing_and_writes_no_second_kit(cli: Cli, tmp_pa
 
 
 def test_init_if_needed_finishes_an_interrupted_attempt(cli: Cli, first: Machine) -> None:
-    (first.data_dir / "shared.json").unlink()  # This is the last file that init writes.
+    (first.data_dir / "shared.json").unlink()  # Release 0.11.0 wrote this file last.
     assert "created cluster" in cli(*init(first, "--if-needed")).out
     assert (first.data_dir / "shared.json").exists()
 

@@ -304,6 +304,8 @@ def test_killed_init_is_finished_by_repeating_it(
     (tmp_path / "backups").mkdir()
     command = build_init_command(machine, "--backup", tmp_path / "backups")
     for _ in iter_killed_attempts(killed, machine, command):
+        names = {path.name for path in machine.data_dir.glob("*")}
+        assert "CURRENT" not in names or {"shared.json", "keys.json"} <= names
         done = cli(*command)
         assert done.code == 0, done.err
         assert load_key_file(machine.kit_file) == load_key_file(machine.directory / "backup.key")
@@ -316,6 +318,8 @@ def test_killed_recover_is_finished_by_repeating_it(
 ) -> None:
     command = lost.build_recover_command(machine, "-o", "json")
     for _ in iter_killed_attempts(killed, machine, command):
+        names = {path.name for path in machine.data_dir.glob("*")}
+        assert "CURRENT" not in names or "keys.json" in names
         done = cli(*command)
         assert done.code == 0, done.err
         assert json.loads(done.out)["counts"]["jobs"] == 2

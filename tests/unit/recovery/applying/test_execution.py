@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import signal
@@ -11,6 +12,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import count
 from pathlib import Path
 from threading import Event
 
@@ -18,7 +20,7 @@ import pytest
 
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.errors import CommandRejected, RecoveryError
+from heroctl_core.errors import CommandRejected, HeroctlError, RecoveryError
 from heroctl_core.node.restores import offline
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.applying.execution import STEPS
@@ -95,6 +97,37 @@ def rows_of_old(folder: DataDirectory, old: object) -> list[bool]:
     current = folder.generation_directory
     others = [p for p in folder.generations.iterdir() if p != current]
     return [(p / "header.json").exists() for p in others]
+
+
+@pytest.mark.slow
+def test_error_says_whether_the_state_was_replaced(tmp_path: Path, prepared: Path) -> None:
+    """Fail each sync in turn."""
+    old = rows(StoppedNode(prepared / "data").view())
+    outcomes = set()
+    syncs = []
+
+    def sync(fd: int) -> None:
+        syncs.append(fd)
+        if len(syncs) == failing:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    for failing in count(1):
+        path = tmp_path / str(failing)
+        copy_node(prepared, path)
+        syncs.clear()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "fsync", sync)
+            try:
+                restore(path)
+            except HeroctlError as error:
+                is_replaced = rows(StoppedNode(path / "data").view()) != old
+                assert str(error).startswith("the state was already replaced") == is_replaced, error
+                assert not is_replaced or "run the same command again" in error.hint
+                outcomes.add(is_replaced)
+        if len(syncs) < failing:
+            break
+        check(path, prepared)
+    assert outcomes == {False, True}
 
 
 @pytest.mark.parametrize("step", STEPS)

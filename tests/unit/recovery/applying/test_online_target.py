@@ -25,6 +25,7 @@ from heroctl_core.errors import (
     Damaged,
     EpochChanged,
     FileFault,
+    NodeFault,
     NotApplied,
     RecoveryError,
 )
@@ -214,6 +215,20 @@ def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive:
     backups.unlink()
     backups.with_name("aside").rename(backups)
     plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
+    assert plane.status().rows["jobs"] == 2
+
+
+@pytest.mark.process
+def test_error_after_the_switch_advises_against_repeating(
+    plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise NodeFault("this node is stopping")
+
+    monkeypatch.setattr(RunningClusterTarget, "get_replaced_state", fail)
+    with pytest.raises(NodeFault, match=r"already replaced.*this node is stopping") as raised:
+        plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
+    assert "do not repeat" in raised.value.hint
     assert plane.status().rows["jobs"] == 2
 
 
