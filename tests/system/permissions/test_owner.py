@@ -3,12 +3,29 @@
 from __future__ import annotations
 
 import os
+import shlex
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from heroctl_core.base.files import chown_to_match_owner, write_atomic
+from heroctl_core import ControlPlane
+from heroctl_core.base.files import write_atomic
+from heroctl_core.base.ownership import chown_to_match_owner, ensure_subdirectory
+from tests.harness.power.machine import SERVICE_USER, create_machine
+
+# The program first imports what it needs, because Python or the checkout may be private to root.
+AS_SERVICE = f"""
+import os, sys, tempfile
+from heroctl_core import ControlPlane
+with tempfile.TemporaryDirectory() as directory:
+    for _ in range(2):
+        ControlPlane.open(data_dir=directory).close()
+os.setuid({SERVICE_USER})
+ControlPlane.open(data_dir=sys.argv[1]).close()
+"""
 
 
 def test_file_swapped_for_hard_link_is_not_chowned(
@@ -31,3 +48,30 @@ def test_file_swapped_for_hard_link_is_not_chowned(
     monkeypatch.setattr(os, "chown", swap)
     chown_to_match_owner(mine.parent, mine.parent)
     assert roots.stat().st_uid == 0
+
+
+def test_root_hands_over_only_its_own_subdirectory(tmp_path: Path) -> None:
+    """An interrupted command leaves one of root's. Another user's may be deliberate."""
+    os.chown(tmp_path, 1234, 1235)
+    for name, owner in (("roots", 0), ("others", 4321)):
+        (tmp_path / name).mkdir()
+        os.chown(tmp_path / name, owner, owner)
+    for name in ("new", "roots", "others"):
+        ensure_subdirectory(tmp_path / name)
+    owners = {path.name: path.stat().st_uid for path in tmp_path.iterdir()}
+    assert owners == {"new": 1234, "roots": 1234, "others": 4321}
+
+
+@pytest.mark.parametrize("pattern", ["lock", "*", "generations/*/log/*"])
+def test_program_gets_the_command_that_hands_over_roots_files(pattern: str) -> None:
+    with create_machine(has_service=True) as machine:
+        ControlPlane.open(data_dir=machine.data_dir).close()
+        chown_to_match_owner(machine.data_dir, machine.data_dir)
+        for path in machine.data_dir.glob(pattern):
+            os.chown(path, 0, 0)
+        command = [sys.executable, "-c", AS_SERVICE, machine.data_dir]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        _, found, printed = done.stderr.partition("hint: run: sudo ")
+        assert found, done.stderr
+        subprocess.run(shlex.split(printed), check=True)
+        subprocess.run(command, check=True)

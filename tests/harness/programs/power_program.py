@@ -1,0 +1,50 @@
+"""Write to an embedded node and print each acknowledged name, or print what the node holds."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+from heroctl_core import ControlPlane
+from heroctl_core.raft.consensus import compaction
+from heroctl_core.raft.consensus.node import RaftNode
+from heroctl_core.raft.log.entry_log import RaftLog
+
+
+def write(data_dir: Path, values: dict[str, str]) -> None:
+    data_dir.mkdir(parents=True)  # Programs often do this themselves, and never sync it.
+    with ControlPlane.open(data_dir=data_dir) as plane:
+        for name, value in values.items():
+            if name == "secret":
+                plane.secrets.put(name, value)
+            else:
+                plane.settings.put(name, value)
+            print(name, flush=True)
+
+
+def compact_often() -> None:
+    """Make a few writes cause what takes 64 MiB otherwise."""
+    compaction.DUMP_AFTER_ENTRIES = 4
+    RaftNode.__init__.__kwdefaults__["kept_entries"] = 1
+    for method in (RaftLog.create, RaftLog.open):
+        method.__kwdefaults__["segment_bytes"] = 16 * 1024
+
+
+def read(data_dir: Path) -> None:
+    with ControlPlane.open(data_dir=data_dir) as plane:
+        values = {setting.name: setting.value for setting in plane.settings.list()}
+        for secret in plane.secrets.list():
+            values[secret.name] = plane.secrets.get(secret.name).value.decode()
+        plane.secrets.put("after-the-start", "works")
+    print(json.dumps(values))
+
+
+if __name__ == "__main__":
+    action, directory, *rest = sys.argv[1:]
+    if action == "compact":
+        compact_often()
+    if action == "read":
+        read(Path(directory))
+    else:
+        write(Path(directory), json.loads(rest[0]))
