@@ -18,6 +18,7 @@ from typing import Final
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.errors import Unreachable
+from tests.harness.cli.subprocesses import make_environment
 from tests.harness.forked import run_command, start_command
 from tests.harness.polling import DEADLINE_S, wait
 
@@ -56,8 +57,7 @@ class Machine:
         self.kit = self.config.with_name("recovery-kit.txt")
         self.data_dir = self.config.with_name("data")
         self.address = _find_raft_address()
-        self.env = {name: value for name, value in os.environ.items() if "HEROCTL_" not in name}
-        self.env |= {"HEROCTL_CONFIG": str(self.config), "HOME": str(directory)}
+        self.env = make_environment(HEROCTL_CONFIG=str(self.config), HOME=str(directory))
         self._log = directory / "server.log"
         self._credentials = directory / "credentials"
         for path in (self.disk, self.home, self._credentials):

@@ -2,8 +2,8 @@
 
 What the directory holds at the start is durable. Data, sizes, owners and modes become durable when
 their file is synced, and names when their directory is. A rename is atomic, and a write can be torn
-at a sector. Any other change may be lost, whatever happens to earlier and later ones. Real file
-systems keep more order than this.
+at its first sectors. Any other change may be lost, whatever happens to earlier and later ones. Real
+file systems keep more order than this.
 
 Sockets, symbolic links and times are not modeled. A user's group has the same id as the user.
 """
@@ -16,6 +16,7 @@ import stat
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -25,6 +26,8 @@ END: Final = sys.maxsize  # The instant after the last call. Other instants are 
 UMASK: Final = 0o022
 _START: Final = -1
 _SECTOR_BYTES: Final = 512
+# A faulty search of a torn write may fail for only one of five consecutive cuts.
+_CUTS_MAX: Final = 6
 _NEW_THREAD_CALLS: Final = ("clone", "clone3", "fork", "vfork")
 
 ChangeKind = Literal["names", "data", "torn data", "size", "owner", "mode"]
@@ -49,7 +52,7 @@ class Change:
 
     Attributes:
         inode: The file or directory whose sync makes the change durable.
-        kind: What changes. "torn data" is the second part of a write.
+        kind: What changes. "torn data" is a part of a write other than its first.
         value: For names, a list of (directory, name, inode or None). For data, (offset, bytes).
             For an owner, (user, group), of which one may be -1.
         description: The change in words, for the message of a failed test.
@@ -229,13 +232,13 @@ class DiskModel:
     def _write(self, inode: Inode, data: bytes, offset: int, path: str) -> None:
         if offset + len(data) > inode.size:
             self._resize(inode, offset + len(data), path)
-        middle = (offset + len(data) // 2) // _SECTOR_BYTES * _SECTOR_BYTES
-        if middle <= offset:
-            self._add(inode, "data", (offset, data), f"data of {path} at {offset}")
-            return
-        cut = middle - offset
-        self._add(inode, "data", (offset, data[:cut]), f"data of {path} at {offset}")
-        self._add(inode, "torn data", (middle, data[cut:]), f"data of {path} at {middle}")
+        end = offset + len(data)
+        first_cut = (offset // _SECTOR_BYTES + 1) * _SECTOR_BYTES
+        cuts = range(first_cut, end, _SECTOR_BYTES)[:_CUTS_MAX]
+        for start, stop in pairwise([offset, *cuts, end]):
+            kind: ChangeKind = "data" if start == offset else "torn data"
+            part = data[start - offset : stop - offset]
+            self._add(inode, kind, (start, part), f"data of {path} at {start}")
 
     def _sync(self, call: SystemCall, inode: Inode, path: str) -> None:
         self.syncs.append((call.ended, os.path.relpath(path, self.root)))

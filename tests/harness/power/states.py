@@ -39,7 +39,7 @@ class Entry:
 Tree = dict[str, Entry]  # By relative path. A directory precedes its entries.
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class State:
     """A directory after a power failure.
 
@@ -48,7 +48,7 @@ class State:
         output: What the commands had printed.
         description: When the power failed, and what was lost.
         has_lost_all: Whether only durable changes were kept.
-        is_torn: Whether only the end of one write was lost.
+        is_torn: Whether the changes were kept up to the middle of a write.
     """
 
     tree: Tree = field(repr=False)
@@ -70,12 +70,14 @@ def list_states(model: DiskModel) -> list[State]:
             key = _identify(tree)
             earlier = states.pop(key, None)
             losses = ", ".join(change.description for change in lost) or "nothing"
+            is_end = bool(lost) and lost == unsynced[-len(lost) :]
+            is_torn = is_end and lost[0].kind == "torn data"
             states[key] = State(
                 tree,
                 printed.decode(errors="replace"),
                 f"the power fails {when}; lost: {losses}",
                 has_lost_all=lost == unsynced or bool(earlier and earlier.has_lost_all),
-                is_torn=[change.kind for change in lost] == ["torn data"],
+                is_torn=is_torn or bool(earlier and earlier.is_torn),
             )
     return list(states.values())
 

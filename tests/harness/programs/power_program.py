@@ -10,9 +10,12 @@ from heroctl_core import ControlPlane
 from heroctl_core.raft.consensus import compaction
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.log.entry_log import RaftLog
+from tests.harness.polling import wait
+
+DUMP_AFTER_ENTRIES = 4
 
 
-def write(data_dir: Path, values: dict[str, str]) -> None:
+def write(data_dir: Path, values: dict[str, str], *, compacts: bool) -> None:
     data_dir.mkdir(parents=True)  # Programs often do this themselves, and never sync it.
     with ControlPlane.open(data_dir=data_dir) as plane:
         for name, value in values.items():
@@ -21,14 +24,21 @@ def write(data_dir: Path, values: dict[str, str]) -> None:
             else:
                 plane.settings.put(name, value)
             print(name, flush=True)
+            if compacts:
+                wait(lambda: is_compacted(plane))
 
 
-def compact_often() -> None:
+def is_compacted(plane: ControlPlane) -> bool:
+    raft = plane.status().raft
+    return raft.last_index - raft.first_index <= DUMP_AFTER_ENTRIES + 1
+
+
+def lower_compaction_thresholds() -> None:
     """Make a few writes cause what takes 64 MiB otherwise."""
-    compaction.DUMP_AFTER_ENTRIES = 4
+    compaction.DUMP_AFTER_ENTRIES = DUMP_AFTER_ENTRIES
     RaftNode.__init__.__kwdefaults__["kept_entries"] = 1
     for method in (RaftLog.create, RaftLog.open):
-        method.__kwdefaults__["segment_bytes"] = 16 * 1024
+        method.__kwdefaults__["segment_bytes"] = 6 * 1024
 
 
 def read(data_dir: Path) -> None:
@@ -43,8 +53,8 @@ def read(data_dir: Path) -> None:
 if __name__ == "__main__":
     action, directory, *rest = sys.argv[1:]
     if action == "compact":
-        compact_often()
+        lower_compaction_thresholds()
     if action == "read":
         read(Path(directory))
     else:
-        write(Path(directory), json.loads(rest[0]))
+        write(Path(directory), json.loads(rest[0]), compacts=action == "compact")

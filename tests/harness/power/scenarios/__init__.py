@@ -59,7 +59,10 @@ def find_violations(name: str, sample: int | None = None) -> Iterator[str]:
     with create_machine(has_service=name.startswith(_SUDO)) as machine:
         recording = SCENARIOS[name](machine)
         states = list_states(recording.model)
-        chosen = states if sample is None else sample_states(states, sample, seed=name)
+        chosen = states
+        if sample is not None:
+            sampled = sample_states(states, sample, seed=name)
+            chosen = [each for each in states if each in sampled or recording.is_essential(each)]
         assert any(state.output for state in chosen), "the scenario has reported no success"
         print(f"{name}: checking {len(chosen)} of {len(states)} states")
         for state in chosen:

@@ -20,10 +20,17 @@ from ..states import State, write_tree
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """What some commands did, and the check of a state, which is on the disk during the call."""
+    """What some commands did, and how to check the states.
+
+    Attributes:
+        model: The changes that the commands made.
+        check: Fails unless a state follows the rules. The state is on the disk during the call.
+        is_essential: Selects the states that every sample must have.
+    """
 
     model: DiskModel
     check: Callable[[State], None]
+    is_essential: Callable[[State], bool] = lambda _: False
 
 
 def record_command(machine: Machine, words: Sequence[object]) -> DiskModel:
