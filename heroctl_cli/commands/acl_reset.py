@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from heroctl_core.base.group_access import IDENTITY_FILE
 from heroctl_core.base.ownership import chown_to_match_owner
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.client.typed_api import TypedApi
@@ -63,20 +66,30 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> TokenWrittenJson:
         config = None
     if config is not None:
         config = replace(config, api=Api(socket=config.api.socket))
-    plane = ControlPlane.open(
-        config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
-    )
-    try:
-        with plane:
+    with (
+        _hand_over_files_afterward(directory),
+        ControlPlane.open(
+            config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
+        ) as plane,
+    ):
+        try:
             return plane.acl.reset(actor=operator(os.getuid(), get_login_name())).to_json()
-    except NotApplied as error:
-        error.hint = (
-            "start the other nodes first; if they are permanently lost: heroctl snapshot "
-            "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
-        )
-        raise
+        except NotApplied as error:
+            error.hint = (
+                "start the other nodes first; if they are permanently lost: heroctl snapshot "
+                "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
+            )
+            raise
+
+
+@contextmanager
+def _hand_over_files_afterward(directory: Path) -> Iterator[None]:
+    """Give the service what root's node has written, even if its start was interrupted."""
+    try:
+        yield
     finally:
-        chown_to_match_owner(directory, directory)  # The node also writes files while it closes.
+        if os.access(directory / IDENTITY_FILE, os.F_OK):  # A mistaken path must stay as it is.
+            chown_to_match_owner(directory, directory)
 
 
 def print_bootstrap_token(response: TokenWrittenJson) -> None:

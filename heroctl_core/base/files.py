@@ -42,6 +42,8 @@ AMPLE_FREE_BYTES: Final = 5 * 1024**3  # This much free space is enough on a dis
 
 # The errors of link(2) on a file system without hard links. Windows reports EINVAL.
 _NO_HARD_LINKS: Final = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK, errno.EINVAL)
+# A sandbox may deny a parent directory that its mode allows, and some file systems cannot sync one.
+_CANNOT_SYNC: Final = (errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EROFS)
 _OWNER_HINT: Final = "run the command as the user who owns the path, or choose another path"
 _HINTS: Final = {
     errno.ENOSPC: "free some space or choose another directory, then try again",
@@ -93,10 +95,13 @@ def fsync_parents(path: Path) -> None:
     with wrap_os_errors(path):
         device = path.stat().st_dev
         for parent in path.resolve().parents:
-            if parent.stat().st_dev != device:
-                return
-            if os.access(parent, os.R_OK):
-                fsync_dir(parent)
+            try:
+                if parent.stat().st_dev != device:
+                    return
+                portable.sync_directory(parent)
+            except OSError as error:
+                if error.errno not in _CANNOT_SYNC:
+                    raise
 
 
 def write_all(fd: int, data: bytes | memoryview) -> None:

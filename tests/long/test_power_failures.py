@@ -8,6 +8,8 @@ import pytest
 
 from tests.harness.power.scenarios import SCENARIOS, find_violations
 
+pytestmark = pytest.mark.timeout(3600)
+
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_every_state(name: str) -> None:

@@ -45,7 +45,12 @@ def _create_storage_adapter(
     config: StorageConfig, subdirectory: str, retry_policy: S3RetryPolicy
 ) -> BackupStorage:
     if config.type == "local" and config.path is not None:
-        return DirectoryStorage(config.name, config.path, subdirectory)
+        # Retention deletes thousands of change segments, and again any that reappear after a power
+        # failure.
+        syncs_deletions = subdirectory != CHANGES
+        return DirectoryStorage(
+            config.name, config.path, subdirectory, syncs_deletions=syncs_deletions
+        )
     if config.type == "s3" and config.bucket:
         try:
             check_bucket(config.bucket)

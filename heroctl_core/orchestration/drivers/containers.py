@@ -107,8 +107,7 @@ class ContainerDriver:
             file = self._get_secret_file(config, path)
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             # The directory protects the file on the host. In the container, any user may read it.
-            write_atomic(file, secrets[name])
-            file.chmod(0o444)
+            write_atomic(file, secrets[name], mode=0o444)
         self._create(config, variables, {})
 
     def recreate(self, config: InstanceConfig) -> None:

@@ -65,6 +65,8 @@ class JobUser:
             for _parent, directories, files, fd in os.fwalk(target, topdown=False):
                 for entry in (*directories, *files):
                     os.chown(entry, uid, gid, dir_fd=fd, follow_symlinks=False)
+            if any(target.iterdir()):
+                os.sync()  # A power failure could otherwise keep only the new owner of the top.
             os.chown(target, uid, gid)
 
 
@@ -117,6 +119,7 @@ def _look_up(name: str, data_dir: Path) -> JobUser | None:
     with suppress(FileExistsError):
         directory.mkdir()
         directory.chmod(0o711)
+        os.sync()  # No later start would repeat a change of the mode that a power failure undid.
     ids = entry.pw_uid, entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
     for path in (private, directory):
         if (status := path.stat()).st_uid or path.lstat().st_uid or _is_writable(status, ids):

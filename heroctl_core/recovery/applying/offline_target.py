@@ -318,7 +318,7 @@ class DataDirTarget:
             self._data_dir.make_current(header)
         except HeroctlError as error:
             if self._is_current(header):
-                note_state_was_replaced(error, plan)
+                note_state_was_replaced(error, is_running=plan.present.runs)
             raise
         return plan.revision
 

@@ -104,11 +104,11 @@ class RestoreTarget(Protocol):
         """Record that the restore is complete. This is the last step."""
 
 
-def note_state_was_replaced(error: HeroctlError, plan: RestorePlan) -> None:
+def note_state_was_replaced(error: HeroctlError, *, is_running: bool) -> None:
     """Rewrite an error that followed the switch, because other errors mean that nothing changed."""
     error.message = f"the state was already replaced, but a later step failed: {error.message}"
     error.args = (error.message,)
-    if plan.present.runs:
+    if is_running:
         error.hint = "correct that error, but do not repeat the restore; see: heroctl status"
     else:
         error.hint = "correct that error, then run the same command again to finish the restore"

@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -129,8 +130,7 @@ class Machine:
 
     def _try_start(self, stack: ExitStack, client: Client) -> bool:
         server = self._spawn_server()
-        stack.callback(server.wait)
-        stack.callback(server.kill)
+        stack.callback(_kill_with_children, server)
         wait(lambda: server.poll() is not None or _responds(client), every_s=0.02)
         if server.returncode is not None:
             with self._log.open("a") as log:
@@ -143,7 +143,9 @@ class Machine:
         if "LD_PRELOAD" in self.env or (self.has_service and not _can_service_import()):
             with self._log.open("a") as log:
                 command = self._build_server_command()
-                return subprocess.Popen(command, env=self.env, cwd="/", stdout=log, stderr=log)
+                return subprocess.Popen(
+                    command, env=self.env, cwd="/", stdout=log, stderr=log, start_new_session=True
+                )
         prepare = _become_service if self.has_service else None
         env = self.env | self._pass_credentials()
         return start_command(["server"], env, Path("/"), self._log, prepare)
@@ -185,6 +187,14 @@ def _find_raft_address() -> str:
         api_port, raft_port = find_free_ports(2)
         if raft_port == api_port + 1:
             return f"127.0.0.1:{raft_port}"
+
+
+def _kill_with_children(server: subprocess.Popen[bytes]) -> None:
+    """Kill a server and its helper processes, which would otherwise write into the next state."""
+    server.kill()
+    with suppress(ProcessLookupError):
+        os.killpg(server.pid, signal.SIGKILL)
+    server.wait()
 
 
 def _become_service() -> None:

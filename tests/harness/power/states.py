@@ -18,7 +18,7 @@ from typing import Final
 
 from .model import END, Change, DiskModel, Inode
 
-# Nothing reads these files after a crash, so states that differ only in their content count as one.
+# The content of these files does not matter after a crash, so it makes no state distinct.
 _SCRATCH_FILE: Final = re.compile(r"(\.partial|\.segment\.new|/lock|/spool/.+)$")
 _IN_SPOOL: Final = re.compile(r"/spool/[^/]+/")
 
@@ -91,11 +91,18 @@ def sample_states(states: Sequence[State], count: int, seed: str) -> list[State]
 
 
 def _list_unsynced_changes(model: DiskModel, at: int) -> list[Change]:
-    """Return the changes that are not durable at an instant, without those that nothing reads."""
+    """Return the changes that are not durable at an instant, except those that cannot matter."""
     changes = [change for change in model.changes if change.made_at < at <= change.durable_at]
     trees = (build_tree(model, at, ()), build_tree(model, at, set(changes)))
-    read = {e.inode for tree in trees for path, e in tree.items() if not _SCRATCH_FILE.search(path)}
-    return [change for change in changes if change.kind == "names" or change.inode in read]
+    paths = [(path, entry.inode) for tree in trees for path, entry in tree.items()]
+    visible = {inode for path, inode in paths if not _IN_SPOOL.search(path)}
+    read = {inode for path, inode in paths if not _SCRATCH_FILE.search(path)}
+    return [
+        change
+        for change in changes
+        if change.kind == "names"
+        or change.inode in (visible if change.kind in ("owner", "mode") else read)
+    ]
 
 
 def _choose_losses(unsynced: list[Change]) -> Iterator[list[Change]]:

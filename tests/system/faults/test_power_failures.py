@@ -32,13 +32,16 @@ def test_sample_of_states(name: str) -> None:
     assert not violations, "\n".join(violations)
 
 
-@pytest.mark.parametrize("is_skipped", ["S_ISREG", "S_ISDIR"])
+@pytest.mark.parametrize(
+    ("is_skipped", "symptom"), [("S_ISREG", "is not valid JSON"), ("S_ISDIR", "the node has []")]
+)
 def test_missing_sync_is_found(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_skipped: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_skipped: str, symptom: str
 ) -> None:
     (tmp_path / "sitecustomize.py").write_text(WITHOUT_SYNCS.format(is_skipped=is_skipped))
     monkeypatch.syspath_prepend(tmp_path)
-    assert next(find_violations("first-open", sample=0), None)
+    violations = find_violations("first-open", sample=0)
+    assert any(symptom in violation for violation in violations)
 
 
 def test_model_keeps_only_what_posix_promises(tmp_path: Path) -> None:

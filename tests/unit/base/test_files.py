@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import resource
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from heroctl_core.base import portable
 from heroctl_core.base.files import (
     UNSYNCED_BYTES_MAX,
     AtomicFile,
@@ -277,3 +279,18 @@ def test_another_worker_may_create_the_directory_first(tmp_path, monkeypatch):
     monkeypatch.setattr(Path, "mkdir", lose_the_race)
     create_directory(tmp_path / "state")
     assert (tmp_path / "state").is_dir()
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EINVAL, errno.EIO])
+def test_only_a_disk_error_of_a_parent_prevents_a_directory(tmp_path, monkeypatch, code):
+    synced = []
+
+    def sync_directory(path):
+        if path != tmp_path / "service":
+            raise OSError(code, os.strerror(code))
+        synced.append(path)
+
+    monkeypatch.setattr(portable, "sync_directory", sync_directory)
+    with pytest.raises(FileFault) if code == errno.EIO else nullcontext():
+        create_directory(tmp_path / "service" / "state")
+    assert synced == [tmp_path / "service"]

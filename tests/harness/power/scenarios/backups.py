@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from heroctl_core import Client
+from heroctl_core.client.typed_api import TypedApi
 from tests.harness.injectors.skewed_clock import SkewedClocks
 from tests.harness.polling import wait
 
@@ -94,11 +96,12 @@ def record_retention(machine: Machine) -> Recording:
     set_up_node(machine, "old")
     with machine.serve() as client:
         wait_until_ready(client)
+        _turn_off_restore_tests(machine, client)
         for _ in range(3):
             machine.run("backup", "run")
         machine.run("backup", "flush")
     machine.env = present
-    old = set(machine.store.glob("*.tar.gz"))
+    old = set(machine.disk.rglob("*.tar.gz"))
     with record(machine.disk, machine.env) as recorder, machine.serve_recorded(recorder) as client:
         wait_until_ready(client)
         recorder.run([*HEROCTL, "backup", "run"])
@@ -115,6 +118,13 @@ def record_retention(machine: Machine) -> Recording:
             _check_backups_continue(machine)
 
     return Recording(recorder.model, check)
+
+
+def _turn_off_restore_tests(machine: Machine, client: Client) -> None:
+    """Keep the monthly test, which would be overdue, from writing files at a random moment."""
+    destination = {"type": "local", "path": str(machine.store)}
+    backup = {"enabled": True, "storage": [destination], "continuous": {}}
+    TypedApi(client).put_shared_config({"backup": backup})
 
 
 def _check_backups_continue(machine: Machine) -> None:

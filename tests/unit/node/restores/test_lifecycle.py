@@ -20,6 +20,7 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import (
     Busy,
     CommandRejected,
+    FileFault,
     LogFull,
     OutcomeUnknown,
     RecoveryError,
@@ -204,6 +205,21 @@ def test_loading_the_state_may_outlast_other_engine_calls(
     with ControlPlane.open(config, wait_s=0) as plane:
         plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         assert _generation(plane) == 2
+
+
+def test_failure_to_load_the_new_generation_says_that_it_is_current(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
+
+    def fail(_: Runtime) -> None:
+        raise FileFault("frozen.json: input/output error")
+
+    with ControlPlane.open(config, wait_s=0) as plane:
+        monkeypatch.setattr(Runtime, "thaw", fail)
+        with pytest.raises(FileFault, match=r"already replaced.*input/output error"):
+            plane.lifecycle.force_bootstrap(archive, RestoreOptions())
 
 
 def test_freeze_on_a_full_disk_can_be_retried(
