@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from heroctl_core import Client
 from heroctl_core.base import portable
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files import create_directory, write_atomic
 from heroctl_core.base.local_ports import find_free_ports, is_port_free
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
-from heroctl_core.errors import HeroctlError, NodeFault, UsageError
+from heroctl_core.errors import Conflict, HeroctlError, NodeFault, UsageError
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import StatusJson
@@ -36,6 +36,7 @@ T = TypeVar("T")
 
 READY_TIMEOUT_S: Final = 120.0  # A busy machine may need a minute to start three nodes.
 STOP_TIMEOUT_S: Final = 60.0
+_FIRST_TOKEN: Final = "operator"  # noqa: S105 - this is its name
 _POLL_S: Final = 0.02
 _LOG_LINES: Final = 15
 
@@ -129,7 +130,7 @@ class LocalCluster:
         """
         self.directory = directory.resolve()
         self.name = name
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        create_directory(directory)
         if not self.key_file.exists():
             generate_key_file(self.key_file)
         layout_file = self.directory / "cluster.json"
@@ -294,7 +295,11 @@ class LocalCluster:
         """Create the operator token if it does not exist yet, and return its path."""
         if not self.token_file.exists():
             with next(iter(self.nodes.values())).client() as client:
-                token = TypedApi(client).bootstrap_acl()["token"]
+                api = TypedApi(client)
+                try:
+                    token = api.bootstrap_acl()["token"]
+                except Conflict:  # An interrupted run has created the token, but not its file.
+                    token = api.replace_token(_FIRST_TOKEN, {}, None)["token"]
             write_atomic(self.token_file, token.encode() + b"\n")
         return self.token_file
 
@@ -349,7 +354,7 @@ class LocalCluster:
 
     def _write_node_config(self, node: LocalNode, election_timeout_ms: int) -> None:
         """Write the node's server.yaml."""
-        node.directory.mkdir(exist_ok=True, mode=0o700)
+        create_directory(node.directory)
         config = {
             "cluster": {"name": self.name, "bootstrap_expect": len(self.nodes)},
             "node": {"name": node.name, "data_dir": str(node.data_dir)},

@@ -16,7 +16,7 @@ from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base import portable
-from heroctl_core.base.files import wrap_os_errors, write_atomic
+from heroctl_core.base.files import create_directory, write_atomic
 from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.group_access import remove_group_access
 from heroctl_core.base.secret_files import read_secret
@@ -61,16 +61,16 @@ def run_dev_cluster(nodes: int, data_dir: Path, has_agents: bool) -> None:
     signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT)
     backups = data_dir.resolve() / _BACKUP_DIR_NAME
     # An existing server.yaml may have been edited, so only a new cluster gets the backup block.
-    is_new = not any(data_dir.glob("*/server.yaml"))
-    if not is_new:
+    is_new = _is_new_cluster(data_dir, nodes)
+    if is_new:
+        create_directory(data_dir)
+        create_directory(backups)
+    else:
         remove_group_access(data_dir)
     blocks = {"backup": _build_backup_config_section(backups)} if is_new else None
     with LocalCluster(
         data_dir, size=nodes, name="dev", ports=_PORTS, tls=True, blocks=blocks
     ) as cluster:
-        if is_new:
-            with wrap_os_errors(backups):
-                backups.mkdir(mode=0o700, exist_ok=True)
         _check_no_node_is_running(cluster)
         output.print_notice(f"starting {format_count(nodes, 'node')} in {cluster.directory}")
         cluster.start(bootstrap=nodes == 1)
@@ -86,6 +86,12 @@ def run_dev_cluster(nodes: int, data_dir: Path, has_agents: bool) -> None:
             _print_connection_instructions(cluster, agents, link)
             _report_exits_until_signal(cluster, agents, signal_queue)
             output.print_notice("stopping the jobs and the cluster" if agents else "stopping")
+
+
+def _is_new_cluster(directory: Path, nodes: int) -> bool:
+    """Check whether no run has configured the nodes yet, or the first one was interrupted."""
+    configured = len(list(directory.glob("*/server.yaml")))
+    return configured == 0 or (configured < nodes and not any(directory.glob("*/data")))
 
 
 @contextmanager

@@ -14,13 +14,14 @@ import secrets
 import shutil
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
 from ...base import files, portable
 from ...base.clock import rfc3339
-from ...base.ownership import write_owned_file
+from ...base.ownership import ensure_subdirectory, write_owned_file
 from ...errors import Damaged, NodeFault, UsageError
 from ..interface import Generation
 from ..log.entry_log import RaftLog
@@ -422,10 +423,11 @@ class DataDirectory:
         self._recover_restore_receipt()
         self.finish_leaving_generation()
         self.copy_cluster_id_to_identity_file()
-        with files.wrap_os_errors(self.spool):
-            # The process may be killed right after this.
-            shutil.rmtree(self.spool, ignore_errors=True)
-            self.spool.mkdir(mode=0o700, exist_ok=True)
+        # The process may be killed right after this.
+        shutil.rmtree(self.spool, ignore_errors=True)
+        with suppress(OSError):
+            self.spool.rmdir()  # An interrupted command may have left it empty and private to root.
+        ensure_subdirectory(self.spool)
         with files.wrap_os_errors(self.backups):
             # An interrupted run starts again under another name, so nothing would replace these.
             for partial in self.backups.glob(f"*.tar.gz{files.PARTIAL_SUFFIX}"):

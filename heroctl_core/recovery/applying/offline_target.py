@@ -15,7 +15,7 @@ from typing import Final, cast
 
 from ...base import files
 from ...base.clock import rfc3339
-from ...base.ownership import chown_to_match_owner
+from ...base.ownership import chown_to_match_owner, ensure_subdirectory
 from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, FileFault, HeroctlError, NodeFault, RecoveryError
 from ...raft.datadir.checks import (
@@ -278,9 +278,9 @@ class DataDirTarget:
     def _write_generation(
         self, staged: Path, header: Header, plan: RestorePlan, state: DumpState
     ) -> None:
-        with files.wrap_os_errors(staged):
-            staged.mkdir(mode=0o700)
-            (staged / "dumps").mkdir(mode=0o700)
+        # If root is interrupted, the service must be able to delete these directories.
+        for directory in (staged, staged / "dumps", staged / "log"):
+            ensure_subdirectory(directory)
         ref = write_dump(
             staged / "dumps",
             lineage=header.lineage,

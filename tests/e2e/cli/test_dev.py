@@ -101,6 +101,19 @@ def run_until_ready(command: str) -> Iterator[None]:
             dev.terminate()
 
 
+def test_interrupted_first_runs_are_completed(tmp_path: Path) -> None:
+    """One run ends between two configuration files, and the next before it saves its token."""
+    LocalCluster(tmp_path, size=3, name="dev", tls=True).nodes["node-3"].config_file.unlink()
+    command = f"heroctl dev --nodes 3 --data-dir {tmp_path}"
+    with run_until_ready(command):
+        lost = (tmp_path / "token").read_text()
+    (tmp_path / "token").unlink()
+    with run_until_ready(command):
+        assert (tmp_path / "token").read_text() != lost
+    assert (tmp_path / "backups").is_dir()
+    assert all("storage" in path.read_text() for path in tmp_path.glob("*/server.yaml"))
+
+
 @pytest.mark.long
 def test_next_steps_of_a_restore_work_as_printed(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path / "a b", name="dev", tls=True)  # This chooses free ports.

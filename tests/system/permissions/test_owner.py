@@ -75,3 +75,12 @@ def test_program_gets_the_command_that_hands_over_roots_files(pattern: str) -> N
         assert found, done.stderr
         subprocess.run(shlex.split(printed), check=True)
         subprocess.run(command, check=True)
+
+
+def test_service_replaces_a_spool_that_root_has_left() -> None:
+    with create_machine(has_service=True) as machine:
+        ControlPlane.open(data_dir=machine.data_dir).close()
+        chown_to_match_owner(machine.data_dir, machine.data_dir)
+        os.chown(machine.data_dir / "spool", 0, 0)
+        subprocess.run([sys.executable, "-c", AS_SERVICE, machine.data_dir], check=True)
+        machine.check_service_owns_its_files()

@@ -33,6 +33,7 @@ _OFFLINE: Final[dict[str, Scenario]] = {
     "join": setup.record_join,
     "key-change": keys.record_key_change,
     "key-install": keys.record_key_install,
+    "acl-reset": keys.record_acl_reset,
 }
 # Commands that a running node executes.
 _ONLINE: Final[dict[str, Scenario]] = {

@@ -1,4 +1,4 @@
-"""Scenarios of the three commands that change the cluster key."""
+"""Scenarios that change the cluster key or the tokens."""
 
 from __future__ import annotations
 
@@ -72,6 +72,21 @@ def record_key_finish(machine: Machine) -> Recording:
             assert TypedApi(client).get_key_change()["stage"] == "done"
 
     return Recording(recorder.model, check)
+
+
+def record_acl_reset(machine: Machine) -> Recording:
+    """This command runs the stopped node itself. The service must still back up afterward."""
+    set_up_node(machine, "blue")
+
+    def check(state: State) -> None:
+        with machine.serve(may_need_repair=not state.output) as client:
+            wait_until_ready(client)
+            assert read_color(client) == "blue"
+            tokens = TypedApi(client).select_kind("token").list()["items"]
+            assert tokens or not state.output, "the new token is lost"
+            machine.run("backup", "run")
+
+    return Recording(record_command(machine, ["acl", "reset", "--yes"]), check)
 
 
 def _write_new_kit(machine: Machine) -> Path:
