@@ -12,13 +12,16 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from heroctl_core import Client
+from heroctl_core.base.files import PARTIAL_SUFFIX
 from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.catalogue import rotation
 from heroctl_core.errors import Unreachable
+from heroctl_core.node import wiring
 from tests.harness.cli.subprocesses import make_environment
 from tests.harness.forked import run_command, start_command
 from tests.harness.polling import DEADLINE_S, wait
@@ -122,7 +125,9 @@ class Machine:
     def check_service_owns_its_files(self) -> None:
         if self.has_service:
             paths = (*self.data_dir.rglob("*"), *self.store.rglob("*"))
-            foreign = [path for path in paths if path.lstat().st_uid != SERVICE_USER]
+            # The service never opens a partial file of an interrupted command.
+            needed = (path for path in paths if path.suffix != PARTIAL_SUFFIX)
+            foreign = [path for path in needed if path.lstat().st_uid != SERVICE_USER]
             assert not foreign, f"the service does not own {foreign}"
 
     def _create_client(self) -> Client:
@@ -146,7 +151,7 @@ class Machine:
                 return subprocess.Popen(
                     command, env=self.env, cwd="/", stdout=log, stderr=log, start_new_session=True
                 )
-        prepare = _become_service if self.has_service else None
+        prepare = partial(_prepare_server, is_service=self.has_service)
         env = self.env | self._pass_credentials()
         return start_command(["server"], env, Path("/"), self._log, prepare)
 
@@ -197,10 +202,14 @@ def _kill_with_children(server: subprocess.Popen[bytes]) -> None:
     server.wait()
 
 
-def _become_service() -> None:
-    os.setgroups([])
-    os.setgid(SERVICE_USER)
-    os.setuid(SERVICE_USER)
+def _prepare_server(*, is_service: bool) -> None:
+    # With the defaults, a key change waits for ten seconds on each state.
+    vars(rotation)["_IN_FLIGHT_WRITE_MS"] = 0
+    vars(wiring)["INTERVAL_S"] = 0.5
+    if is_service:
+        os.setgroups([])
+        os.setgid(SERVICE_USER)
+        os.setuid(SERVICE_USER)
 
 
 @cache
