@@ -6,13 +6,18 @@ takes effect, because after a power failure the service may start before root do
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
 from . import portable
 from .files import AtomicFile, wrap_os_errors
+
+_REFUSALS: Final = (errno.EPERM, errno.EACCES, errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
 
 
 def chown_to_match_owner(path: Path | str, like: Path | str) -> None:
@@ -45,18 +50,28 @@ def ensure_subdirectory(path: Path) -> None:
     with wrap_os_errors(path):
         path.mkdir(mode=0o700, exist_ok=True)
         if _is_root() and path.lstat().st_uid == 0 and (owner := path.parent.stat()).st_uid != 0:
-            _chown_entry(os.fspath(path), owner)
+            with _allow_refusal():
+                _chown_entry(os.fspath(path), owner)
 
 
 def write_owned_file(path: Path, data: bytes) -> None:
     """Write a private file atomically and durably. Root gives it to the owner of its directory."""
     with AtomicFile(path) as file:
         if _is_root():
-            # A node that runs as root in a container may not be allowed to give files away.
-            with suppress(OSError):
+            with wrap_os_errors(path), _allow_refusal():
                 owner = path.parent.stat()
                 os.fchown(file.fd, owner.st_uid, owner.st_gid)
         file.write(data)
+
+
+@contextmanager
+def _allow_refusal() -> Iterator[None]:
+    """Let a node run as root in a container that may not give files away, or not to this user."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in _REFUSALS:
+            raise
 
 
 def _is_root() -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import ControlPlane
+from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.ownership import chown_to_match_owner, ensure_subdirectory
 from tests.harness.power.machine import SERVICE_USER, create_machine
@@ -84,3 +84,19 @@ def test_service_replaces_a_spool_that_root_has_left() -> None:
         os.chown(machine.data_dir / "spool", 0, 0)
         subprocess.run([sys.executable, "-c", AS_SERVICE, machine.data_dir], check=True)
         machine.check_service_owns_its_files()
+
+
+def test_root_that_may_not_chown_runs_in_another_users_directory(tmp_path: Path) -> None:
+    """A container may drop that capability."""
+    (data_dir := tmp_path / "data").mkdir()
+    (tmp_path / "store").mkdir()
+    generate_key_file(tmp_path / "key")
+    os.chown(data_dir, 1234, 1235)
+    program = (
+        "from heroctl_core import ControlPlane\n"
+        "with ControlPlane.open(data_dir='data', key_file='key', backup='store') as plane:\n"
+        "    plane.backups.run()"
+    )
+    command = ["setpriv", "--bounding-set=-chown", sys.executable, "-c", program]
+    for _ in ("the first start", "a restart"):
+        subprocess.run(command, cwd=tmp_path, check=True)
