@@ -102,6 +102,9 @@ class Machine:
 
         With `may_need_repair`, its first start may fail with a command for the operator.
         """
+        if may_need_repair and self.has_service and not _can_service_import():
+            # A server that may read everything would print this command only at its first write.
+            subprocess.run(["chown", "-R", str(SERVICE_USER), self.data_dir], check=True)
         with ExitStack() as stack:
             client = stack.enter_context(self._create_client())
             has_started = self._try_start(stack, client)
