@@ -44,7 +44,7 @@ def chown_to_match_owner(path: Path | str, like: Path | str) -> None:
 def ensure_subdirectory(path: Path) -> None:
     """Create a private directory if it is missing. Root gives it to the owner of its parent.
 
-    Root also does that with an existing directory of its own, which an interrupted call has left.
+    Root also hands over an existing directory that it still owns, as after an interrupted call.
     The parent is not synced.
     """
     with wrap_os_errors(path):

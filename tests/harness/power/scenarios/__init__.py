@@ -43,7 +43,7 @@ _ONLINE: Final[dict[str, Scenario]] = {
     "running-forced-bootstrap": restores.record_running_forced_bootstrap,
     "key-finish": keys.record_key_finish,
 }
-# With "sudo", root runs the commands, and the node is a service with a user of its own.
+# With "sudo", root runs the commands, and the server runs as another user.
 _SUDO: Final = "sudo-"
 SCENARIOS: Final = {
     **_ONE_USER,

@@ -24,7 +24,7 @@ from .recording import (
 
 
 def record_key_change(machine: Machine) -> Recording:
-    """A new kit must have the certificate of its own CA beside it."""
+    """A new kit must have its CA's certificate beside it."""
     set_up_node(machine, "blue")
     kit = machine.home / "kit"
 

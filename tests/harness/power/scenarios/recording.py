@@ -1,6 +1,6 @@
 """The result of a scenario, and the steps that scenarios share.
 
-Most scenarios tell the old state from the new one by the setting `color`.
+Most scenarios distinguish the old and the new state by the setting `color`.
 """
 
 from __future__ import annotations
