@@ -172,6 +172,8 @@ class AlertFacts:
     has_unit: bool = True  # Whether systemd runs this node, and so presumably the others.
     is_from_arguments: bool = False  # Whether a program opened this node without a server.yaml.
     failing: Mapping[str, str] = field(default_factory=dict)  # The error of each failing channel.
+    # The failing or hanging hook of each extension on this node.
+    hook_problems: Mapping[str, str] = field(default_factory=dict)
     key_file_problem: str | None = None  # Why a restart may not find the keys in use.
     backups: BackupFacts | None = None
     recovery: RecoveryFacts | None = None

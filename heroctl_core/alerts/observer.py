@@ -81,6 +81,7 @@ class Observer:
     token_time_ms: Callable[[], int]
     usage: Callable[[], tuple[LimitUsage, ...]]
     recovery: Callable[[], RecoveryFacts | None]  # It returns None without `cluster.recover`.
+    hook_problems: Callable[[], Mapping[str, str]]  # See `facts.AlertFacts`.
     is_from_arguments: bool  # See `facts.AlertFacts`.
     # The uptime at which each job was first seen with too few replicas.
     _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
@@ -156,6 +157,7 @@ class Observer:
             has_unit=runs_in_systemd_unit(),
             is_from_arguments=self.is_from_arguments,
             failing=failing,
+            hook_problems=self.hook_problems(),
             key_file_problem=read_fact_or_last_value("key files", self.key_file_problem, None),
             refused_requests=self.count_refusals(),
             backups=read_fact_or_last_value("backups", self._gather_backup_facts, None),

@@ -9,8 +9,8 @@ from ..errors import UsageError
 from .blocking_handles import BlockingHandle
 
 
-def run_to_completion(label: str, result: object) -> None:
-    """Finish a call that returned `result`, on a separate event loop if that is awaitable.
+def run_to_completion(label: str, result: object) -> object:
+    """Return `result`, or its value if it is awaitable, which then runs on a separate event loop.
 
     A decorator can hide what kind of function it wraps, so only the result is reliable.
 
@@ -19,19 +19,18 @@ def run_to_completion(label: str, result: object) -> None:
     """
     _refuse_generator(label, result)
     if not inspect.isawaitable(result) or isinstance(result, BlockingHandle):
-        return
+        return result
     import asyncio  # This import is slow.
 
     if asyncio.isfuture(result):  # A future already runs, on its own event loop.
-        return
+        return result
     if not _has_running_loop():
-        asyncio.run(_await_as_coroutine(result))
-        return
+        return asyncio.run(_await_as_coroutine(result))
     from concurrent.futures import ThreadPoolExecutor
 
     # A coroutine has made a blocking call, such as `snapshot.save`, and its loop is waiting for it.
     with ThreadPoolExecutor(1, "heroctl-hook") as thread:
-        thread.submit(asyncio.run, _await_as_coroutine(result)).result()
+        return thread.submit(asyncio.run, _await_as_coroutine(result)).result()
 
 
 def refuse_coroutine(label: str, result: object) -> None:
@@ -69,5 +68,5 @@ def _has_running_loop() -> bool:
     return True
 
 
-async def _await_as_coroutine(awaitable: Awaitable[object]) -> None:
-    await awaitable
+async def _await_as_coroutine(awaitable: Awaitable[object]) -> object:
+    return await awaitable

@@ -127,6 +127,8 @@ class NodeRunner:
         config = node.local_config
         self._alert_functions = alert_functions
         node.runtime.generations.serves_api = has_api_address
+        opening = node.hooks.opening
+        opening.needs_snapshot = node.recovery is not None and wait_s > 0
         self.start()
         if alone:
             wait_until_serving(node.runtime, node.keyring)
@@ -136,8 +138,9 @@ class NodeRunner:
             self._wait_for_recovery(wait_s)
         elif not alone:
             wait_for_quorum(node.runtime, wait_s)
+        opening.needs_snapshot = False
         wait_for_replay(node.runtime)
-        node.hooks.enable_restore_hooks()
+        opening.finish()
 
     def _wait_for_recovery(self, wait_s: float) -> None:
         """Wait for a cluster, and then up to `wait_s` until an empty node could recover that."""

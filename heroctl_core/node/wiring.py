@@ -247,7 +247,7 @@ class NodeWiring:
         """Build the periodic tasks, the hooks of extensions and the automatic recovery."""
         with suspend_gc():
             from ..base.periodic import INTERVAL_S, PeriodicRunner
-            from .hooks import ExtensionHooks
+            from .hooks.extension_hooks import ExtensionHooks
             from .monitoring.new_members import NewMemberRecorder
             from .periodic_tasks import build_periodic_tasks
 
@@ -298,6 +298,7 @@ class NodeWiring:
             lambda: self.config,
             functions,
             lambda: None if signs is None else signs.obstacle,
+            self.hooks.list_problems,
         )
 
     # -- The parts that are built on first use
@@ -329,7 +330,7 @@ class NodeWiring:
             self.data_dir.spool,
             cluster=self.config.cluster.name,
             node=self.config.node.name,
-            extensions=self.runtime.machine.extensions,
+            hooks=self.hooks.save_hooks,
             retention=self.backups.get_retention_policy,
         )
 

@@ -144,7 +144,7 @@ def save_snapshot(
     node._planned.check(actor)
     saved = node.snapshot.save(path, actor=actor)
     try:
-        run = node._planned.record_snapshot(path, saved.warning, actor=actor).name
+        run = node._planned.record_snapshot(path, saved._omitted_secrets, actor=actor).name
     except NotApplied:
         run = None
     return path, saved, {**summarize_snapshot(saved), "run": run}

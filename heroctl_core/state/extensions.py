@@ -160,10 +160,11 @@ class Extension:
         name: The name of the extension. Its table is called ext-NAME.
         apply: The function that computes the changes for a call.
         version: The version of `apply`, starting at 1.
-        before_save: A hook that is called before a snapshot is saved.
+        before_save: A hook that is called before a snapshot is saved. It is skipped until `open`
+            has returned, and while `after_restore` is running or being retried.
         after_save: A hook that is called with the revision of a saved snapshot.
-        after_restore: A hook that is called after a restore. With `connect`, a worker skips it if
-            it starts after another worker has completed it.
+        after_restore: A hook that is called after a restore, and again if it raises. With
+            `connect`, a worker skips it if it starts after another worker has completed it.
         on_mode_change: A hook that is called with the node's new `Mode`, which is a string.
 
     Raises:

@@ -96,7 +96,7 @@ class Snapshot:
         counts: The numbers of `jobs`, `secrets`, `acl_rules` and `nodes`, and the row count of each
             non-empty `ext-...` table.
         duration_s: The time that the save took.
-        warning: A description of what had to be omitted, or None.
+        warning: A description of what had to be omitted, such as the data of a hook, or None.
     """
 
     size_bytes: int
@@ -106,3 +106,6 @@ class Snapshot:
     counts: Mapping[str, int]
     duration_s: float
     warning: str | None = None
+    # Only this part of the warning goes into the record of a run, where every release takes it for
+    # the alert `secret_closed`.
+    _omitted_secrets: str | None = field(default=None, kw_only=True, repr=False, compare=False)

@@ -22,7 +22,7 @@ _MODULES: Final = (
     "heroctl_core.backup.storage.s3_client",
     "heroctl_core.node.monitoring.alert_service",
     "heroctl_core.node.backups.services",
-    "heroctl_core.node.hooks",
+    "heroctl_core.node.hooks.extension_hooks",
     "heroctl_core.node.keys.change",
     "heroctl_core.node.restores.lifecycle",
     "heroctl_core.node.opening",

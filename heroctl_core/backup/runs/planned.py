@@ -279,7 +279,7 @@ class Planned(Service):
 
         Args:
             path: The archive file.
-            warning: A description of what the snapshot had to omit, or None.
+            warning: A description of the secrets that the snapshot had to omit, or None.
             actor: The caller to record as the requester.
 
         Returns:

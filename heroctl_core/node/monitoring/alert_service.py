@@ -33,6 +33,7 @@ def open_alerts(
     config: Callable[[], Config],
     functions: Sequence[AlertFunction] = (),
     get_sign_obstacle: Callable[[], Hold | None] = lambda: None,
+    list_hook_problems: Callable[[], Mapping[str, str]] = dict,
 ) -> Alerts:
     """Build the alert service without starting it.
 
@@ -42,7 +43,9 @@ def open_alerts(
     current = config()
     started_s = node.clock.monotonic_s()
     # The first evaluation is seconds away, so the start need not wait for the observer's imports.
-    get_observer = cache(lambda: _build_observer(node, config, started_s, get_sign_obstacle))
+    get_observer = cache(
+        lambda: _build_observer(node, config, started_s, get_sign_obstacle, list_hook_problems)
+    )
     channels = [open_channel(entry) for entry in current.alerts]
     channels += open_function_channels(functions, [channel.name for channel in channels])
     return Alerts(
@@ -63,6 +66,7 @@ def _build_observer(
     config: Callable[[], Config],
     started_s: float,
     get_sign_obstacle: Callable[[], Hold | None],
+    list_hook_problems: Callable[[], Mapping[str, str]],
 ) -> Observer:
     from ...alerts.agent_warnings import read_agent_warnings
     from ...alerts.capacity import CapacityReader
@@ -115,6 +119,7 @@ def _build_observer(
         token_time_ms=node.catalogue.acl._time_ms,
         usage=capacity.measure_usage,
         recovery=recovery.gather_facts if current.cluster.recover else lambda: None,
+        hook_problems=list_hook_problems,
         is_from_arguments=current._is_from_arguments,
     )
 

@@ -6,7 +6,6 @@
     probing.py                Finding running nodes before a restore or a join
     confirmation.py           Checking that a restored cluster has no rival
     generation_conflicts.py   The operator's commands that resolve a split brain
-    restore_hooks.py          Calling each extension's `after_restore`
     restore_test_host.py      Hosting the restore tests of another cluster
     engine_calls.py           Calling the Raft engine from another thread
 

@@ -32,6 +32,7 @@ from ...config.model import Config
 from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files
+from ..hooks.restore_hooks import RestoreHooks
 from ..keys.files import find_missing_key
 from ..opening import (
     MemberArguments,
@@ -39,7 +40,6 @@ from ..opening import (
     apply_state_limit_argument,
     resolve_config,
 )
-from ..restores.restore_hooks import RestoreHooks
 from . import early_exit
 from .callers import choose_request, find_omitted
 from .environment import describe_environment, list_differences

@@ -10,7 +10,7 @@ from typing import Final
 
 from ...base.forks import register_fork_cleanup
 from ...errors import HeroctlError
-from ..restores.restore_hooks import RestoreHooks
+from ..hooks.restore_hooks import RestoreHooks
 
 _POLL_INTERVAL_S: Final = 1.0
 

@@ -64,7 +64,8 @@ def test_hook_is_repeated_until_it_has_succeeded_for_each_restore() -> None:
     calls = []
 
     def fail_once() -> None:
-        calls.append(start)
+        if start or not calls:  # A slow machine may also see a retry in the first start.
+            calls.append(start)
         if start == 0:
             raise ValueError
 

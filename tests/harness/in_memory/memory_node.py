@@ -40,6 +40,9 @@ from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
 from heroctl_core.node.backups.commands import LocalBackupCommands
 from heroctl_core.node.backups.doctor import Doctor
 from heroctl_core.node.config_check import check_config_file
+from heroctl_core.node.hooks.calls import HookCalls
+from heroctl_core.node.hooks.save_hooks import ExtensionSaveHooks
+from heroctl_core.node.hooks.waits import Opening
 from heroctl_core.node.keys.change import KeyChange
 from heroctl_core.node.keys.loading import NodeKeys
 from heroctl_core.node.monitoring.unreadable_files import UnreadableFileReporter
@@ -324,3 +327,10 @@ def serve(
 
 def _has_quorum(replicator: InMemoryReplicator) -> bool:
     return replicator.status().leader_id is not None
+
+
+def build_save_hooks(node: MemoryNode, extension: Extension) -> ExtensionSaveHooks:
+    """Return the save hooks of a node that is open and has no restore pending."""
+    opening = Opening()
+    opening.finish()
+    return ExtensionSaveHooks(node.replicator, [extension], HookCalls(), opening, lambda _: False)

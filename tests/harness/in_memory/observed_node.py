@@ -59,6 +59,7 @@ class ObservedNode:
             token_time_ms=lambda: 0,
             usage=tuple,
             recovery=lambda: None,
+            hook_problems=dict,
             is_from_arguments=False,
         )
 

@@ -149,6 +149,13 @@ def test_failed_backup_alerts_until_the_next_success() -> None:
     assert not list_problems(replace(CALM, backups=replace(backups, runs=(done, failed))))
 
 
+def test_failing_hook_is_a_local_alert_that_names_the_node_and_the_extension() -> None:
+    facts = replace(CALM, hook_problems={"shop": "after_restore failed: OSError()"})
+    (alert,) = evaluate_rules(facts)
+    assert (alert.name, alert.subject) == ("backup_failed", f"{CALM.node}/shop")
+    assert alert.is_local and alert.text.endswith("after_restore failed: OSError()")
+
+
 def test_secret_omitted_from_the_last_backup_is_an_alert() -> None:
     done = replace(run(HOUR_MS, RunState.DONE), error="without db version 2")
     runs = (run(0, RunState.FAILED), done, run(2 * HOUR_MS, RunState.DONE))

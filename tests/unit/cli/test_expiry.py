@@ -67,6 +67,7 @@ class AgingNode:
             token_time_ms=node.acl.time_ms,
             usage=capacity.measure_usage,
             recovery=lambda: None,
+            hook_problems=dict,
             is_from_arguments=False,
         )
         node.alerts = Alerts(

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import AsyncClient, ControlPlane, Extension, NotApplied, UsageError
-from heroctl_core.node.restores.restore_hooks import RestoreHooks
+from heroctl_core.node.hooks.restore_hooks import RestoreHooks
 from tests.harness.node_kinds import open_node
 from tests.harness.polling import DEADLINE_S, wait
 

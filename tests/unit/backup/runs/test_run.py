@@ -22,7 +22,7 @@ from heroctl_core.state.commands import PutSecret
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
 from tests.harness.backups.backed_up import DAY_MS, BackedUp
-from tests.harness.in_memory.memory_node import KEY
+from tests.harness.in_memory.memory_node import KEY, build_save_hooks
 from tests.harness.polling import wait
 
 
@@ -54,7 +54,7 @@ def test_failing_after_save_hook_does_not_fail_the_backup(
         raise LookupError("nobody to tell")
 
     hooked = Extension("hooked", lambda *_: {}, after_save=fail)
-    monkeypatch.setattr(node.node.snapshot, "_extensions", [hooked])
+    monkeypatch.setattr(node.node.snapshot, "_hooks", build_save_hooks(node.node, hooked))
     run = node.planner.run_due()
     assert run is not None and run.state is RunState.DONE
     assert node.copies()["local@memory"] == "ok"

@@ -11,13 +11,13 @@ import pytest
 from heroctl_core.backup.runs import save
 from heroctl_core.errors import NotApplied
 from heroctl_core.state.extensions import Extension
-from tests.harness.in_memory.memory_node import MemoryNode
+from tests.harness.in_memory.memory_node import MemoryNode, build_save_hooks
 
 
 def test_failing_before_save_hook_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = MemoryNode(tmp_path)
     hooked = Extension("hooked", lambda *_: {}, before_save=lambda: {}["flushed"])
-    monkeypatch.setattr(node.snapshot, "_extensions", [hooked])
+    monkeypatch.setattr(node.snapshot, "_hooks", build_save_hooks(node, hooked))
     with pytest.raises(NotApplied, match=r"hook of extension hooked failed: KeyError\('flushed'"):
         node.snapshot.save(tmp_path / "snap.tar.gz")
     assert not (tmp_path / "snap.tar.gz").exists()

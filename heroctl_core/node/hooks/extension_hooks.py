@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import math
+import logging
 import threading
 import time
 from collections.abc import Sequence
@@ -10,26 +10,37 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ..base.threads import create_library_thread, join_threads
-from ..catalogue.records.backup_store import read_restored_revision
-from ..errors import HeroctlError
-from ..raft.datadir.header import RESTORED_INDEX
-from ..raft.interface import Mode
-from ..state.extensions import Extension
-from .restores.restore_hooks import RestoreHooks, call_hook, record_baseline
+from ...base.callbacks import log_callback_error
+from ...base.threads import create_library_thread, join_threads
+from ...catalogue.records.backup_store import read_restored_revision
+from ...errors import HeroctlError
+from ...interpreter import is_dedicated_process
+from ...raft.datadir.header import RESTORED_INDEX
+from ...raft.interface import Mode
+from ...state.extensions import Extension
+from .calls import HookCalls
+from .restore_hooks import RestoreHooks, record_baseline
+from .save_hooks import ExtensionSaveHooks
+from .waits import Opening
 
 if TYPE_CHECKING:
-    from ..catalogue.catalogue import Catalogue
-    from ..raft.runtime import Runtime
+    from ...catalogue.catalogue import Catalogue
+    from ...raft.runtime import Runtime
 
 _POLL_INTERVAL_S: Final = 0.1
 _DUMP_TIMEOUT_S: Final = 5.0
+
+log = logging.getLogger("heroctl.extensions")
 
 
 class ExtensionHooks:
     """A thread that polls the node ten times a second and calls extension hooks.
 
     The thread is not started if there are no extensions.
+
+    Attributes:
+        opening: The progress of `open`, which the runner updates.
+        save_hooks: The hooks that a snapshot calls.
     """
 
     def __init__(
@@ -42,13 +53,24 @@ class ExtensionHooks:
         """Find out which hooks are due. Call this before the runtime starts to change the log."""
         self._runtime = runtime
         self._extensions = extensions
-        self._calls = catalogue.calls
+        self._call_queue = catalogue.calls
         self._backups = catalogue.backups
         is_restore_new = _is_first_start_after_restore(runtime)
         record_baseline(data_dir, 0 if is_restore_new else read_restored_revision(self._backups))
-        self._restore_hooks = RestoreHooks(data_dir, "node", extensions)
-        self._restore_hooks_from_s = math.inf
-        self._epoch = runtime.machine.epoch
+        self._calls = HookCalls()
+        self.opening = Opening()
+        self._restore_hooks = RestoreHooks(
+            data_dir,
+            "node",
+            extensions,
+            epoch=runtime.machine.epoch,
+            calls=self._calls,
+            # The node process of `connect` has no client, so a hook that needs one always fails.
+            only_logs_failures=is_dedicated_process(),
+        )
+        self.save_hooks = ExtensionSaveHooks(
+            runtime, extensions, self._calls, self.opening, self._is_restore_pending
+        )
         self._mode: Mode | None = None
         self._stopped = threading.Event()
         self._thread = create_library_thread(self._poll_until_stopped, name="heroctl-hooks")
@@ -56,12 +78,16 @@ class ExtensionHooks:
     def start(self) -> None:
         """Start the polling thread and the thread for calls, if there are extensions."""
         if self._extensions:
-            self._calls.start()  # No thread can be started later, in an `atexit` function.
+            self._call_queue.start()  # No thread can be started later, in an `atexit` function.
             self._thread.start()
 
-    def enable_restore_hooks(self) -> None:
-        """Allow `after_restore` in a moment, when the program has stored the result of `open`."""
-        self._restore_hooks_from_s = time.monotonic() + _POLL_INTERVAL_S
+    def list_problems(self) -> dict[str, str]:
+        """Describe the failing or hanging hook of each extension that has one."""
+        return self._restore_hooks.list_failures() | self._calls.find_hanging()
+
+    def _is_restore_pending(self, name: str) -> bool:
+        epoch = self._runtime.machine.epoch
+        return self._restore_hooks.is_pending(name, read_restored_revision(self._backups), epoch)
 
     def close(self) -> None:
         """Wait for any running hook. Call this between closing the calls and the runtime."""
@@ -104,20 +130,25 @@ class ExtensionHooks:
         """Call the hooks for any restore or mode change since the previous call."""
         mode = self._runtime.status().mode
         # In these modes the node has replayed its log, and a hook can write to migrate rows.
-        if mode in (Mode.NORMAL, Mode.DEGRADED) and time.monotonic() >= self._restore_hooks_from_s:
-            # A wipe also replaces the state, but changes only the epoch.
-            previous_epoch = self._epoch
-            self._epoch = self._runtime.machine.epoch
-            revision = read_restored_revision(self._backups)
-            self._restore_hooks.call_due(revision, force=self._epoch != previous_epoch)
+        if mode in (Mode.NORMAL, Mode.DEGRADED) and self.opening.has_returned:
+            epoch = self._runtime.machine.epoch
+            self._restore_hooks.call_due(read_restored_revision(self._backups), epoch)
         if mode is not self._mode:
             self._mode = mode
             for extension in self._extensions:
-                call_hook(extension, partial(extension.on_mode_change, mode))
+                self._call_on_mode_change(extension, mode)
+
+    def _call_on_mode_change(self, extension: Extension, mode: Mode) -> None:
+        # This hook may block on purpose. That is a problem only if it delays `after_restore`.
+        calls = self._calls if self._restore_hooks.extensions else HookCalls()
+        try:
+            calls.run(extension.name, "on_mode_change", partial(extension.on_mode_change, mode))
+        except BaseException as error:  # noqa: BLE001 - it must not stop the node or other hooks
+            log_callback_error(log, f"a hook of extension {extension.name}", error)
 
     def _poll_until_stopped(self) -> None:
         while not self._stopped.wait(_POLL_INTERVAL_S):
-            self._calls.fail_expired()
+            self._call_queue.fail_expired()
             self.call_due_hooks()
 
 

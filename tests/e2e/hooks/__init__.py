@@ -1,0 +1,1 @@
+"""The hooks of extensions, and a service's own data in snapshots and restores."""

@@ -1,0 +1,108 @@
+"""`before_save` never runs too early, and a hook that fails or hangs is reported."""
+
+from __future__ import annotations
+
+import io
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import ControlPlane, Extension, generate_key_file
+from heroctl_core.node.hooks import calls, restore_hooks, save_hooks
+from tests.harness.polling import DEADLINE_S, wait
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(save_hooks, "SETTLE_S", 0.05)
+    generate_key_file("key")
+    Path("backups").mkdir()
+
+
+def open_node(data_dir="state", *, options=None, **hooks):
+    extension = Extension("shop", lambda _rows, data, _stamp: {"row": data}, **hooks)
+    return ControlPlane.open(
+        data_dir=data_dir, key_file="key", extensions=[extension], **(options or {})
+    )
+
+
+def list_alerts(cp):
+    cp.alerts._evaluate()
+    return [alert for alert in cp.alerts.list() if alert.name != "key_not_copied"]
+
+
+def test_backup_after_a_restore_does_not_overwrite_the_restored_row():
+    data = [b"good"]
+    may_load = threading.Event()
+
+    def load():
+        may_load.wait(DEADLINE_S)
+        data[0] = cp.extensions["shop"].get("row")
+
+    with open_node(
+        options={"backup": "backups"},
+        before_save=lambda: cp.extensions["shop"].call(data[0]),
+        after_restore=load,
+    ) as cp:
+        try:
+            assert cp.snapshot.save("good.tar.gz").warning is None
+            data[0] = b"bad"
+            cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
+            cp.backups.run()
+            assert "after_restore has not succeeded" in cp.snapshot.save(io.BytesIO()).warning
+            assert list_alerts(cp) == []
+        finally:
+            may_load.set()
+        wait(lambda: cp.snapshot.save(io.BytesIO()).warning is None)
+        assert data == [b"good"] and cp.extensions["shop"].get("row") == b"good"
+
+
+def test_first_snapshot_of_a_recovering_node_does_not_call_before_save():
+    opened = []
+    options = {"backup": "backups", "recover": True, "wait_s": DEADLINE_S}
+    with open_node(options=options, before_save=lambda: opened.append(cp)) as cp:
+        assert list(Path("backups").rglob("*.tar.gz*")) and opened == []
+        assert list_alerts(cp) == []
+        cp.backups.run()
+        assert opened == [cp]
+
+
+def test_failing_after_restore_raises_an_alert_until_a_retry_succeeds(monkeypatch):
+    monkeypatch.setattr(restore_hooks, "_RETRY_DELAYS_S", (0.01,) * 100_000)
+    is_repaired = threading.Event()
+
+    def load():
+        if not is_repaired.is_set():
+            raise OSError("database is locked")
+
+    with open_node(after_restore=load) as cp:
+        cp.snapshot.save("good.tar.gz")
+        cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
+        (alert,) = wait(lambda: list_alerts(cp))
+        assert (alert.name, alert.subject) == ("backup_failed", f"{cp.config.node.name}/shop")
+        assert "database is locked" in alert.text and cp.status().is_ready
+        is_repaired.set()
+        wait(lambda: not list_alerts(cp))
+
+
+@pytest.mark.parametrize("hook", ["before_save", "after_save", "after_restore", "on_mode_change"])
+def test_hanging_hook_raises_an_alert_that_names_it(hook, monkeypatch):
+    monkeypatch.setattr(calls, "HANG_S", 0.05)
+    may_return = threading.Event()
+    hooks = {"after_restore": lambda: None, hook: lambda *_: may_return.wait(DEADLINE_S)}
+
+    def save_and_restore():
+        cp.snapshot.save("good.tar.gz")
+        cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
+
+    with open_node(**hooks) as cp, ThreadPoolExecutor() as pool:
+        try:
+            work = pool.submit(save_and_restore)
+            wait(lambda: any(f"{hook} has not returned" in each.text for each in list_alerts(cp)))
+        finally:
+            may_return.set()
+        work.result()
+        wait(lambda: not list_alerts(cp))

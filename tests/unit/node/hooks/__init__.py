@@ -1,0 +1,1 @@
+"""Tests for `heroctl_core.node.hooks`."""
