@@ -138,6 +138,7 @@ if TYPE_CHECKING:
     from .state.machine import View
     from .state.outcome import Applied, Outcome, Rejected
     from .state.points import Sample
+    from .state.snapshot_hooks import SnapshotHooks
     from .state.table_view import TableView
     from .tasks.runner import ActiveRun
     from .typed_extension import AsyncTypedTable, TypedExtension, TypedTable
@@ -259,6 +260,7 @@ _MODULE_BY_NAME: Final = {
         "state.machine": "View",
         "state.outcome": "Applied Outcome Rejected",
         "state.points": "Sample",
+        "state.snapshot_hooks": "SnapshotHooks",
         "state.table_view": "TableView",
         "tasks.runner": "ActiveRun",
         "typed_extension": "AsyncTypedTable TypedExtension TypedTable",
@@ -316,13 +318,13 @@ __all__ = [
     "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy", "RevivedToken",
     "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule", "Sample", "Secret",
     "Secrets", "ServerSentEvent", "Setting", "Settings", "Severity", "SharedConfig",
-    "SharedConfigService", "SlowConsumer", "Snapshot", "SnapshotStatus", "Snapshots", "Status",
-    "StorageError", "StoredBackups", "TableView", "Task", "TaskRun", "TaskRunState", "Tasks",
-    "TimelineReport", "TlsStatus", "Token", "TokenWritten", "Tokens", "TooLarge", "Truncated",
-    "TypedExtension", "TypedTable", "Unreachable", "UnsupportedVersion", "UsageError",
-    "VerificationReport", "View", "Watch", "WatchEnded", "Watches", "Written", "WrongKey",
-    "__version__", "build_path", "connect", "generate_key_file", "let_threads_alternate",
-    "new_request_id", "outline", "parse_problem", "restore",
+    "SharedConfigService", "SlowConsumer", "Snapshot", "SnapshotHooks", "SnapshotStatus",
+    "Snapshots", "Status", "StorageError", "StoredBackups", "TableView", "Task", "TaskRun",
+    "TaskRunState", "Tasks", "TimelineReport", "TlsStatus", "Token", "TokenWritten", "Tokens",
+    "TooLarge", "Truncated", "TypedExtension", "TypedTable", "Unreachable", "UnsupportedVersion",
+    "UsageError", "VerificationReport", "View", "Watch", "WatchEnded", "Watches", "Written",
+    "WrongKey", "__version__", "build_path", "connect", "generate_key_file",
+    "let_threads_alternate", "new_request_id", "outline", "parse_problem", "restore",
 ]
 # fmt: on
 

@@ -186,8 +186,10 @@ class ControlPlane(NodeCoordination):
                 process. A member with peers, or a node with `recover`, always opens it.
             bootstrap: Whether a server without peers may create a new cluster in an empty
                 directory.
-            extensions: The application's own replicated tables. See `Extension`.
-            wait_s: The maximum number of seconds to wait for a quorum.
+            extensions: The application's own replicated tables and data. See `Extension` and
+                `SnapshotHooks`.
+            wait_s: The maximum number of seconds to wait for a quorum, and then for the data of a
+                `SnapshotHooks` to be loaded.
 
         Returns:
             The running node.
@@ -198,7 +200,8 @@ class ControlPlane(NodeCoordination):
             Busy: Another process is using the data directory.
             NoKey: The cluster key is missing or unusable.
             WrongKey: The cluster key does not decrypt the stored keyring.
-            NodeFault: The data directory cannot be used safely.
+            NodeFault: The data directory cannot be used safely, or `deserialize` has not succeeded
+                within `wait_s`.
             Damaged: A file in the data directory is corrupt.
         """
         from .base.hidden_values import hide_settings
@@ -310,7 +313,8 @@ class ControlPlane(NodeCoordination):
         @atomic_cached_property
         def continuous_backup(self) -> ContinuousBackup:
             """The service that flushes changes to the backup destinations and reports their lag."""
-            return attach_service(self._wiring.backups.open_continuous_backup(), self)
+            save_data = self._wiring.hooks.data.save_for_flush
+            return attach_service(self._wiring.backups.open_continuous_backup(save_data), self)
 
         @property
         def repository(self) -> BackupRepository:
@@ -453,10 +457,11 @@ class ControlPlane(NodeCoordination):
     def close(self) -> None:
         """Let running work finish, hand over leadership, and close the sockets, log and directory.
 
-        The call waits for running tasks, controllers, elected work and hooks. After those, it takes
-        at most eight seconds, even if peers or backup destinations hang. That does not include
-        writes to its own disk, such as a restore or a Raft snapshot. A backup that takes longer,
-        for example in a save hook, is discarded. Pending calls fail.
+        The call waits for running tasks, controllers, elected work and hooks, and saves the data of
+        each `SnapshotHooks`. After that, it takes at most eight seconds, even if peers or backup
+        destinations hang. That does not include writes to its own disk, such as a restore or a Raft
+        snapshot. A backup that takes longer, for example in a save hook, is discarded. Pending
+        calls fail.
         Acknowledged writes are durable even if this is never called. It is idempotent and does
         nothing in a forked child.
 

@@ -43,6 +43,8 @@ def flush_changes(addr: str | None) -> None:
             output.warn(
                 f"{name} acknowledged the uploads, but its contents were not checked: {reason}"
             )
+        if warning := position.get("warning"):
+            output.warn(warning)
         procedures.check_all_changes_stored(TypedApi(client), position["behind"])
 
 

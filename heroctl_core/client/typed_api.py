@@ -271,8 +271,8 @@ class TypedApi:
     def get_backup_position(self) -> PositionJson:
         return self._get("/v1/backup/position")
 
-    def flush_backup(self, *, any_dest: bool = False) -> PositionJson:
-        return self._send("POST", "/v1/backup/flush", {}, query={"any_dest": any_dest or None})
+    def flush_backup(self, *, any_dest: bool | None = None) -> PositionJson:
+        return self._send("POST", "/v1/backup/flush", {}, query={"any_dest": any_dest})
 
     def get_backup_timeline(self, dest: str | None = None) -> TimelineReportJson:
         return self._get("/v1/backup/timeline", dest=dest)

@@ -342,8 +342,8 @@ def wait_for_quorum(runtime: Runtime, wait_s: float) -> None:
     """
     deadline_s = time.monotonic() + wait_s
     while (remaining_s := deadline_s - time.monotonic()) > 0:
-        if runtime.status().fencing in ("contested", "suspended"):
-            return  # Only an operator can resolve this state.
+        if runtime.status().fencing == "contested":
+            return  # Only an operator can resolve this state. A suspended member rejoins by itself.
         try:
             runtime.read_barrier().result(remaining_s)
             return

@@ -140,6 +140,7 @@ class NodeRunner:
             wait_for_quorum(node.runtime, wait_s)
         opening.needs_snapshot = False
         wait_for_replay(node.runtime)
+        node.hooks.data.require_loaded(wait_s)
         opening.finish()
 
     def _wait_for_recovery(self, wait_s: float) -> None:
@@ -295,6 +296,9 @@ class NodeRunner:
         self._begin_closing()
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._owner._close_locks(on_overrun=node.backups.start_upload)
+        saving_since_s = time.monotonic()
+        node.hooks.data.close(node.backups.start_upload)
+        since_s += time.monotonic() - saving_since_s
         if gate is not None and interrupted_since_s is not None:
             # This repeats an interrupted `close`. A step that hangs must not get its time twice.
             minimum_since_s = time.monotonic() + _REPEATED_UPLOAD_S - _RECOVER_UPLOAD_ENDS_S

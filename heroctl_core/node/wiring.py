@@ -86,8 +86,8 @@ class NodeWiring:
             self._build_catalogue(config, extensions)
             # The shared configuration needs the catalog, and the later steps need its settings.
             self.config = self.add_shared_config(config)
-            self._build_services(self.config, clock)
-            self._build_background_work(self.config, clock, extensions)
+            self._build_services(self.config, clock, extensions)
+            self._build_background_work(self.config, clock)
             on_failure.pop_all()
 
     @contextmanager
@@ -186,12 +186,15 @@ class NodeWiring:
             self._reseal_shared_config,
         )
 
-    def _build_services(self, config: Config, clock: Clock) -> None:
-        """Build the services for restores, backups and key changes."""
+    def _build_services(
+        self, config: Config, clock: Clock, extensions: Sequence[Extension]
+    ) -> None:
+        """Build the services for hooks, restores, backups and key changes."""
         with suspend_gc():
             from .backups.config_comparison import BackupConfigCheck
             from .backups.health import BackupHealth
             from .backups.services import NodeBackups
+            from .hooks.extension_hooks import ExtensionHooks
             from .keys.change import KeyChange
             from .keys.files import KeyFileMonitor
             from .monitoring.unreadable_files import UnreadableFileReporter
@@ -199,8 +202,16 @@ class NodeWiring:
             from .restores.lifecycle import Lifecycle
 
         catalogue = self.catalogue
+        self.hooks = ExtensionHooks(self.runtime, extensions, catalogue, self.data_dir.path)
         self.lifecycle = Lifecycle(
-            self.runtime, catalogue, self.data_dir, self.keys, config, clock, lambda: self.config
+            self.runtime,
+            catalogue,
+            self.data_dir,
+            self.keys,
+            config,
+            clock,
+            lambda: self.config,
+            _data=self.hooks.data,
         )
         self.backups = NodeBackups(
             lambda: self.config,
@@ -241,13 +252,10 @@ class NodeWiring:
             lambda: self.runtime.call(self.runtime.generations.list_connected_peers),
         )
 
-    def _build_background_work(
-        self, config: Config, clock: Clock, extensions: Sequence[Extension]
-    ) -> None:
-        """Build the periodic tasks, the hooks of extensions and the automatic recovery."""
+    def _build_background_work(self, config: Config, clock: Clock) -> None:
+        """Build the periodic tasks and the automatic recovery."""
         with suspend_gc():
             from ..base.periodic import INTERVAL_S, PeriodicRunner
-            from .hooks.extension_hooks import ExtensionHooks
             from .monitoring.new_members import NewMemberRecorder
             from .periodic_tasks import build_periodic_tasks
 
@@ -263,7 +271,6 @@ class NodeWiring:
             self.rotation._advance,
             every_s=INTERVAL_S / 5,
         )
-        self.hooks = ExtensionHooks(self.runtime, extensions, catalogue, self.data_dir.path)
         if config.cluster.recover:
             self._build_recovery_services(clock)
 
@@ -331,6 +338,7 @@ class NodeWiring:
             cluster=self.config.cluster.name,
             node=self.config.node.name,
             hooks=self.hooks.save_hooks,
+            data=self.hooks.data,
             retention=self.backups.get_retention_policy,
         )
 

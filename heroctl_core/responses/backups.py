@@ -198,6 +198,7 @@ class PositionJson(TypedDict):
     behind: list[str]
     unchecked: NotRequired[Newer[dict[str, str]]]
     uploaded: NotRequired[Newer[dict[str, int]]]
+    warning: NotRequired[str]
 
 
 class RangeJson(TypedDict):

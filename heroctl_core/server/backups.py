@@ -171,9 +171,16 @@ _AnyDest = Annotated[bool, flag("wait only until one destination has the changes
 
 
 @operation("POST /v1/backup/flush", permission="write on backup", is_bound=True)
-def flush_backup(node: ApiNode, actor: Actor, any_dest: _AnyDest) -> PositionJson:
-    """Upload pending changes now, and return the latest revision at each destination."""
-    return node.continuous_backup._flush(actor, needs_all=not any_dest).to_json()
+def flush_backup(node: ApiNode, actor: Actor, call: ApiCall, any_dest: _AnyDest) -> PositionJson:
+    """Upload pending changes now, and return the latest revision at each destination.
+
+    The data of snapshot hooks is saved first, and `warning` reports a failure. A restore must not
+    save that data, so a request with `any_dest` does not, even if its value is 0.
+    """
+    is_before_restore = "any_dest" in call.query
+    backup = node.continuous_backup
+    position = backup._flush(actor, needs_all=not any_dest, is_before_restore=is_before_restore)
+    return position.to_json()
 
 
 @operation("GET /v1/backup/timeline", permission="list on backup", is_bound=True)

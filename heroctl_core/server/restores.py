@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 from base64 import b64encode
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -143,10 +144,10 @@ def save_snapshot(
         raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
     node._planned.check(actor)
     saved = node.snapshot.save(path, actor=actor)
-    try:
-        run = node._planned.record_snapshot(path, saved._omitted_secrets, actor=actor).name
-    except NotApplied:
-        run = None
+    run = None
+    if not saved._has_captured_data:  # Such data means that there was no quorum.
+        with suppress(NotApplied):
+            run = node._planned.record_snapshot(path, saved._omitted_secrets, actor=actor).name
     return path, saved, {**summarize_snapshot(saved), "run": run}
 
 

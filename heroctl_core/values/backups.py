@@ -38,6 +38,8 @@ class ClusterPosition:
     stored: Mapping[str, int] = field(default_factory=dict)
     unchecked: Mapping[str, str] = field(default_factory=dict)
     uploaded: Mapping[str, int] = field(default_factory=dict)
+    # What a flush could not save of the data of a `SnapshotHooks`.
+    _warning: str | None = field(default=None, kw_only=True, repr=False, compare=False)
 
     @property
     def ancestry(self) -> tuple[str, ...]:
@@ -55,7 +57,7 @@ class ClusterPosition:
         Returns:
             The attributes, plus `timeline` and `behind`.
         """
-        return {
+        body: PositionJson = {
             "cluster_id": self.cluster_id,
             "lineage": [[*generation] for generation in self.lineage],
             "epoch": self.epoch,
@@ -67,6 +69,9 @@ class ClusterPosition:
             "unchecked": dict(self.unchecked),
             "uploaded": dict(self.uploaded),
         }
+        if self._warning:
+            body["warning"] = self._warning
+        return body
 
     @classmethod
     def from_json(cls, body: PositionJson) -> Self:
@@ -81,7 +86,10 @@ class ClusterPosition:
         lineage = tuple((int(number), str(restore_id)) for number, restore_id in body["lineage"])
         rest = body["epoch"], body["restored_ms"], body["revision"], body["stored"]
         uploaded = body.get("uploaded", body["stored"])  # A 0.6.0 node does not lower `stored`.
-        return cls(body["cluster_id"], lineage, *rest, body.get("unchecked", {}), uploaded)
+        unchecked = body.get("unchecked", {})
+        return cls(
+            body["cluster_id"], lineage, *rest, unchecked, uploaded, _warning=body.get("warning")
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,3 +117,5 @@ class Snapshot:
     # Only this part of the warning goes into the record of a run, where every release takes it for
     # the alert `secret_closed`.
     _omitted_secrets: str | None = field(default=None, kw_only=True, repr=False, compare=False)
+    # Whether the archive has data that the cluster has not stored, so that it cannot be a backup.
+    _has_captured_data: bool = field(default=False, kw_only=True, repr=False, compare=False)

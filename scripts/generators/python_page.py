@@ -112,8 +112,10 @@ TOPICS: Final = (
     Topic(
         "extensions.md",
         "Extensions",
-        'TypedExtension TypedTable Extension cp.extensions["NAME"] CallResult ExtensionRow',
-        "state.extensions state.table_view catalogue.extensions typed_extension",
+        'TypedExtension TypedTable Extension SnapshotHooks cp.extensions["NAME"] CallResult '
+        "ExtensionRow",
+        "state.extensions state.snapshot_hooks state.table_view catalogue.extensions "
+        "typed_extension",
     ),
     ERRORS,
 )

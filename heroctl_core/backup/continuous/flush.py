@@ -6,8 +6,9 @@ same record with the revision of the segment that it wrote. A 0.5.0 leader never
 
 from __future__ import annotations
 
+import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -33,6 +34,7 @@ from ...errors import (
 )
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
+from ...state.saved_copy import describe_missing_data
 from ...values.backups import ClusterPosition
 from ...values.timeline_ids import get_generation
 from ..health.damage_recorder import read_expectations, record_judgement
@@ -52,6 +54,12 @@ FLUSH_TIMEOUT_S: Final = 10.0  # How long a flush waits while no destination mak
 _CALL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.05
 _GRACE_S: Final = 0.5  # How long a recovery waits for the other destinations after the first.
+
+# This saves the data of a service's `SnapshotHooks`, and returns each failure by extension. Its
+# argument starts an upload without waiting for it.
+SaveData = Callable[[Callable[[], object]], Mapping[str, str]]
+
+log = logging.getLogger("heroctl.backup")
 
 
 class SegmentThreads(Protocol):
@@ -77,6 +85,7 @@ class ContinuousBackup(Service):
         *,
         _open_locations: Callable[[], Sequence[Location]] = tuple,
         _check_not_closed: Callable[[], None] = lambda: None,
+        _save_data: SaveData = lambda _: {},
     ) -> None:
         self._replicator = replicator
         self._backups = backups
@@ -84,11 +93,13 @@ class ContinuousBackup(Service):
         self._clock = clock
         self._open_locations = _open_locations
         self._check_not_closed = _check_not_closed
+        self._save_data = _save_data
 
     def flush(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Store all changes made so far, without waiting for the next interval.
 
         Blocks until every destination has them and has been listed, or has stopped responding.
+        The data of this node's `SnapshotHooks` is saved first. If that fails, a warning is logged.
 
         Args:
             actor: The caller, who needs `write` permission on `backup`.
@@ -106,12 +117,20 @@ class ContinuousBackup(Service):
         """
         return self._flush(actor, needs_all=True)
 
-    def _flush(self, actor: Actor, *, needs_all: bool) -> ClusterPosition:
+    def _flush(
+        self, actor: Actor, *, needs_all: bool, is_before_restore: bool = False
+    ) -> ClusterPosition:
         actor = self._backups._confirm_actor(actor)
         check_permission(actor, "write", "backup", "*")
         refuse_in_rehearsal(self._replicator)
         self._require_threads()
+        # The flush before a restore must not save what that restore is to undo.
+        failures = {} if is_before_restore else self._save_data(self._request_flush)
         position = self._read_cluster_position(self._request_flush_and_wait(needs_all))
+        if failures:
+            warning = f"the backup is missing {describe_missing_data(failures)}"
+            log.warning("%s", warning)
+            position = replace(position, _warning=warning)
         threads = self._require_threads()
         if not position.stored:  # No destination would count as behind.
             raise NotApplied("continuous backup is still starting on this node", hint="try again")
@@ -231,17 +250,25 @@ class ContinuousBackup(Service):
                 revision = self._request_flush_and_wait(_needs_all)
         return self._read_cluster_position(revision)
 
+    def _request_flush(self) -> int | None:
+        """Ask the leader to flush. Return the requested revision, or None if backups are paused."""
+        if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
+            return None
+        wait_until_current(self._replicator)
+        requested = self._replicator.machine.revision
+        FLUSH.write(self._backups, {"requested": requested, "revision": None})
+        if (threads := self._threads()) is not None:
+            threads.wake()
+        return requested
+
     def _request_flush_and_wait(self, needs_all: bool) -> int | None:
         """Return the revision up to which the leader flushed, or None if it did not respond.
 
         Without `needs_all`, the wait ends shortly after one destination has that revision. A
         collision ends it too, because it stops all uploads.
         """
-        if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
+        if (requested := self._request_flush()) is None:
             return None
-        wait_until_current(self._replicator)
-        requested = self._replicator.machine.revision
-        FLUSH.write(self._backups, {"requested": requested, "revision": None})
         deadline_s = self._clock.monotonic_s() + FLUSH_TIMEOUT_S
         revision = None
         progress: list[int] = []

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import builtins
+import logging
 import math
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
@@ -265,7 +266,10 @@ class ContinuousBackup(RemoteService):
             # An unreachable cluster must fail within the usual timeout.
             self._send_request("GET", "/v1/status")
             client = client.within(TRANSFER_TIMEOUT_S)
-        return ClusterPosition.from_json(client.continuous_backup._post("/v1/backup/flush"))
+        body = client.continuous_backup._post("/v1/backup/flush")
+        if warning := body.get("warning"):
+            logging.getLogger("heroctl.backup").warning("%s", warning)
+        return ClusterPosition.from_json(body)
 
     def position(self) -> ClusterPosition:
         """Return the cluster's revision and the latest revision stored at each destination."""

@@ -34,7 +34,7 @@ from .config_comparison import (
 if TYPE_CHECKING:
     from ...backup.conflicts.timeline_monitor import Advance
     from ...backup.continuous.final_upload import FinalProgress, FinalUpload
-    from ...backup.continuous.flush import ContinuousBackup
+    from ...backup.continuous.flush import ContinuousBackup, SaveData
     from ...backup.continuous.service import ContinuousBackupService
     from ...backup.health.damage_recorder import DamageRecorder
     from ...backup.health.lag import DestinationLag
@@ -358,7 +358,7 @@ class NodeBackups:
             ),
         )
 
-    def open_continuous_backup(self) -> ContinuousBackup:
+    def open_continuous_backup(self, save_data: SaveData = lambda _: {}) -> ContinuousBackup:
         """Return the interface for flushing changes, which follows configuration reloads."""
         from ...backup.continuous.flush import ContinuousBackup
         from ...backup.inventory.catalog import open_location
@@ -374,6 +374,7 @@ class NodeBackups:
             self._clock,
             _open_locations=lambda: [*map(open_location, self.services.config.backup.storage)],
             _check_not_closed=check_not_closed,
+            _save_data=save_data,
         )
 
     def locate_for_recovery(self, flush: bool, *, needs_all: bool = True) -> ClusterPosition:

@@ -21,6 +21,7 @@ from ...state.extensions import Extension
 from .calls import HookCalls
 from .restore_hooks import RestoreHooks, record_baseline
 from .save_hooks import ExtensionSaveHooks
+from .service_data import ServiceData
 from .waits import Opening
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class ExtensionHooks:
 
     Attributes:
         opening: The progress of `open`, which the runner updates.
+        data: The data of the `SnapshotHooks`, which has its own threads.
         save_hooks: The hooks that a snapshot calls.
     """
 
@@ -68,6 +70,7 @@ class ExtensionHooks:
             # The node process of `connect` has no client, so a hook that needs one always fails.
             only_logs_failures=is_dedicated_process(),
         )
+        self.data = ServiceData(runtime, extensions, catalogue, data_dir, self._calls, self.opening)
         self.save_hooks = ExtensionSaveHooks(
             runtime, extensions, self._calls, self.opening, self._is_restore_pending
         )
@@ -80,10 +83,12 @@ class ExtensionHooks:
         if self._extensions:
             self._call_queue.start()  # No thread can be started later, in an `atexit` function.
             self._thread.start()
+            self.data.start()
 
     def list_problems(self) -> dict[str, str]:
         """Describe the failing or hanging hook of each extension that has one."""
-        return self._restore_hooks.list_failures() | self._calls.find_hanging()
+        failures = self._restore_hooks.list_failures() | self.data.list_failures()
+        return failures | self._calls.find_hanging()
 
     def _is_restore_pending(self, name: str) -> bool:
         epoch = self._runtime.machine.epoch

@@ -1,6 +1,6 @@
 """Call each extension's `after_restore` for the latest restore, and record its success.
 
-A restore is identified by its revision. Each file in DATA_DIR/hooks/ holds one such revision:
+A restore is identified by its revision. These files in DATA_DIR/hooks/ hold one each:
 
     baseline      a restore from before the node kept these files; no hook is called for it
     node-NAME     the last restore for which the hook of extension NAME returned in the node
@@ -21,10 +21,10 @@ from typing import Final, Literal
 from ...base.callbacks import log_callback_error
 from ...base.files import create_directory, write_atomic
 from ...errors import Busy, FileFault
+from ...raft.datadir.data_marker import HOOKS_DIRECTORY
 from ...state.extensions import Extension, _do_nothing
 from .calls import HookCalls, describe_error
 
-_DIRECTORY: Final = "hooks"
 _BASELINE: Final = "baseline"
 _RETRY_DELAYS_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0)
 
@@ -72,7 +72,7 @@ class RestoreHooks:
         calls: HookCalls | None = None,
         only_logs_failures: bool = False,
     ) -> None:
-        directory = data_dir / _DIRECTORY
+        directory = data_dir / HOOKS_DIRECTORY
         self.extensions = [item for item in extensions if item.after_restore is not _do_nothing]
         self._calls = calls or HookCalls()
         self._only_logs_failures = only_logs_failures
@@ -133,7 +133,7 @@ def record_baseline(data_dir: Path, restored_revision: int) -> None:
     the hooks again for a restore that happened long ago. At the first start after a restore, the
     hooks are still due, so the caller passes 0.
     """
-    directory = data_dir / _DIRECTORY
+    directory = data_dir / HOOKS_DIRECTORY
     if os.path.lexists(directory):
         return
     try:

@@ -44,6 +44,7 @@ def gather_status(wiring: NodeWiring) -> Status:
     shared_config = wiring.shared_replica if config.cluster.shared else None
     sign_warnings = () if wiring.sign_writer is None else wiring.sign_writer.warnings
     readiness_obstacle = None if wiring.handover is None else wiring.handover.obstacle
+    readiness_obstacle = wiring.hooks.data.obstacle or readiness_obstacle
     machine = node.runtime.machine
     tables = {kind: kind for kind in KINDS}
     tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}

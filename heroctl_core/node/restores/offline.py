@@ -42,6 +42,7 @@ from ...errors import (
 )
 from ...raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
 from ...raft.datadir.checks import is_claimed as is_claimed
+from ...raft.datadir.data_marker import list_markers_of_stopped_node
 from ...raft.datadir.directory import DataDirectory
 from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import IDENTITY_FILE, read_identity
@@ -313,6 +314,7 @@ def open_restore(
             find_ends=lambda: _find_ends(local, settings.destinations),
             warnings=(*settings.warnings, *_list_ca_warnings(local, options)),
             newest=newest,
+            data_markers=list_markers_of_stopped_node(local.data_dir),
         )
         yield replace(prepared, plan=warn_if_settings_may_be_outdated(prepared.plan, settings))
 
@@ -416,6 +418,7 @@ def open_undo(
             probe,
             tuple(local.peers.values()),
             find_ends=local.find_ends,
+            data_markers=list_markers_of_stopped_node(local.data_dir),
         )
 
 

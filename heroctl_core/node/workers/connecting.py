@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -44,6 +44,7 @@ from . import early_exit
 from .callers import choose_request, find_omitted
 from .environment import describe_environment, list_differences
 from .final_flush import FinalFlush
+from .loaded_data import require_loaded_data
 from .request import (
     check_no_module_is_hidden,
     describe_caller,
@@ -216,7 +217,8 @@ def connect(
         UsageError: An argument is invalid, or the data directory belongs to another user.
         Busy: A process that has no Unix socket is using the data directory.
         WrongKey: Other callers are connected, and their node uses another key.
-        NodeFault: The node's process could not be started.
+        NodeFault: The node's process could not be started, or has not loaded the data of a
+            `SnapshotHooks` within a further `wait_s`.
         Unreachable: The node did not start within two minutes.
     """
     backup = hide_settings(backup)
@@ -266,7 +268,9 @@ def connect(
         client = _SupervisingClient(f"unix:{socket_path}", directory, supervisor)
         try:
             _start_node(directory, supervisor, request, socket_path)
-            _wait_for_quorum(client, wait_s, lambda: _raise_recent_failure(directory, request))
+            check_node = partial(_raise_recent_failure, directory, request)
+            if not _wait_for_quorum(client, wait_s, check_node) and wait_s:
+                require_loaded_data(client, directory, extensions, wait_s)
         except BaseException:
             client.close()
             raise
@@ -413,13 +417,16 @@ def _raise_recent_failure(directory: RunDirectory, request: NodeRequest) -> None
 
 def _wait_for_quorum(
     client: Client, wait_s: float, check_node: Callable[[], None] = lambda: None
-) -> None:
-    """Wait up to `wait_s` seconds until the node is ready. `check_node` raises if it has failed."""
+) -> bool:
+    """Wait up to `wait_s` seconds until the node is ready, and return whether it is.
+
+    `check_node` raises if the node has failed.
+    """
     deadline_s = time.monotonic() + wait_s
     while (remaining_s := deadline_s - time.monotonic()) > 0:
         try:
             client.within(min(remaining_s, _PROBE_TIMEOUT_S)).get("/readyz")
-            return
+            return True
         except (NotApplied, NodeFault, Unreachable):
             check_node()
             time.sleep(_POLL_S)
@@ -429,3 +436,4 @@ def _wait_for_quorum(
             wait_s,
             shell_quote(client.address),
         )
+    return False

@@ -108,6 +108,9 @@ class Receipt(TypedDict, total=False):
     archive: str
     archive_sha256: str
     cluster_id: str
+    # Only after a forced bootstrap from the node's own state: the revision of that state's last
+    # restore, or 0.
+    continues: int
     epoch: int
     forced: bool
     former: str | None

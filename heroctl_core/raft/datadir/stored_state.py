@@ -59,6 +59,7 @@ class StoredState:
         last_term: The term of the last entry in the log.
         uncommitted: The number of uncommitted entries, whether they were applied or left out.
         doubtful: The number of uncommitted writes that were applied.
+        committed_revision: The revision after the last committed entry.
         unapplied: Set if the state ends early because an entry failed.
     """
 
@@ -70,6 +71,7 @@ class StoredState:
     last_term: int
     uncommitted: int
     doubtful: int
+    committed_revision: int
     unapplied: UnappliedEntries | None = None
 
 
@@ -112,6 +114,7 @@ def read_state_until_failure(
     until = last_index if include_uncommitted else committed
     uncommitted = last_index - committed
     doubtful = 0
+    committed_revision = machine.revision
     unapplied = None
     for data, index, _ in _read_entries(directory, pending[: until - applied]):
         try:
@@ -121,6 +124,8 @@ def read_state_until_failure(
             break
         if index > committed:
             doubtful += writes
+        else:
+            committed_revision = machine.revision
     if unapplied is not None:
         # The failed entry may have changed some rows already, so the state is built again.
         until = unapplied.first_index - 1
@@ -130,7 +135,16 @@ def read_state_until_failure(
             _apply_entry(machine, data, index)
     term = entries[until - first_index][TERM]
     return StoredState(
-        machine, configuration, until, term, last_index, last_term, uncommitted, doubtful, unapplied
+        machine,
+        configuration,
+        until,
+        term,
+        last_index,
+        last_term,
+        uncommitted,
+        doubtful,
+        committed_revision,
+        unapplied,
     )
 
 

@@ -16,6 +16,8 @@ from typing import Final, cast
 from ...base import files
 from ...base.clock import rfc3339
 from ...base.ownership import chown_to_match_owner, ensure_subdirectory
+from ...catalogue.records.declarations import RESTORED
+from ...catalogue.records.milestones import find_milestone
 from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, FileFault, HeroctlError, NodeFault, RecoveryError
 from ...raft.datadir.checks import (
@@ -199,8 +201,12 @@ class DataDirTarget:
             link = receipt.get("generation"), receipt.get("restore_id")
             return replace(facts, is_rehearsal=link in facts.lineage and "rehearsal" in receipt)
         view = state.machine.view()
+        # The commit index on the disk of a running node may be behind the one in its memory.
+        applied_revision = 0 if self._running_view is None else self._running_view.revision
         return replace(
             facts,
+            _committed_revision=max(state.committed_revision, applied_revision),
+            _restored_revision=find_milestone(view, RESTORED),
             doubtful=state.doubtful,
             unapplied=state.unapplied.describe() if state.unapplied else None,
             revision=view.revision,

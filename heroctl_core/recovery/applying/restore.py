@@ -8,7 +8,7 @@ also creates a new generation and writes a safety copy.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
@@ -21,6 +21,7 @@ from ...catalogue.resources.jobs import has_managed_jobs
 from ...crypto.keys import BackupKey, list_key_ids
 from ...errors import RecoveryError, WrongKey
 from ...raft.consensus.apply_failure import describe_error
+from ...raft.datadir.data_marker import DataMarker
 from ...snapshot.archive import ArchiveReader
 from ...state.extensions import SHARED_CONFIG, is_extension
 from ...state.invariants import find_violations
@@ -35,6 +36,7 @@ from ..planning.credentials import (
     find_revived_tokens,
 )
 from ..planning.plan import RestorePlan, make_plan
+from ..planning.service_data import describe_service_data
 from .execution import PreparedRestore, build_manifest_header_for_target, compute_target_data_loss
 from .target import RestoreTarget, TargetState
 
@@ -85,6 +87,7 @@ def prepare_restore(
     find_ends: FindEnds = StoredEnds,
     warnings: Sequence[str] = (),
     newest: ArchiveContent | None = None,
+    data_markers: Mapping[str, DataMarker | None] | None = None,
 ) -> PreparedRestore:
     """Read and verify the source, probe the peers, and build the restore plan.
 
@@ -104,6 +107,7 @@ def prepare_restore(
         find_ends: Lists the end of each timeline at the destinations.
         warnings: The caller's own warnings for the plan.
         newest: The newest stored state, which knows the revocations that an empty target cannot.
+        data_markers: The markers of the node's `SnapshotHooks`, by extension.
 
     Raises:
         ArchiveError: The archive cannot be used. This includes NoKey and WrongKey.
@@ -144,6 +148,9 @@ def prepare_restore(
         stored=ends,
         peer_addresses=addresses,
     )
+    continues = plan.effective_receipt.get("continues")
+    data_warnings = describe_service_data(data_markers or {}, stored.view, restored, continues)
+    plan = replace(plan, warnings=(*plan.warnings, *data_warnings))
     if confirmed_plan is not None and not plan.refusals:  # A refusal gives a more specific reason.
         check_plan_unchanged(confirmed_plan, plan)
         plan = replace(plan, was_shown=True)

@@ -28,6 +28,7 @@ from ...state.metrics import block_start_ms
 from ...state.permissions import TOKEN_PREFIX
 from ...state.requests import RequestTable
 from ...state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
+from ...state.saved_copy import is_copy_key, read_head
 from ...state.secrets import KEYRING_KEY, list_ciphertexts
 from ...state.shared_config import SHARED_CONFIG_KEY
 from ...state.sharing import share_rows
@@ -39,6 +40,7 @@ from ..facts import METRICS, ROW_OUTCOMES, Loss
 _TIMESTAMP_FIELDS: Final = ("created_ms", "modified_ms", "state_ms", "status_ms")
 # Objects are listed by name only if at most this many of one kind have the same outcome.
 _MAX_LISTED_NAMES: Final = 5
+_SAVED_COPY: Final = "the saved copy"
 _OWN_SERIES_PREFIX: Final = "heroctl_"  # What the cluster measures about itself is not user data.
 
 
@@ -322,6 +324,25 @@ def _find_differing_rows(
 
     The row is the current one, except that a row that is brought back comes from the archive.
     """
+    before = current_state.view.tables.get(kind)
+    after = restored_state.view.tables.get(kind)
+    old_head = read_head(before) if is_application_table(kind) else None
+    new_head = read_head(after) if is_application_table(kind) else None
+    differing = _find_differing_table_rows(kind, current_state, restored_state)
+    if old_head is None and new_head is None:
+        yield from differing
+        return
+    # The copy of a `SnapshotHooks` counts as one row, because its chunks mean nothing to users.
+    yield from (entry for entry in differing if not is_copy_key(entry[1]))
+    if old_head is None:
+        yield "returned", _SAVED_COPY, b""
+    elif new_head is None or old_head.chunks != new_head.chunks:
+        yield "changed" if new_head else "dropped", _SAVED_COPY, pack(list(old_head.chunks))
+
+
+def _find_differing_table_rows(
+    kind: str, current_state: ArchiveContent, restored_state: ArchiveContent
+) -> Iterator[tuple[str, str, bytes]]:
     before = current_state.view.tables.get(kind)
     after = restored_state.view.tables.get(kind)
     for old_rows, new_rows in _pair_differing_parts(before, after):

@@ -35,7 +35,7 @@ CONSTANTS_BY_SUBJECT = {
     "The state": "ROWS STATE_BYTES",
     "Locks": "LOCKS SEMAPHORE_SLOTS HOLD_NOTE_BYTES",
     "Scheduled tasks": "TASKS TASK_RETRIES CRON_BYTES",
-    "Extensions": "ARCHIVE_EXTENSIONS RESULT_BYTES",
+    "Extensions": "ARCHIVE_EXTENSIONS RESULT_BYTES state.saved_copy.DATA_BYTES",
     "Metrics": (
         "METRIC_SERIES state.metrics.LABEL_BYTES METRIC_SAMPLES METRIC_WINDOW_MS "
         "state.metrics.BLOCK_MS"

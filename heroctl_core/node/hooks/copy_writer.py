@@ -1,0 +1,93 @@
+"""Write a service's data into the rows of its extension; see `state/saved_copy.py`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from ...catalogue.access_control.authorization import LEADER
+from ...errors import Conflict, HeroctlError
+from ...state import saved_copy
+from ...state.saved_copy import Head
+from .waits import wait_until
+
+if TYPE_CHECKING:
+    from ...catalogue.catalogue import Catalogue
+    from ...raft.interface import Replicator
+    from ...state.extensions import Extension
+
+_RETRIES: Final = 6  # If all members save at the same time, one of them succeeds in each round.
+_RIVAL_SILENCE_S: Final = 2.0  # After this long without a write, the rival may have been killed.
+
+
+class CopyWriter:
+    """The writer of one extension's copy. Thread-safe."""
+
+    def __init__(self, extension: Extension, replicator: Replicator, catalogue: Catalogue) -> None:
+        self._section = extension.section
+        self._replicator = replicator
+        self._reader = catalogue.reader
+        self._table = catalogue.extensions[extension.name]
+
+    def read_head(self) -> Head | None:
+        """Return the head in this node's state. This never blocks."""
+        return saved_copy.decode_head(self._get_row(saved_copy.HEAD))
+
+    def mark_outdated(self) -> None:
+        """Record that this member may have newer data than the copy, until the next save."""
+        if self._get_row(saved_copy.OUTDATED) is None:
+            with suppress(HeroctlError):  # The save that follows or precedes it reports the cause.
+                self._call(saved_copy.encode_outdate())
+
+    def write(self, head: Head, data: bytes, check: Callable[[], None]) -> None:
+        """Replace the copy, unless it is equal. `check` raises if `data` must not be stored."""
+        for _ in range(_RETRIES):
+            with suppress(Conflict):
+                return self._write_once(head, data, check)
+            self._wait_for_rival()
+        return self._write_once(head, data, check)
+
+    def _write_once(self, head: Head, data: bytes, check: Callable[[], None]) -> None:
+        self._reader.wait_for_barrier("linearizable")
+        check()
+        if self._is_stored(head):
+            return
+        writer = os.urandom(16)
+        self._call(saved_copy.encode_begin(writer, head))
+        # `check` now sees any restore before that call. A later one removes the writer's row.
+        self._reader.wait_for_barrier("linearizable")
+        for key, chunk in zip(head.chunks, saved_copy.iter_chunks(data), strict=True):
+            if self._get_row(key) is None:
+                check()
+                self._call(saved_copy.encode_chunk(writer, chunk))
+        check()
+        self._call(saved_copy.encode_commit(writer, head))
+
+    def _is_stored(self, head: Head) -> bool:
+        stored = self.read_head()
+        if stored is None or self._get_row(saved_copy.OUTDATED) is not None:
+            return False
+        if head.has_survivor_data:  # The other members wait for a head of this restore.
+            return replace(stored, saved_ms=head.saved_ms) == head
+        return stored.chunks == head.chunks
+
+    def _wait_for_rival(self) -> None:
+        """Wait while another member's save advances, so that this one does not overtake it."""
+        last_fingerprint = None
+
+        def has_advanced() -> bool:
+            return self._reader.fingerprint(self._section) != last_fingerprint
+
+        while wait_until(has_advanced, _RIVAL_SILENCE_S):
+            last_fingerprint = self._reader.fingerprint(self._section)
+            if self._get_row(saved_copy.WRITER) is None:
+                return
+
+    def _get_row(self, key: str) -> bytes | None:
+        return self._replicator.machine.get(self._section, key)
+
+    def _call(self, payload: bytes) -> None:
+        self._table.call(payload, actor=LEADER)

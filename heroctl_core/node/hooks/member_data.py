@@ -1,0 +1,218 @@
+"""Load and save one member's data with the functions of a `SnapshotHooks`.
+
+`data_rules.py` decides the steps, and `data_thread.py` calls them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ... import limits
+from ...base.clock import rfc3339
+from ...catalogue.records.backup_store import read_restored_revision
+from ...catalogue.records.declarations import RESTORED
+from ...catalogue.records.milestones import find_milestone
+from ...errors import FileFault, NotApplied
+from ...raft.datadir.checks import read_receipt
+from ...raft.datadir.data_marker import DataMarker, read_data_marker, write_data_marker
+from ...state import saved_copy
+from ...state.saved_copy import Head
+from .calls import HookCalls, describe_error
+from .copy_writer import CopyWriter
+from .data_rules import DataFacts, DataStep, choose_initial_marker, choose_step
+from .replaced_files import keep_replaced_data
+
+if TYPE_CHECKING:
+    from ...catalogue.catalogue import Catalogue
+    from ...raft.runtime import Runtime
+    from ...state.snapshot_hooks import SnapshotHooks
+    from ...state.table_view import TableView
+
+log = logging.getLogger("heroctl.extensions")
+
+
+class HookFailed(Exception):
+    """A function of the service has raised an exception, or returned an unusable value."""
+
+
+class Overtaken(Exception):
+    """A restore or the closing of the node has ended a step. Nothing needs to be repaired."""
+
+
+class MemberData:
+    """One member's side of a `SnapshotHooks`. Only one thread may load or serialize.
+
+    Attributes:
+        name: The name of the extension.
+        marker: The marker that holds for this process.
+        is_closed: Whether the node has closed. Another process may own the data directory then.
+    """
+
+    def __init__(
+        self,
+        hooks: SnapshotHooks,
+        runtime: Runtime,
+        catalogue: Catalogue,
+        data_dir: Path,
+        calls: HookCalls,
+    ) -> None:
+        """Read the marker. Call this before the runtime starts, so that an empty node shows."""
+        self.name = hooks.name
+        self.is_closed = False
+        self._hooks = hooks
+        self._runtime = runtime
+        self._catalogue = catalogue
+        self._data_dir = data_dir
+        self._calls = calls
+        self._writer = CopyWriter(hooks, runtime, catalogue)
+        self.marker = read_data_marker(data_dir, hooks.name)
+        initial = choose_initial_marker(
+            self.marker, on_disk=hooks._on_disk, is_node_empty=runtime.header is None
+        )
+        if initial is not None:
+            self._set_marker(initial)
+
+    def gather_facts(self) -> DataFacts:
+        """Return the facts in this node's state. This never blocks."""
+        restored = read_restored_revision(self._catalogue.backups)
+        return DataFacts(marker=self.marker, head=self._writer.read_head(), restored=restored)
+
+    def mark_outdated(self) -> None:
+        """Mark the copy as outdated, unless this member's data is older than the copy."""
+        if self.gather_facts().is_loaded and not self.is_closed:
+            self._writer.mark_outdated()
+
+    # -- Loading
+
+    def catch_up(self) -> bool:
+        """Make the data belong to the latest restore, and return whether a copy was loaded.
+
+        Raises:
+            Overtaken: There is no quorum, or the node has closed.
+            HookFailed, HeroctlError: The load has failed.
+        """
+        facts, rows = self._read_latest_facts()
+        step = choose_step(facts)
+        if step in (DataStep.WAIT, DataStep.SAVE):  # The node had not applied its whole log.
+            return False
+        is_outdated = rows.get(saved_copy.OUTDATED) is not None
+        if step is DataStep.LOAD:
+            assert facts.head is not None
+            self._load(rows, facts.head)
+            if is_outdated:
+                log.warning(
+                    "extension %s has loaded an outdated copy, saved at %s: a later save failed "
+                    "or was interrupted",
+                    self.name,
+                    rfc3339(facts.head.saved_ms),
+                )
+        elif is_outdated and facts.head is None and step is DataStep.KEEP:
+            log.warning("extension %s has no copy to load: no save has finished", self.name)
+        has_survivor_data = step is DataStep.KEEP_AS_SURVIVOR or facts.is_survivor_saved
+        self._set_marker(DataMarker(facts.restored, has_survivor_data))
+        return step is DataStep.LOAD
+
+    def _read_latest_facts(self) -> tuple[DataFacts, TableView]:
+        try:
+            view = self._catalogue.reader.view("linearizable")
+        except NotApplied as error:
+            raise Overtaken(error.message) from error
+        rows = view.tables[self._hooks.section]
+        restored = find_milestone(view, RESTORED)
+        receipt = read_receipt(self._data_dir)
+        facts = DataFacts(
+            marker=self.marker,
+            head=saved_copy.read_head(rows),
+            restored=restored,
+            continues=receipt.get("continues") if receipt.get("revision") == restored else None,
+        )
+        return facts, rows
+
+    def _load(self, rows: TableView, head: Head) -> None:
+        # A failed attempt may have left a mixture, which must not displace the kept files.
+        if not (self.marker and self.marker.is_set_aside):
+            is_set_aside = self._hooks._on_disk and self._set_aside(head)
+            # After a crash from here on, the data may be neither old nor new.
+            self._set_marker(DataMarker(is_set_aside=is_set_aside))
+        if (data := saved_copy.join_chunks(rows, head)) is None:
+            raise HookFailed("the saved copy is missing a chunk")
+        self._call_hook("deserialize", partial(self._hooks._deserialize, data))
+
+    def _set_aside(self, head: Head) -> bool:
+        """Keep the present data unless it equals the copy. Return False if it cannot be read."""
+        try:
+            data = self._call_serialize()
+        except HookFailed as error:  # A new machine may have nothing to serialize.
+            log.warning("extension %s loads without keeping its data: %s", self.name, error)
+            return False
+        self._check_not_closed()
+        if saved_copy.list_chunk_keys(data) != head.chunks:
+            path = keep_replaced_data(self._data_dir, self.name, data)
+            log.warning("extension %s loads the copy; its earlier data is in %s", self.name, path)
+        return True
+
+    def _set_marker(self, marker: DataMarker) -> None:
+        self._check_not_closed()
+        marker = replace(marker, on_disk=self._hooks._on_disk)
+        if marker != self.marker:
+            # Data in memory is loaded at every start, so a full disk need not keep it unloaded.
+            with suppress(*(() if marker.on_disk else (FileFault,))):
+                write_data_marker(self._data_dir, self.name, marker)
+            self.marker = marker
+
+    # -- Saving
+
+    def serialize(self) -> tuple[Head, bytes]:
+        """Return the member's data with its head, or raise HookFailed."""
+        marker = self.marker
+        assert marker is not None and marker.restored is not None, "the data is not loaded"
+        data = self._call_serialize()
+        if len(data) > saved_copy.DATA_BYTES:
+            limit = f"{saved_copy.DATA_BYTES // limits.MIB} MiB"
+            raise HookFailed(f"serialize returned {len(data)} bytes, but the limit is {limit}")
+        keys = saved_copy.list_chunk_keys(data)
+        return Head(keys, marker.restored, marker.has_survivor_data, self._runtime.clock_ms()), data
+
+    def save(self) -> None:
+        """Store the member's data as the cluster's copy.
+
+        Raises:
+            Overtaken: A restore has replaced the state, or the node has closed.
+            HookFailed, HeroctlError: The save has failed.
+        """
+        epoch = self._runtime.machine.epoch
+
+        def check_not_overtaken() -> None:
+            self._check_not_closed()
+            if self._runtime.machine.epoch != epoch or not self.gather_facts().is_loaded:
+                raise Overtaken("a restore has overtaken the save")
+
+        try:
+            head, data = self.serialize()
+        except HookFailed:
+            self.mark_outdated()
+            raise
+        self._writer.write(head, data, check_not_overtaken)
+
+    def _call_serialize(self) -> bytes:
+        data = self._call_hook("serialize", self._hooks._serialize)
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise HookFailed(f"serialize returned {type(data).__name__}, not bytes")
+        return bytes(data)
+
+    def _call_hook(self, hook: str, function: Callable[[], object]) -> object:
+        self._check_not_closed()
+        try:
+            return self._calls.run(self.name, hook, function)
+        except BaseException as error:
+            raise HookFailed(f"{hook} failed: {describe_error(error)}") from error
+
+    def _check_not_closed(self) -> None:
+        if self.is_closed:
+            raise Overtaken("the node is closing")

@@ -1,0 +1,33 @@
+"""Keep the data that a load replaces, in DATA_DIR/hooks/replaced-NAME/."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from pathlib import Path
+from typing import Final
+
+from ...base.files import create_directory, wrap_os_errors, write_atomic
+from ...raft.datadir.data_marker import HOOKS_DIRECTORY
+
+_KEPT_FILES: Final = 3
+# A sequence number and the start of the digest. A killed write leaves the suffix behind.
+_FILE_NAME: Final = re.compile(r"(\d{6,})-([0-9a-f]{16})(\.partial)?")
+
+
+def keep_replaced_data(data_dir: Path, name: str, data: bytes) -> Path:
+    """Write `data` to a new private file, delete all but the newest files, and return its path."""
+    directory = data_dir / HOOKS_DIRECTORY / f"replaced-{name}"
+    create_directory(directory)
+    digest = hashlib.sha256(data).hexdigest()[:16]
+    with wrap_os_errors(directory):
+        matches = (_FILE_NAME.fullmatch(file.name) for file in directory.iterdir())
+        older = sorted(filter(None, matches), key=lambda match: int(match[1]), reverse=True)
+        number = int(older[0][1]) + 1 if older else 1
+        path = directory / f"{number:06d}-{digest}"
+        write_atomic(path, data)
+        distinct = [match for match in older if match[2] != digest and not match[3]]
+        for match in older:
+            if match not in distinct[: _KEPT_FILES - 1]:
+                (directory / match[0]).unlink()
+    return path

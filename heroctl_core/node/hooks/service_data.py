@@ -1,0 +1,178 @@
+"""The data of all of a node's `SnapshotHooks`, for snapshots, restores, `open` and `close`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from ...errors import NodeFault
+from ...interpreter import is_dedicated_process
+from ...raft.interface import Mode
+from ...state.saved_copy import CapturedData
+from ...state.snapshot_hooks import SnapshotHooks
+from .calls import HookCalls
+from .waits import Opening, wait_until
+
+if TYPE_CHECKING:
+    from ...catalogue.catalogue import Catalogue
+    from ...raft.datadir.data_marker import DataMarker
+    from ...raft.runtime import Runtime
+    from ...state.extensions import Extension
+    from .data_thread import DataRequest, DataThread
+
+CLOSE_TIMEOUT_S: Final = 10.0  # A closing node waits this long for `serialize` or `deserialize`.
+
+log = logging.getLogger("heroctl.extensions")
+
+
+class ServiceData:
+    """The threads of a node's `SnapshotHooks`. A node without any does no work. Thread-safe."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        extensions: Sequence[Extension],
+        catalogue: Catalogue,
+        data_dir: Path,
+        calls: HookCalls,
+        opening: Opening,
+    ) -> None:
+        """Read the markers. Call this before the runtime starts."""
+        self._runtime = runtime
+        self._opening = opening
+        self._is_closing = False
+        self._threads: dict[str, DataThread] = {}
+        for hooks in extensions:
+            if isinstance(hooks, SnapshotHooks):
+                from .data_thread import DataThread
+                from .member_data import MemberData
+
+                data = MemberData(hooks, runtime, catalogue, data_dir, calls)
+                self._threads[hooks.name] = DataThread(data, calls, opening, self._has_quorum)
+
+    def start(self) -> None:
+        """Start the threads."""
+        for thread in self._threads.values():
+            thread.start()
+
+    def _has_quorum(self) -> bool:
+        return self._runtime.status().mode in (Mode.NORMAL, Mode.DEGRADED)
+
+    # -- Status
+
+    @property
+    def obstacle(self) -> str | None:
+        """Why the node should get no traffic yet, or None.
+
+        Anyone may read this at `/readyz`, so it does not quote the service's exception.
+        """
+        for name, thread in self._threads.items():
+            if not thread.data.gather_facts().is_loaded:
+                return f"extension {name} has not loaded its data yet"
+        return None
+
+    def list_failures(self) -> dict[str, str]:
+        """Return the cause of each failed load or save, until a later one succeeds."""
+        return {name: cause for name, each in self._threads.items() if (cause := each.failure)}
+
+    def list_markers(self) -> dict[str, DataMarker | None]:
+        """Return the marker of each extension."""
+        return {name: thread.data.marker for name, thread in self._threads.items()}
+
+    # -- Loading
+
+    def require_loaded(self, timeout_s: float) -> None:
+        """Raise NodeFault unless the data is loaded in time, or there is no quorum to load it."""
+        if not self._threads or timeout_s <= 0:
+            return
+        self._runtime.call(self._runtime.publish_status).result()
+        if not self._has_quorum():
+            return
+        self._wait(lambda: self.obstacle is None, timeout_s)
+        if (problem := self._describe_obstacle()) and self._has_quorum():
+            hint = "correct deserialize, or raise wait_s if it is slow; the copy is intact"
+            raise NodeFault(problem, hint=hint)
+
+    def wait_after_restore(self, timeout_s: float) -> str | None:
+        """Wait until this member has loaded, or saved as the survivor. Return any warning."""
+
+        def has_finished() -> bool:
+            facts = [thread.data.gather_facts() for thread in self._threads.values()]
+            return all(each.is_loaded and not each.is_unsaved_survivor for each in facts)
+
+        self._wait(lambda: has_finished() or self._is_closing, timeout_s)
+        problem = self._describe_obstacle()
+        return problem and f"{problem}; this member is not ready, and keeps trying"
+
+    def _wait(self, condition: Callable[[], bool], timeout_s: float) -> None:
+        for thread in self._threads.values():
+            thread.wake()
+        wait_until(condition, timeout_s)
+
+    def _describe_obstacle(self) -> str | None:
+        for name, thread in self._threads.items():
+            if not thread.data.gather_facts().is_loaded:
+                cause = thread.failure or "the load is still running"
+                return f"extension {name} has not loaded its data: {cause}"
+        return None
+
+    # -- Saving
+
+    def save(self, hook_timeout_s: float | None = None) -> dict[str, str]:
+        """Store the data in the rows, and return the cause of each failure, by extension."""
+        return self._request(is_save=True, hook_timeout_s=hook_timeout_s)[1]
+
+    def capture(self) -> CapturedData:
+        """Serialize the data for one archive, without storing it. This needs no quorum."""
+        requests, failures = self._request(is_save=False, hook_timeout_s=None)
+        copies = {name: each.copy for name, each in requests.items() if name not in failures}
+        return CapturedData({name: copy for name, copy in copies.items() if copy}, failures)
+
+    def save_for_flush(self, start_upload: Callable[[], object]) -> dict[str, str]:
+        """Save like `save`, but first upload the rows, which a slow hook must not hold back."""
+        if not self._threads:
+            return {}
+        # The flush of a closing worker replaces the node's own closing, because a container kills
+        # the node's process when the worker exits.
+        if is_dedicated_process():
+            self._mark_outdated()
+        start_upload()
+        return self.save()
+
+    def _mark_outdated(self) -> None:
+        for thread in self._threads.values():
+            thread.data.mark_outdated()
+
+    def _request(
+        self, *, is_save: bool, hook_timeout_s: float | None
+    ) -> tuple[dict[str, DataRequest], dict[str, str]]:
+        requests = {
+            name: thread.submit(is_save=is_save, hook_timeout_s=hook_timeout_s)
+            for name, thread in self._threads.items()
+        }
+        causes = {
+            name: self._threads[name].wait(request, hook_timeout_s)
+            for name, request in requests.items()
+        }
+        return requests, {name: cause for name, cause in causes.items() if cause}
+
+    # -- Closing
+
+    def close(self, start_upload: Callable[[], None]) -> None:
+        """Save the data once more, so that the data directory and the backups have it."""
+        is_first_call = not self._is_closing
+        self._is_closing = True
+        if is_first_call and self._threads and self._opening.has_succeeded:
+            for name, cause in self._save_before_closing(start_upload).items():
+                log.error("this node is closing without saving extension %s: %s", name, cause)
+        for thread in self._threads.values():
+            thread.close(CLOSE_TIMEOUT_S)
+
+    def _save_before_closing(self, start_upload: Callable[[], None]) -> dict[str, str]:
+        if not self._has_quorum():
+            return dict.fromkeys(self._threads, "there is no quorum")
+        self._mark_outdated()  # The platform may kill the process while a hook is running.
+        start_upload()
+        return self.save(CLOSE_TIMEOUT_S)
