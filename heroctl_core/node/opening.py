@@ -318,8 +318,11 @@ def wait_for_replay(runtime: Runtime) -> None:
         time.sleep(_REPLAY_POLL_S)
 
 
-def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:
-    """Wait until a single embedded node has elected itself, then open its keyring."""
+def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> bool:
+    """Wait until a single embedded node has elected itself, then open its keyring.
+
+    Return whether the node serves.
+    """
     try:
         runtime.read_barrier().result()
         runtime.call(
@@ -328,14 +331,15 @@ def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:
     except NotApplied:
         # This is a restored node whose previous generation may still be running. Its status and its
         # write errors say so.
-        return
+        return False
     except NodeFault as error:
         raise runtime.fault or error from error
     keyring.get_stored_keyring()
+    return True
 
 
-def wait_for_quorum(runtime: Runtime, wait_s: float) -> None:
-    """Wait up to `wait_s` seconds for a leader to respond to this member.
+def wait_for_quorum(runtime: Runtime, wait_s: float) -> bool:
+    """Wait up to `wait_s` seconds for a leader to respond to this member. Return whether one has.
 
     Return early if the node needs an operator's decision. If the node stops in the meantime, raise
     the error that stopped it.
@@ -343,11 +347,12 @@ def wait_for_quorum(runtime: Runtime, wait_s: float) -> None:
     deadline_s = time.monotonic() + wait_s
     while (remaining_s := deadline_s - time.monotonic()) > 0:
         if runtime.status().fencing == "contested":
-            return  # Only an operator can resolve this state. A suspended member rejoins by itself.
+            break  # Only an operator can resolve this state. A suspended member rejoins by itself.
         try:
             runtime.read_barrier().result(remaining_s)
-            return
+            return True
         except (NotApplied, TimeoutError):  # The node has no cluster or no leader yet.
             time.sleep(min(remaining_s, _POLL_S))
         except NodeFault as error:
             raise runtime.fault or error from error
+    return False

@@ -130,30 +130,34 @@ class NodeRunner:
         opening = node.hooks.opening
         opening.needs_snapshot = node.recovery is not None and wait_s > 0
         self.start()
-        if alone:
-            wait_until_serving(node.runtime, node.keyring)
+        has_quorum = alone and wait_until_serving(node.runtime, node.keyring)
         has_socket = socket or bool(config.raft.peers) or config.cluster.recover
         self._serving.listen(config, on_socket=has_socket, on_network=has_api_address)
         if node.recovery is not None and wait_s > 0:
-            self._wait_for_recovery(wait_s)
+            has_quorum = self._wait_for_recovery(wait_s)
         elif not alone:
-            wait_for_quorum(node.runtime, wait_s)
+            has_quorum = wait_for_quorum(node.runtime, wait_s)
         opening.needs_snapshot = False
         wait_for_replay(node.runtime)
-        node.hooks.data.require_loaded(wait_s)
+        if has_quorum and wait_s > 0:
+            node.hooks.data.require_loaded(wait_s)
         opening.finish()
 
-    def _wait_for_recovery(self, wait_s: float) -> None:
-        """Wait for a cluster, and then up to `wait_s` until an empty node could recover that."""
+    def _wait_for_recovery(self, wait_s: float) -> bool:
+        """Wait for a cluster, and then up to `wait_s` until an empty node could recover that.
+
+        Return whether the cluster has a quorum.
+        """
         node = self._wiring
         assert node.recovery is not None and node.handover is not None
         while True:
             node.recovery.wait()
             until_s = time.monotonic() + wait_s
-            wait_for_quorum(node.runtime, wait_s)
+            has_quorum = wait_for_quorum(node.runtime, wait_s)
             if node.recovery.is_settled():  # Otherwise the cluster that it met has ended.
                 break
         node.handover.wait_until_recoverable(until_s)
+        return has_quorum
 
     # -- Reloading
 

@@ -51,6 +51,7 @@ class CopyWriter:
         return self._write_once(head, data, check)
 
     def _write_once(self, head: Head, data: bytes, check: Callable[[], None]) -> None:
+        check()
         self._reader.wait_for_barrier("linearizable")
         check()
         if self._is_stored(head):

@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ...errors import NodeFault
+from ...catalogue.reads import wait_until_current
+from ...errors import HeroctlError, NodeFault
 from ...interpreter import is_dedicated_process
 from ...raft.interface import Mode
 from ...state.saved_copy import CapturedData
@@ -84,12 +85,7 @@ class ServiceData:
     # -- Loading
 
     def require_loaded(self, timeout_s: float) -> None:
-        """Raise NodeFault unless the data is loaded in time, or there is no quorum to load it."""
-        if not self._threads or timeout_s <= 0:
-            return
-        self._runtime.call(self._runtime.publish_status).result()
-        if not self._has_quorum():
-            return
+        """Raise NodeFault unless the data is loaded in time, or the quorum has been lost."""
         self._wait(lambda: self.obstacle is None, timeout_s)
         if (problem := self._describe_obstacle()) and self._has_quorum():
             hint = "correct deserialize, or raise wait_s if it is slow; the copy is intact"
@@ -171,8 +167,11 @@ class ServiceData:
             thread.close(CLOSE_TIMEOUT_S)
 
     def _save_before_closing(self, start_upload: Callable[[], None]) -> dict[str, str]:
-        if not self._has_quorum():
-            return dict.fromkeys(self._threads, "there is no quorum")
+        try:
+            if not self._has_quorum():  # It may only be starting, or electing a leader.
+                wait_until_current(self._runtime)
+        except HeroctlError as error:
+            return dict.fromkeys(self._threads, error.message)
         self._mark_outdated()  # The platform may kill the process while a hook is running.
         start_upload()
         return self.save(CLOSE_TIMEOUT_S)
