@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-from heroctl_core import SnapshotHooks
+from heroctl_core import Alert, ControlPlane, SnapshotHooks
 
 
 class Shop:
@@ -66,3 +66,9 @@ class Shop:
 def fail() -> None:
     """Raise an error, as a function of the service might."""
     raise OSError("database is locked")
+
+
+def list_alerts(node: ControlPlane) -> list[Alert]:
+    """Return the alerts of this moment, except the one that every new key raises."""
+    node.alerts._evaluate()
+    return [alert for alert in node.alerts.list() if alert.name != "key_not_copied"]

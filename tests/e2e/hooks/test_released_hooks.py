@@ -9,17 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import ControlPlane, Extension, generate_key_file
+from heroctl_core import ControlPlane, Extension
 from heroctl_core.node.hooks import calls, restore_hooks, save_hooks
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.shop import list_alerts
 
 
 @pytest.fixture(autouse=True)
-def directory(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def short_wait(monkeypatch):
     monkeypatch.setattr(save_hooks, "SETTLE_S", 0.05)
-    generate_key_file("key")
-    Path("backups").mkdir()
 
 
 def open_node(data_dir="state", *, options=None, **hooks):
@@ -27,11 +25,6 @@ def open_node(data_dir="state", *, options=None, **hooks):
     return ControlPlane.open(
         data_dir=data_dir, key_file="key", extensions=[extension], **(options or {})
     )
-
-
-def list_alerts(cp):
-    cp.alerts._evaluate()
-    return [alert for alert in cp.alerts.list() if alert.name != "key_not_copied"]
 
 
 def test_backup_after_a_restore_does_not_overwrite_the_restored_row():

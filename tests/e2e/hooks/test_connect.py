@@ -1,0 +1,66 @@
+"""`SnapshotHooks` in the node process of `connect`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from heroctl_core import ControlPlane, restore
+from tests.harness.paths import ROOT
+from tests.harness.polling import DEADLINE_S
+from tests.harness.worker_nodes import stop_node
+
+NOTES = """
+from pathlib import Path
+from heroctl_core import SnapshotHooks
+FILE = Path("notes.txt").absolute()
+
+def serialize():
+    return FILE.read_bytes()
+
+def deserialize(data):
+    assert not FILE.with_name("broken").exists()
+    FILE.write_bytes(data)
+
+HOOKS = SnapshotHooks("notes", serialize=serialize, deserialize=deserialize, on_disk=True)
+"""
+
+
+def run_worker(code, options):
+    program = (
+        "import heroctl_core\nfrom notes import FILE\n"
+        "cp = heroctl_core.connect("
+        f"data_dir='state', key_file='key', extensions=['notes:HOOKS'], {options})\n{code}"
+    )
+    Path("notes.py").write_text(NOTES)
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    return subprocess.run(
+        [sys.executable, "-c", program], env=environment, capture_output=True, text=True
+    )
+
+
+def test_closing_worker_saves_and_connect_waits_for_the_load(tmp_path):
+    state = tmp_path / "state"
+    try:
+        options = f"backup='backups', recover=True, wait_s={DEADLINE_S}"
+        done = run_worker("FILE.write_text('last')", options)
+        assert done.returncode == 0, done.stderr
+        done = run_worker("print(cp.extensions['notes'].list('chunk/')[0].row)", options)
+        assert done.stdout == "b'last'\n", done.stderr
+    finally:
+        stop_node(state)
+    with ControlPlane.open(data_dir=state, key_file="key") as cp:
+        cp.snapshot.save("saved.tar.gz")
+    restore("saved.tar.gz", data_dir=state, key_file="key", confirm_cluster="heroctl")
+    Path("notes.txt").unlink()
+    Path("broken").touch()
+    try:
+        done = run_worker("", "wait_s=1")
+        assert "NodeFault: extension notes has not loaded its data" in done.stderr
+        Path("broken").unlink()
+        done = run_worker("print(FILE.read_text())", f"wait_s={DEADLINE_S}")
+        assert done.stdout == "last\n", done.stderr
+    finally:
+        stop_node(state)

@@ -1,0 +1,287 @@
+"""`SnapshotHooks` on one node: saves, restores, restarts and failing functions."""
+
+from __future__ import annotations
+
+import io
+import logging
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from heroctl_core import ControlPlane, Extension, NodeFault, SnapshotHooks, restore
+from heroctl_core.node.hooks import calls, service_data
+from heroctl_core.node.restores import lifecycle
+from heroctl_core.state import saved_copy
+from tests.harness.forked import run_command
+from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.shop import Shop, fail, list_alerts
+
+CONFIRM = ("--yes", "--confirm-cluster", "heroctl")
+
+
+def open_node(hooks, data_dir="state", **options):
+    return ControlPlane.open(data_dir=data_dir, key_file="key", extensions=[hooks], **options)
+
+
+def heroctl(*words):
+    done = run_command(*words, env=os.environ | {"HEROCTL_DATA_DIR": "state"})
+    assert done.returncode == 0, done.stderr
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def read_orders(archive):
+    """Return what a new machine has when `open` returns."""
+    name = os.urandom(8).hex()
+    restore(archive, data_dir=name, key_file="key", confirm_cluster="heroctl")
+    shop = Shop(f"{name}.db")
+    with open_node(shop.hooks, name):
+        return shop.orders
+
+
+def list_logged(caplog, level):
+    return [record.getMessage() for record in caplog.records if record.levelno == level]
+
+
+def test_online_restore_loads_the_copy_and_its_safety_copy_undoes_that():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks) as cp:
+        shop.add("a", 500_000)
+        cp.snapshot.save("a.tar.gz")
+        shop.add("b")
+        cp.snapshot.save(io.BytesIO())
+        shop.add("c")
+        report = cp.snapshot.restore("a.tar.gz", confirm_cluster="heroctl")
+        assert shop.orders == "a"
+        assert "extension shop: every member replaces its own data" in str(report.plan.warnings)
+        assert [(loss.kind, loss.names) for loss in report.plan.losses] == [
+            ("ext-shop", {"changed": ("the saved copy",)})
+        ]
+        (kept,) = Path("state/hooks/replaced-shop").iterdir()
+        assert Shop(kept).orders == "a b c"
+        cp.snapshot.restore(report.safety_copy, confirm_cluster="heroctl")
+        assert shop.orders == "a b c"
+
+
+def test_save_writes_only_the_chunks_that_changed(monkeypatch):
+    data = bytearray(os.urandom(4 * saved_copy.CHUNK_BYTES))
+
+    async def serialize():
+        return data
+
+    hooks = SnapshotHooks("blob", serialize=serialize, deserialize=print, on_disk=True)
+    with open_node(hooks) as cp:
+        table = cp.extensions["blob"]
+        monkeypatch.setattr(table, "call", call := Mock(wraps=table.call))
+
+        def count_calls():
+            call.reset_mock()
+            saved = cp.snapshot.save(io.BytesIO())
+            assert (saved.warning, saved.counts["ext-blob"]) == (None, 5)
+            return call.call_count
+
+        assert [count_calls(), count_calls()] == [2 + 4, 0]
+        data[-1] ^= 1
+        assert count_calls() == 2 + 1
+        assert data[-saved_copy.CHUNK_BYTES :] in [row.row for row in table.list()]
+
+
+def test_restart_keeps_data_on_disk_and_close_saves_it():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks):
+        shop.add("a")
+    heroctl("snapshot", "save", "a.tar.gz", "--key-file", "key")
+    shop.add("unsaved")
+    with open_node(shop.hooks):
+        assert shop.orders == "a unsaved" and "deserialize" not in shop.calls
+    said = heroctl("snapshot", "restore", "a.tar.gz", "--key-file", "key", *CONFIRM)
+    assert "every member replaces its own data" in said
+    with open_node(shop.hooks):
+        assert shop.orders == "a"
+
+
+def test_emptied_marker_makes_a_member_load_its_lost_file():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks):
+        shop.add("a")
+    Path("state/hooks/data-shop").write_bytes(b"")
+    shop = Shop("new.db")
+    with open_node(shop.hooks):
+        assert shop.orders == "a"
+
+
+def test_data_in_memory_is_loaded_at_every_start():
+    for expected in (b"", b"+", b"++"):
+        data = bytearray()
+        hooks = SnapshotHooks("counts", serialize=data.copy, deserialize=data.extend, on_disk=False)
+        with open_node(hooks):
+            assert data == expected
+            data += b"+"
+    assert not Path("state/hooks/replaced-counts").exists()
+
+
+def test_snapshot_without_a_copy_changes_nothing():
+    with ControlPlane.open(data_dir="state", key_file="key") as cp:
+        cp.snapshot.save("none.tar.gz")
+    shop = Shop("shop.db")
+    shop.add("a")
+    with open_node(shop.hooks) as cp:
+        report = cp.snapshot.restore("none.tar.gz", confirm_cluster="heroctl")
+        assert "the snapshot has no copy" in str(report.plan.warnings)
+        assert shop.orders == "a" and cp.status().is_ready
+
+
+def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks, backup="backups", socket=True) as cp:
+        cp.backups.run()
+        shop.add("a")
+        revision = cp.backups.flush().revision
+        shop.add("b")
+        shop.calls.clear()
+        point = ("snapshot", "restore", "--before", revision + 1, "--online")
+        for options in ((), ("--allow-older",)):
+            heroctl(*point, "--dry-run", *options)
+        assert shop.calls == []
+        shop.before["serialize"] = fail
+        assert "the backup is missing the current data" in heroctl("backup", "flush")
+        heroctl(*point, *CONFIRM)
+        assert shop.orders == "a"
+
+
+@pytest.mark.parametrize(
+    ("serialize", "cause"),
+    [
+        (fail, "serialize failed: OSError('database is locked')"),
+        (str, "serialize returned str, not bytes"),
+        (lambda: bytes(saved_copy.DATA_BYTES + 1), "but the limit is 32 MiB"),
+    ],
+    ids=["exception", "type", "size"],
+)
+def test_failing_serialize_is_reported_and_does_not_stop_the_backup(serialize, cause):
+    functions = [lambda: b"old"]
+    hooks = SnapshotHooks("blob", serialize=lambda: functions[0](), deserialize=print, on_disk=True)
+    with open_node(hooks, backup="backups") as cp:
+        cp.backups.run()
+        functions[0] = serialize
+        cp.backups.run()
+        warning = cp.snapshot.save(io.BytesIO()).warning
+        assert "extension blob" in warning and cause in warning
+        (alert,) = list_alerts(cp)
+        assert alert.name == "backup_failed" and cause in alert.text and cp.status().is_ready
+        assert b"old" in [row.row for row in cp.extensions["blob"].list()]
+        functions[0] = lambda: b"new"
+        wait(lambda: not list_alerts(cp))
+        assert b"new" in [row.row for row in cp.extensions["blob"].list()]
+
+
+def test_hanging_serialize_is_reported_and_does_not_stop_the_snapshot(monkeypatch):
+    shop = Shop("shop.db")
+    may_return = threading.Event()
+    with open_node(shop.hooks) as cp:
+        shop.add("a")
+        cp.snapshot.save(io.BytesIO())
+        shop.add("b")
+        shop.before["serialize"] = lambda: may_return.wait(DEADLINE_S)
+        with monkeypatch.context() as patch:
+            patch.setattr(calls, "HANG_S", 0.05)
+            assert "serialize has not returned" in cp.snapshot.save("a.tar.gz").warning
+            assert "serialize has not returned" in list_alerts(cp)[0].text
+        may_return.set()
+        assert cp.snapshot.save("b.tar.gz").warning is None and not list_alerts(cp)
+    assert [read_orders("a.tar.gz"), read_orders("b.tar.gz")] == ["a", "a b"]
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_successor_warns_if_the_save_of_a_closing_node_failed(hangs, monkeypatch, caplog):
+    options = {"backup": "backups", "recover": True, "wait_s": DEADLINE_S}
+    may_return = threading.Event()
+    shop = Shop("old.db")
+    with monkeypatch.context() as patch, open_node(shop.hooks, "old", **options) as cp:
+        shop.add("a")
+        cp.backups.flush()
+        shop.add("b")
+        cp.settings.put("last", 1)
+        shop.before["serialize"] = (lambda: may_return.wait(DEADLINE_S)) if hangs else fail
+        if hangs:
+            patch.setattr(service_data, "CLOSE_TIMEOUT_S", 0.05)
+    may_return.set()
+    assert "closing without saving extension shop" in str(list_logged(caplog, logging.ERROR))
+    shop = Shop("new.db")
+    with open_node(shop.hooks, "new", **options) as cp:
+        assert shop.orders == "a" and cp.settings.get("last").value == 1
+    assert "has loaded an outdated copy, saved at" in str(list_logged(caplog, logging.WARNING))
+
+
+def test_failing_deserialize_keeps_the_node_unready_and_the_copy_intact(monkeypatch):
+    shop = Shop("shop.db")
+    with open_node(shop.hooks, socket=True) as cp:
+        shop.add("a")
+        cp.snapshot.save("a.tar.gz")
+        shop.add("b")
+
+        def damage():
+            shop.add("half")
+            fail()
+
+        shop.before["deserialize"] = damage
+        monkeypatch.setattr(lifecycle, "_SERVING_TIMEOUT_S", 0.05)
+        said = heroctl("snapshot", "restore", "a.tar.gz", "--online", "--verbose", *CONFIRM)
+        assert "extension shop has not loaded its data" in said
+        assert "database is locked" in cp.snapshot.save("b.tar.gz").warning
+        assert not cp.status().is_ready and "locked" not in cp.status()._write_obstacle
+    with pytest.raises(NodeFault, match="extension shop has not loaded its data"):
+        open_node(shop.hooks, wait_s=0.5)
+    shop.before.clear()
+    with open_node(shop.hooks):
+        assert shop.orders == "a"
+    (kept,) = Path("state/hooks/replaced-shop").iterdir()
+    assert Shop(kept).orders == "a b" and read_orders("b.tar.gz") == "a"
+
+
+def test_load_fails_if_the_present_data_cannot_be_kept():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks):
+        shop.add("a")
+    shop.add("unsaved")
+    Path("state/hooks/data-shop").write_bytes(b"")
+    Path("state/hooks/replaced-shop").touch()
+    with open_node(shop.hooks, wait_s=0) as cp:
+        assert "replaced-shop" in wait(lambda: list_alerts(cp))[0].text
+        assert shop.orders == "a unsaved"
+        Path("state/hooks/replaced-shop").unlink()
+        wait(lambda: cp.status().is_ready)
+        assert shop.orders == "a"
+
+
+def test_serialize_that_a_restore_overtakes_is_not_stored():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks) as cp, ThreadPoolExecutor() as pool:
+        shop.add("good")
+        cp.snapshot.save("good.tar.gz")
+        shop.add("bad")
+        shop.calls.clear()
+        shop.before["serialize"] = lambda: wait(cp.restored_revision)
+        saving = pool.submit(cp.snapshot.save, "late.tar.gz")
+        wait(lambda: shop.calls)
+        cp._lifecycle._data = None  # This is how a restore on another member looks.
+        cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
+        assert "a restore has overtaken the save" in saving.result().warning
+        wait(lambda: shop.orders == "good")
+        assert list_alerts(cp) == []
+    assert read_orders("late.tar.gz") == "good"
+
+
+def test_only_snapshot_hooks_get_a_thread():
+    def list_threads():
+        return [each.name for each in threading.enumerate() if "heroctl-data" in each.name]
+
+    wait(lambda: not list_threads())
+    with open_node(Extension("plain", lambda *_: {})):
+        assert list_threads() == []
+    with open_node(Shop("shop.db").hooks):
+        assert list_threads() == ["heroctl-data-shop"]
+    assert list_threads() == []

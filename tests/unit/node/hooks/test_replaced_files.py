@@ -1,0 +1,16 @@
+"""The files that keep the data which a load replaces."""
+
+from __future__ import annotations
+
+from heroctl_core.node.hooks.replaced_files import keep_replaced_data
+
+
+def test_newest_three_distinct_files_stay_and_are_private(tmp_path):
+    directory = keep_replaced_data(tmp_path, "shop", b"a").parent
+    (directory / "notes.txt").write_bytes(b"the operator's")
+    (directory / f"000002-{'0' * 16}.partial").write_bytes(b"killed")
+    for data in (b"b", b"c", b"d", b"d"):
+        path = keep_replaced_data(tmp_path, "shop", data)
+    kept = [file.read_bytes() for file in sorted(directory.iterdir())]
+    assert kept == [b"b", b"c", b"d", b"the operator's"]
+    assert path.stat().st_mode & 0o077 == 0
