@@ -48,6 +48,7 @@ RUNS: Final = {
     "etcd": SmallRun("--rounds 1", omitted="baseline|cpu|answers"),
     "failover": SmallRun("--rounds 1 --timeouts-ms 1000", omitted=r"^\d|_300"),
     "growth": SmallRun(),
+    "hooks": SmallRun(),
     "http": SmallRun(),
     "library": SmallRun(),
     "locks": SmallRun(),
