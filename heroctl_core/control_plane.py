@@ -503,6 +503,7 @@ class ControlPlane(NodeCoordination):
             node=self.config.node.name,
             local=lambda: open_local_storage(self.config, self._wiring.data_dir),
             sent=self._wiring.parts.backup_health.uploaded_bytes,
+            _get_warnings=lambda: self._wiring.parts.backup_health.run_warnings,
             _is_from_arguments=self.config._is_from_arguments,
         )
         return attach_service(planned, self)

@@ -220,6 +220,8 @@ def run_backup(addr: str | None, *, accept_older: bool) -> None:
             hint = "a backup that has already started will continue: see heroctl backup status"
             raise Interrupted("interrupted", hint=hint) from interrupt
     output.print_result(backup_run, text=lambda: _print_backup_run(backup_run))
+    if warning := backup_run.get("warning"):
+        output.warn(warning)
     procedures.check_all_copies_stored(backup_run)
 
 

@@ -298,6 +298,7 @@ class NodeRunner:
             # A signal may have ended an earlier wait for the tasks, which must write their results.
             gate.reopen()
         self._begin_closing()
+        node.hooks.data.begin_closing(node.backups.start_upload)
         # The platform may kill the process while work outlasts its grace period, so upload then.
         since_s = self._owner._close_locks(on_overrun=node.backups.start_upload)
         saving_since_s = time.monotonic()

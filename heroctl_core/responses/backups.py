@@ -49,6 +49,7 @@ class BackupRunJson(UploadsJson):
     started_at: Time
     ended_at: Time | None
     size_bytes: int | None
+    warning: NotRequired[str]
 
 
 class DestinationLagJson(TypedDict):

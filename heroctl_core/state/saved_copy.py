@@ -31,6 +31,7 @@ CHUNK_BYTES: Final = 128 * limits.KIB
 HEAD: Final = "head"
 WRITER: Final = "writer"
 OUTDATED: Final = "outdated"
+OVERTAKEN: Final = "a restore has overtaken the save"
 _CHUNK_PREFIX: Final = "chunk/"
 _MARK: Final = b"1"
 
@@ -123,6 +124,10 @@ class CapturedData:
 
     copies: Mapping[str, tuple[Head, bytes]] = field(default_factory=dict, repr=False)
     failures: Mapping[str, str] = field(default_factory=dict)
+
+    def discard(self, cause: str) -> CapturedData:
+        """Return the result with a failure in place of each copy."""
+        return CapturedData(failures={**self.failures, **dict.fromkeys(self.copies, cause)})
 
     def add_to(self, view: View) -> View:
         """Return the state as saves of these copies would leave it."""

@@ -87,11 +87,12 @@ class RunProgress:
     size_bytes: int | None = None
     sent: Mapping[str, int] = field(default_factory=dict)
     stalled: str | None = None
+    _warning: str | None = field(default=None, kw_only=True, repr=False, compare=False)
 
     def to_json(self) -> BackupRunJson:
         """Serialize the run's status for the API and the command line."""
         run = self.run
-        return {
+        body: BackupRunJson = {
             "name": run.name,
             "node": run.node,
             "member": run.member,
@@ -113,6 +114,9 @@ class RunProgress:
                 n: _serialize_copy(copy, self.sent.get(n)) for n, copy in self.copies.items()
             },
         }
+        if self._warning:
+            body["warning"] = self._warning
+        return body
 
 
 class Planned(Service):
@@ -127,6 +131,7 @@ class Planned(Service):
         node: str,
         local: Callable[[], BackupStorage],
         sent: Mapping[str, int] | None = None,
+        _get_warnings: Callable[[], Mapping[str, str]] = dict,
         _is_from_arguments: bool = False,
     ) -> None:
         """Set up the service for one node.
@@ -146,6 +151,7 @@ class Planned(Service):
         self._node = node
         self._open_local_storage = local
         self._sent = sent or {}
+        self._get_warnings = _get_warnings
 
     def timetable(self, *, actor: Actor = OPERATOR) -> Timetable:
         """Return the backup schedule of this node.
@@ -341,6 +347,7 @@ class Planned(Service):
                 archive.size_bytes,
                 self._sent,
                 _find_why_run_is_stalled(run, archive, status),
+                _warning=self._get_warnings().get(run.name),
             )
             if (archive := archives_by_name.get(run.archive or ""))
             else RunProgress(run, stalled=_find_why_run_is_stalled(run, None, status))

@@ -111,7 +111,7 @@ def parse_backup_result(run: BackupRunJson) -> BackupResult:
         node=run["node"],
         size_bytes=run["size_bytes"] or 0,
         copies={name: CopyState(copy["state"]) for name, copy in run["copies"].items()},
-        warning=run["error"],
+        warning=run.get("warning") or run["error"],
     )
 
 

@@ -53,5 +53,8 @@ def describe_error(error: BaseException) -> str:
     """Describe the exception of a hook briefly, and without the secrets that it may quote."""
     text = type(error).__name__
     with suppress(Exception):  # The exception's `__repr__` is the user's code too.
-        text = error.message if isinstance(error, HeroctlError) else quote(error, sys.maxsize)
+        if isinstance(error, UnicodeError):  # Its `repr` contains all of the data.
+            text = f"{text}: {error}"
+        else:
+            text = error.message if isinstance(error, HeroctlError) else quote(error, sys.maxsize)
     return shorten(redact_excerpt(text), _CAUSE_CHARACTERS)

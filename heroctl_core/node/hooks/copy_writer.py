@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ...catalogue.access_control.authorization import LEADER
-from ...errors import Conflict, HeroctlError
+from ...errors import CommandRejected, Conflict, HeroctlError
 from ...state import saved_copy
 from ...state.saved_copy import Head
 from .waits import wait_until
@@ -30,6 +30,7 @@ class CopyWriter:
         self._section = extension.section
         self._replicator = replicator
         self._reader = catalogue.reader
+        self._commands = catalogue.writer
         self._table = catalogue.extensions[extension.name]
 
     def read_head(self) -> Head | None:
@@ -60,20 +61,27 @@ class CopyWriter:
         self._call(saved_copy.encode_begin(writer, head))
         # `check` now sees any restore before that call. A later one removes the writer's row.
         self._reader.wait_for_barrier("linearizable")
-        for key, chunk in zip(head.chunks, saved_copy.iter_chunks(data), strict=True):
-            if self._get_row(key) is None:
-                check()
-                self._call(saved_copy.encode_chunk(writer, chunk))
+        chunks = zip(head.chunks, saved_copy.iter_chunks(data), strict=True)
+        missing = {key: chunk for key, chunk in chunks if self._get_row(key) is None}
+        self._require_room(sum(map(len, missing.values())))
+        for chunk in missing.values():
+            check()
+            self._call(saved_copy.encode_chunk(writer, chunk))
         check()
         self._call(saved_copy.encode_commit(writer, head))
+
+    def _require_room(self, new_bytes: int) -> None:
+        """Refuse a save that would stop halfway, and leave a full state that refuses all writes."""
+        limit_bytes = self._commands.state_limit_bytes
+        if new_bytes and self._replicator.machine.size_bytes + new_bytes >= limit_bytes:
+            message = f"{new_bytes} more bytes would exceed the state's limit of {limit_bytes}"
+            raise CommandRejected("too_large", message)
 
     def _is_stored(self, head: Head) -> bool:
         stored = self.read_head()
         if stored is None or self._get_row(saved_copy.OUTDATED) is not None:
             return False
-        if head.has_survivor_data:  # The other members wait for a head of this restore.
-            return replace(stored, saved_ms=head.saved_ms) == head
-        return stored.chunks == head.chunks
+        return replace(stored, saved_ms=head.saved_ms) == head
 
     def _wait_for_rival(self) -> None:
         """Wait while another member's save advances, so that this one does not overtake it."""

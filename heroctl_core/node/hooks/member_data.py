@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -26,7 +25,7 @@ from ...state.saved_copy import Head
 from .calls import HookCalls, describe_error
 from .copy_writer import CopyWriter
 from .data_rules import DataFacts, DataStep, choose_initial_marker, choose_step
-from .replaced_files import keep_replaced_data
+from .replaced_files import keep_data_before_retry, keep_replaced_data
 
 if TYPE_CHECKING:
     from ...catalogue.catalogue import Catalogue
@@ -77,6 +76,7 @@ class MemberData:
         )
         if initial is not None:
             self._set_marker(initial)
+        self._is_resuming = initial is not None and initial.is_set_aside
 
     def gather_facts(self) -> DataFacts:
         """Return the facts in this node's state. This never blocks."""
@@ -116,6 +116,7 @@ class MemberData:
             log.warning("extension %s has no copy to load: no save has finished", self.name)
         has_survivor_data = step is DataStep.KEEP_AS_SURVIVOR or facts.is_survivor_saved
         self._set_marker(DataMarker(facts.restored, has_survivor_data))
+        self._is_resuming = False
         return step is DataStep.LOAD
 
     def _read_latest_facts(self) -> tuple[DataFacts, TableView]:
@@ -135,16 +136,18 @@ class MemberData:
         return facts, rows
 
     def _load(self, rows: TableView, head: Head) -> None:
-        # A failed attempt may have left a mixture, which must not displace the kept files.
-        if not (self.marker and self.marker.is_set_aside):
-            is_set_aside = self._hooks._on_disk and self._set_aside(head)
+        if self._is_resuming:  # The service may have written more since the last attempt.
+            self._set_aside(head, keep_data_before_retry)
+            self._is_resuming = False
+        elif not (self.marker and self.marker.is_set_aside):
+            is_set_aside = self._hooks._on_disk and self._set_aside(head, keep_replaced_data)
             # After a crash from here on, the data may be neither old nor new.
             self._set_marker(DataMarker(is_set_aside=is_set_aside))
         if (data := saved_copy.join_chunks(rows, head)) is None:
             raise HookFailed("the saved copy is missing a chunk")
         self._call_hook("deserialize", partial(self._hooks._deserialize, data))
 
-    def _set_aside(self, head: Head) -> bool:
+    def _set_aside(self, head: Head, keep: Callable[[Path, str, bytes], Path]) -> bool:
         """Keep the present data unless it equals the copy. Return False if it cannot be read."""
         try:
             data = self._call_serialize()
@@ -153,7 +156,7 @@ class MemberData:
             return False
         self._check_not_closed()
         if saved_copy.list_chunk_keys(data) != head.chunks:
-            path = keep_replaced_data(self._data_dir, self.name, data)
+            path = keep(self._data_dir, self.name, data)
             log.warning("extension %s loads the copy; its earlier data is in %s", self.name, path)
         return True
 
@@ -161,9 +164,11 @@ class MemberData:
         self._check_not_closed()
         marker = replace(marker, on_disk=self._hooks._on_disk)
         if marker != self.marker:
-            # Data in memory is loaded at every start, so a full disk need not keep it unloaded.
-            with suppress(*(() if marker.on_disk else (FileFault,))):
+            try:
                 write_data_marker(self._data_dir, self.name, marker)
+            except FileFault:
+                if marker.on_disk:  # Data in memory is loaded at every start anyway.
+                    raise
             self.marker = marker
 
     # -- Saving
@@ -191,7 +196,7 @@ class MemberData:
         def check_not_overtaken() -> None:
             self._check_not_closed()
             if self._runtime.machine.epoch != epoch or not self.gather_facts().is_loaded:
-                raise Overtaken("a restore has overtaken the save")
+                raise Overtaken(saved_copy.OVERTAKEN)
 
         try:
             head, data = self.serialize()

@@ -17,9 +17,8 @@ _FILE_NAME: Final = re.compile(r"(\d{6,})-([0-9a-f]{16})(\.partial)?")
 
 def keep_replaced_data(data_dir: Path, name: str, data: bytes) -> Path:
     """Write `data` to a new private file, delete all but the newest files, and return its path."""
-    directory = data_dir / HOOKS_DIRECTORY / f"replaced-{name}"
-    create_directory(directory)
-    digest = hashlib.sha256(data).hexdigest()[:16]
+    directory = _create_directory(data_dir, name)
+    digest = _compute_digest(data)
     with wrap_os_errors(directory):
         matches = (_FILE_NAME.fullmatch(file.name) for file in directory.iterdir())
         older = sorted(filter(None, matches), key=lambda match: int(match[1]), reverse=True)
@@ -31,3 +30,26 @@ def keep_replaced_data(data_dir: Path, name: str, data: bytes) -> Path:
             if match not in distinct[: _KEPT_FILES - 1]:
                 (directory / match[0]).unlink()
     return path
+
+
+def keep_data_before_retry(data_dir: Path, name: str, data: bytes) -> Path:
+    """Keep `data` before a new process repeats a load, and return the path of its file.
+
+    The failed attempt may have left a mixture, which must not displace the numbered files.
+    """
+    directory = _create_directory(data_dir, name)
+    with wrap_os_errors(directory):
+        if equal := next(directory.glob(f"*-{_compute_digest(data)}"), None):
+            return equal
+    write_atomic(directory / "retry", data)
+    return directory / "retry"
+
+
+def _create_directory(data_dir: Path, name: str) -> Path:
+    directory = data_dir / HOOKS_DIRECTORY / f"replaced-{name}"
+    create_directory(directory)
+    return directory
+
+
+def _compute_digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:16]

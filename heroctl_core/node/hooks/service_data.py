@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ...base.deadlines import limit_waits_until
 from ...catalogue.reads import wait_until_current
 from ...errors import HeroctlError, NodeFault
 from ...interpreter import is_dedicated_process
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from .data_thread import DataRequest, DataThread
 
 CLOSE_TIMEOUT_S: Final = 10.0  # A closing node waits this long for `serialize` or `deserialize`.
+_MARK_TIMEOUT_S: Final = 1.0
 
 log = logging.getLogger("heroctl.extensions")
 
@@ -44,6 +47,7 @@ class ServiceData:
         self._runtime = runtime
         self._opening = opening
         self._is_closing = False
+        self._has_final_save = False
         self._threads: dict[str, DataThread] = {}
         for hooks in extensions:
             if isinstance(hooks, SnapshotHooks):
@@ -69,9 +73,13 @@ class ServiceData:
 
         Anyone may read this at `/readyz`, so it does not quote the service's exception.
         """
+        name = self._find_unloaded()
+        return name and f"extension {name} has not loaded its data yet"
+
+    def _find_unloaded(self) -> str | None:
         for name, thread in self._threads.items():
             if not thread.data.gather_facts().is_loaded:
-                return f"extension {name} has not loaded its data yet"
+                return name
         return None
 
     def list_failures(self) -> dict[str, str]:
@@ -108,11 +116,10 @@ class ServiceData:
         wait_until(condition, timeout_s)
 
     def _describe_obstacle(self) -> str | None:
-        for name, thread in self._threads.items():
-            if not thread.data.gather_facts().is_loaded:
-                cause = thread.failure or "the load is still running"
-                return f"extension {name} has not loaded its data: {cause}"
-        return None
+        if (name := self._find_unloaded()) is None:
+            return None
+        cause = self._threads[name].failure or "the load is still running"
+        return f"extension {name} has not loaded its data: {cause}"
 
     # -- Saving
 
@@ -156,13 +163,23 @@ class ServiceData:
 
     # -- Closing
 
+    def begin_closing(self, start_upload: Callable[[], None]) -> None:
+        """Mark the copy as outdated, because the process may be killed before `close` saves."""
+        self._is_closing = True
+        if self._needs_final_save() and self._has_quorum():
+            with limit_waits_until(time.monotonic() + _MARK_TIMEOUT_S):
+                self._mark_outdated()
+            start_upload()
+
+    def _needs_final_save(self) -> bool:
+        return bool(self._threads) and self._opening.has_succeeded and not self._has_final_save
+
     def close(self, start_upload: Callable[[], None]) -> None:
         """Save the data once more, so that the data directory and the backups have it."""
-        is_first_call = not self._is_closing
-        self._is_closing = True
-        if is_first_call and self._threads and self._opening.has_succeeded:
+        if self._needs_final_save():
             for name, cause in self._save_before_closing(start_upload).items():
                 log.error("this node is closing without saving extension %s: %s", name, cause)
+            self._has_final_save = True  # A `close` that a signal has interrupted is repeated.
         for thread in self._threads.values():
             thread.close(CLOSE_TIMEOUT_S)
 
@@ -172,6 +189,5 @@ class ServiceData:
                 wait_until_current(self._runtime)
         except HeroctlError as error:
             return dict.fromkeys(self._threads, error.message)
-        self._mark_outdated()  # The platform may kill the process while a hook is running.
-        start_upload()
+        self.begin_closing(start_upload)  # A task may have written or saved since the first call.
         return self.save(CLOSE_TIMEOUT_S)

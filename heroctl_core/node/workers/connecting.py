@@ -44,7 +44,7 @@ from . import early_exit
 from .callers import choose_request, find_omitted
 from .environment import describe_environment, list_differences
 from .final_flush import FinalFlush
-from .loaded_data import require_loaded_data
+from .loaded_data import list_data_extensions, require_loaded_data
 from .request import (
     check_no_module_is_hidden,
     describe_caller,
@@ -276,7 +276,10 @@ def connect(
             raise
     supervisor.start()
     has_kept_recover = bool(request.arguments.get("recover"))
-    client._final_flush.is_needed = node_config.cluster.recover or has_kept_recover
+    block = node_config.backup
+    is_continuous = all((block.enabled, block.storage, block.continuous))
+    has_data = is_continuous and bool(list_data_extensions(extensions))
+    client._final_flush.is_needed = node_config.cluster.recover or has_kept_recover or has_data
     client._start_restore_hooks(directory.path.parent, extensions)
     return client
 

@@ -1,4 +1,4 @@
-"""Store the last writes of a closing client of `connect`, if its node has `recover`.
+"""Store the last writes of a closing client of `connect`, with `recover` or `SnapshotHooks`.
 
 A container kills the node's process as soon as its main process exits, so the node may never close.
 """

@@ -17,13 +17,17 @@ _POLL_S: Final = 0.05
 _PROBE_TIMEOUT_S: Final = 1.0
 
 
+def list_data_extensions(extensions: Sequence[str]) -> list[str]:
+    """Return the names of the `SnapshotHooks` among the extensions of `connect`."""
+    return [item.name for item in load_extensions(extensions) if isinstance(item, SnapshotHooks)]
+
+
 def require_loaded_data(
     client: Client, directory: RunDirectory, extensions: Sequence[str], wait_s: float
 ) -> None:
     """Raise NodeFault unless the data is loaded within `wait_s`, or the node has no quorum."""
-    names = [item.name for item in load_extensions(extensions) if isinstance(item, SnapshotHooks)]
     until_s = time.monotonic() + wait_s
-    for name in names:
+    for name in list_data_extensions(extensions):
         while _is_load_due(client, directory, name):
             if time.monotonic() >= until_s:
                 raise NodeFault(

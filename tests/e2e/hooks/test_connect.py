@@ -7,7 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from heroctl_core import ControlPlane, restore
+import pytest
+
+from heroctl_core import Client, ControlPlane, restore
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S
 from tests.harness.worker_nodes import stop_node
@@ -41,14 +43,24 @@ def run_worker(code, options):
     )
 
 
-def test_closing_worker_saves_and_connect_waits_for_the_load(tmp_path):
-    state = tmp_path / "state"
+@pytest.mark.parametrize("recover", [False, True])
+def test_closing_worker_saves(tmp_path, recover):
+    options = f"backup='backups', recover={recover}, wait_s={DEADLINE_S}"
     try:
-        options = f"backup='backups', recover=True, wait_s={DEADLINE_S}"
         done = run_worker("FILE.write_text('last')", options)
         assert done.returncode == 0, done.stderr
-        done = run_worker("print(cp.extensions['notes'].list('chunk/')[0].row)", options)
-        assert done.stdout == "b'last'\n", done.stderr
+        # The node's process outlives the worker, so only the worker's flush can have saved this.
+        with Client([f"unix:{tmp_path}/state/heroctl.sock"]) as client:
+            assert client.extensions["notes"].list("chunk/")[0].row == b"last"
+    finally:
+        stop_node(tmp_path / "state")
+
+
+def test_connect_waits_for_the_load(tmp_path):
+    state = tmp_path / "state"
+    try:
+        done = run_worker("FILE.write_text('last')", f"wait_s={DEADLINE_S}")
+        assert done.returncode == 0, done.stderr
     finally:
         stop_node(state)
     with ControlPlane.open(data_dir=state, key_file="key") as cp:

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from heroctl_core import ControlPlane, Extension, NodeFault, SnapshotHooks, restore
+from heroctl_core.backup.runs.save import SnapshotSaver
 from heroctl_core.node.hooks import calls, service_data
 from heroctl_core.node.restores import lifecycle
 from heroctl_core.state import saved_copy
@@ -148,28 +149,75 @@ def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
         assert shop.calls == []
         shop.before["serialize"] = fail
         assert "the backup is missing the current data" in heroctl("backup", "flush")
+        assert "this snapshot is missing the current data" in heroctl("backup", "run")
         heroctl(*point, *CONFIRM)
         assert shop.orders == "a"
+
+
+def test_save_that_does_not_fit_leaves_room_for_other_writes():
+    shop = Shop("shop.db")
+    with open_node(shop.hooks, max_state_bytes=16 * 2**20) as cp:
+        shop.add("a")
+        cp.snapshot.save(io.BytesIO())
+        shop.add("b", 17 * 2**20)
+        assert "would exceed the state's limit" in cp.snapshot.save("a.tar.gz").warning
+        cp.settings.put("still", "writable")
+    assert read_orders("a.tar.gz") == "a"
+
+
+def test_first_save_after_a_restore_is_recorded_although_the_data_is_unchanged():
+    hooks = SnapshotHooks("blob", serialize=lambda: b"same", deserialize=len, on_disk=True)
+    with open_node(hooks) as cp:
+        cp.snapshot.save("a.tar.gz")
+        cp.snapshot.restore("a.tar.gz", confirm_cluster="heroctl")
+        cp.snapshot.save(io.BytesIO())
+        head = saved_copy.decode_head(cp.extensions["blob"].get(saved_copy.HEAD))
+        assert head.restored == cp.restored_revision() > 0
+
+
+def test_copy_is_marked_before_close_waits_for_tasks(monkeypatch):
+    marks = []
+    with open_node(Shop("shop.db").hooks) as cp:
+        cp.snapshot.save(io.BytesIO())
+        close_locks = cp._close_locks
+
+        def wait_for_tasks(**options):
+            marks.append(cp.extensions["shop"].get(saved_copy.OUTDATED))
+            return close_locks(**options)
+
+        monkeypatch.setattr(cp, "_close_locks", wait_for_tasks)
+    assert marks == [b"1"]
+
+
+def test_close_saves_again_if_a_signal_has_interrupted_its_save(monkeypatch):
+    shop = Shop("shop.db")
+    with open_node(shop.hooks) as cp, monkeypatch.context() as patch:
+        shop.add("a")
+        patch.setattr(cp._wiring.hooks.data, "save", Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt):
+            cp.close()
+    heroctl("snapshot", "save", "a.tar.gz", "--key-file", "key")
+    assert read_orders("a.tar.gz") == "a"
 
 
 @pytest.mark.parametrize(
     ("serialize", "cause"),
     [
         (fail, "serialize failed: OSError('database is locked')"),
+        (lambda: "private\udc80".encode(), "UnicodeEncodeError: 'utf-8' codec can't encode"),
         (str, "serialize returned str, not bytes"),
         (lambda: bytes(saved_copy.DATA_BYTES + 1), "but the limit is 32 MiB"),
     ],
-    ids=["exception", "type", "size"],
+    ids=["exception", "text", "type", "size"],
 )
 def test_failing_serialize_is_reported_and_does_not_stop_the_backup(serialize, cause):
     functions = [lambda: b"old"]
     hooks = SnapshotHooks("blob", serialize=lambda: functions[0](), deserialize=print, on_disk=True)
     with open_node(hooks, backup="backups") as cp:
-        cp.backups.run()
+        assert cp.backups.run().warning is None
         functions[0] = serialize
-        cp.backups.run()
-        warning = cp.snapshot.save(io.BytesIO()).warning
-        assert "extension blob" in warning and cause in warning
+        for warning in (cp.backups.run().warning, cp.snapshot.save(io.BytesIO()).warning):
+            assert "extension blob" in warning and cause in warning and "private" not in warning
         (alert,) = list_alerts(cp)
         assert alert.name == "backup_failed" and cause in alert.text and cp.status().is_ready
         assert b"old" in [row.row for row in cp.extensions["blob"].list()]
@@ -236,10 +284,12 @@ def test_failing_deserialize_keeps_the_node_unready_and_the_copy_intact(monkeypa
     with pytest.raises(NodeFault, match="extension shop has not loaded its data"):
         open_node(shop.hooks, wait_s=0.5)
     shop.before.clear()
+    shop.add("later")  # The service has run without the hooks.
     with open_node(shop.hooks):
         assert shop.orders == "a"
-    (kept,) = Path("state/hooks/replaced-shop").iterdir()
+    kept, retry = sorted(Path("state/hooks/replaced-shop").iterdir())
     assert Shop(kept).orders == "a b" and read_orders("b.tar.gz") == "a"
+    assert retry.name == "retry" and Shop(retry).orders.endswith("half later")
 
 
 def test_load_fails_if_the_present_data_cannot_be_kept():
@@ -272,6 +322,24 @@ def test_serialize_that_a_restore_overtakes_is_not_stored():
         assert "a restore has overtaken the save" in saving.result().warning
         wait(lambda: shop.orders == "good")
         assert list_alerts(cp) == []
+    assert read_orders("late.tar.gz") == "good"
+
+
+def test_data_that_was_captured_before_a_restore_is_not_in_a_later_archive(monkeypatch):
+    shop = Shop("shop.db")
+    with open_node(shop.hooks) as cp:
+        shop.add("good")
+        cp.snapshot.save("good.tar.gz")
+        shop.add("bad")
+        data = cp._wiring.hooks.data
+
+        def capture_and_restore(*_, **__):
+            captured = data.capture()
+            cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
+            return captured
+
+        monkeypatch.setattr(SnapshotSaver, "_save_service_data", capture_and_restore)
+        assert "a restore has overtaken the save" in cp.snapshot.save("late.tar.gz").warning
     assert read_orders("late.tar.gz") == "good"
 
 

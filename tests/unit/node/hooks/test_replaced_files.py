@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from heroctl_core.node.hooks.replaced_files import keep_replaced_data
+from heroctl_core.node.hooks.replaced_files import keep_data_before_retry, keep_replaced_data
 
 
 def test_newest_three_distinct_files_stay_and_are_private(tmp_path):
@@ -14,3 +14,11 @@ def test_newest_three_distinct_files_stay_and_are_private(tmp_path):
     kept = [file.read_bytes() for file in sorted(directory.iterdir())]
     assert kept == [b"b", b"c", b"d", b"the operator's"]
     assert path.stat().st_mode & 0o077 == 0
+
+
+def test_retries_share_one_file_and_displace_no_other(tmp_path):
+    first = keep_replaced_data(tmp_path, "shop", b"a")
+    assert keep_data_before_retry(tmp_path, "shop", b"a") == first
+    for data in (b"b", b"c", b"d", b"e"):
+        keep_data_before_retry(tmp_path, "shop", data)
+    assert [file.read_bytes() for file in sorted(first.parent.iterdir())] == [b"a", b"e"]
