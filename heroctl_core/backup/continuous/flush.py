@@ -125,7 +125,7 @@ class ContinuousBackup(Service):
         refuse_in_rehearsal(self._replicator)
         self._require_threads()
         # The flush before a restore must not save what that restore is to undo.
-        failures = {} if is_before_restore else self._save_data(self._request_flush)
+        failures = {} if is_before_restore else self._save_data(self._start_upload)
         position = self._read_cluster_position(self._request_flush_and_wait(needs_all))
         if failures:
             warning = f"the backup is missing {describe_missing_data(failures)}"
@@ -257,9 +257,11 @@ class ContinuousBackup(Service):
         wait_until_current(self._replicator)
         requested = self._replicator.machine.revision
         FLUSH.write(self._backups, {"requested": requested, "revision": None})
-        if (threads := self._threads()) is not None:
-            threads.wake()
         return requested
+
+    def _start_upload(self) -> None:
+        self._request_flush()
+        self._require_threads().wake()
 
     def _request_flush_and_wait(self, needs_all: bool) -> int | None:
         """Return the revision up to which the leader flushed, or None if it did not respond.
