@@ -15,5 +15,6 @@ rules:
 | `model` | Turns system calls into changes, and knows when each became durable |
 | `states` | Chooses the changes that a power failure loses, and writes the result |
 | `machine` | Runs commands and servers on the recorded directory |
+| `service` | A service whose hooks save and load its own file |
 | `scenarios` | The commands, and what each state must then hold |
 """

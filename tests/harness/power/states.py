@@ -19,7 +19,8 @@ from typing import Final
 from .model import END, Change, DiskModel, Inode
 
 # The content of these files does not matter after a crash, so it makes no state distinct.
-_SCRATCH_FILE: Final = re.compile(r"(\.partial|\.segment\.new|/lock|/spool/.+)$")
+# SQLite rebuilds its shared-memory file, which it writes through a mapping that is not recorded.
+_SCRATCH_FILE: Final = re.compile(r"(\.partial|\.segment\.new|\.db-shm|/lock|/spool/.+)$")
 _IN_SPOOL: Final = re.compile(r"/spool/[^/]+/")
 
 

@@ -12,7 +12,7 @@ from heroctl_core.errors import HeroctlError
 
 from ..machine import Machine, create_machine
 from ..states import list_states, sample_states, write_tree
-from . import backups, embedded, keys, restores, setup
+from . import backups, embedded, hooks, keys, restores, setup
 from .recording import Recording
 
 Scenario = Callable[[Machine], Recording]
@@ -21,6 +21,10 @@ Scenario = Callable[[Machine], Recording]
 _ONE_USER: Final[dict[str, Scenario]] = {
     "first-open": embedded.record_first_open,
     "compaction": embedded.record_compaction,
+    "hooks-save": hooks.record_save,
+    "hooks-restore": hooks.record_online_restore,
+    "hooks-start": hooks.record_restored_start,
+    "hooks-retry": hooks.record_repeated_load,
     "tls": setup.record_tls,
 }
 # Commands that work on the files of a stopped node.
