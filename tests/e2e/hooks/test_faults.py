@@ -11,12 +11,13 @@ from tests.harness.hook_faults.rounds import run_rounds
 # tests/long/test_hook_faults.py runs the other rounds, and random orders.
 ROUNDS = (
     "save_on_all_members",
+    # After a restore, a member would load even if it had not noticed that its disk is empty.
+    "empty_disk_during_save chunk",
     "restore_during_save serialize",
     "restore_during_save commit",
     "kill_during_save chunk",
     "restore_during_load",
     "race",
-    "empty_disk_during_save chunk",
     "bootstrap_during_failing_load",
     "kill_survivor_before_it_saves",
     "restart_members",
