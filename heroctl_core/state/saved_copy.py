@@ -20,7 +20,7 @@ from typing import Final
 
 from .. import limits
 from ..base.codec import pack, unpack
-from .extensions import PREFIX, CallStamp, Changes, Refusal
+from .extensions import PREFIX, CallStamp, Changes, Refusal, is_application_table
 from .machine import View
 from .table_view import TableView
 from .tables import Table
@@ -30,6 +30,7 @@ DATA_BYTES: Final = 32 * limits.MIB
 CHUNK_BYTES: Final = 128 * limits.KIB
 HEAD: Final = "head"
 WRITER: Final = "writer"
+WRITER_BYTES: Final = 16
 OUTDATED: Final = "outdated"
 OVERTAKEN: Final = "a restore has overtaken the save"
 _CHUNK_PREFIX: Final = "chunk/"
@@ -144,6 +145,18 @@ def describe_missing_data(causes: Mapping[str, str]) -> str:
     return "; ".join(
         f"the current data of extension {name}, because {cause}" for name, cause in causes.items()
     )
+
+
+def end_unfinished_saves(view: View) -> View:
+    """Remove the `writer` rows from a state to restore, whose saves may still be running."""
+    tables = dict(view.tables)
+    for section, rows in view.tables.items():
+        is_saving = rows.get(OUTDATED) == _MARK and len(rows.get(WRITER) or b"") == WRITER_BYTES
+        if is_application_table(section) and is_saving:
+            table = Table.from_view(rows)
+            table.delete(WRITER)
+            tables[section] = table.view()
+    return replace(view, tables=tables)
 
 
 def _replace_copy(rows: TableView, head: Head, data: bytes) -> TableView:

@@ -15,7 +15,7 @@ from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.failed_checks import FailedCheck, find_failed_checks, remove_mark
 from ...config.model import Storage
 from .lag import LagSummary, compute_recovery_point
-from .recovery_point import RecoveryPoint, find_restore_conditions
+from .recovery_point import RecoveryPoint
 from .safety import BackupEvidence, Safety, derive_safety, read_evidence
 
 
@@ -78,7 +78,7 @@ def derive_protection(
             [storage.name for storage in storages],
             [storage.name for storage in storages if storage.offsite],
             now_ms,
-            find_restore_conditions(storages, evidence.archives),
+            evidence.find_conditions(storages),
         )
         return replace(point, is_lowered=point.is_lowered or safety.recovery_point.is_lowered)
 

@@ -25,6 +25,7 @@ _EXACT_SECONDS_BELOW: Final = 120
 # These name no destination, because callers without permission to list destinations see them.
 _DIRECTORY: Final = "the backup directory survives the nodes"
 _WRITE_ONLY: Final = "the unverified write-only destination still has the backups"
+_SAVED_DATA: Final = "the service's own data has not changed since its last save"
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +88,7 @@ class RecoveryPoint:
 
 
 def find_restore_conditions(
-    storages: Iterable[Storage], archives: Sequence[Archive]
+    storages: Iterable[Storage], archives: Sequence[Archive], *, has_service_data: bool = False
 ) -> dict[str, str]:
     """Return, by destination, the unverified condition on which a restore from it depends."""
     conditions = {}
@@ -96,6 +97,9 @@ def find_restore_conditions(
             conditions[storage.name] = _DIRECTORY
         elif is_write_only(storage.name, archives):
             conditions[storage.name] = _WRITE_ONLY
+        if has_service_data:  # The node does not see the writes to the data of a `SnapshotHooks`.
+            other = conditions.get(storage.name)
+            conditions[storage.name] = f"{other} and {_SAVED_DATA}" if other else _SAVED_DATA
     return conditions
 
 

@@ -39,12 +39,20 @@ class BackupEvidence:
         archives: The recorded snapshots, with the state in which their uploads ended.
         damage: The damage records, by destination.
         tests: The finished restore tests.
+        has_service_data: Whether this node has a `SnapshotHooks`.
     """
 
     generation: int
     archives: Sequence[Archive]
     damage: Mapping[str, Damage] = field(default_factory=dict)
     tests: Sequence[RestoreTest] = ()
+    has_service_data: bool = False
+
+    def find_conditions(self, storages: Sequence[Storage]) -> dict[str, str]:
+        """Return, by destination, what the recovery point has to assume."""
+        return find_restore_conditions(
+            storages, self.archives, has_service_data=self.has_service_data
+        )
 
     def list_findings(self, destination: str) -> list[DamageFinding]:
         """Return everything that speaks against a restore from a destination."""
@@ -133,7 +141,7 @@ def derive_safety(
     archives = evidence.judge_archives()
     names = [storage.name for storage in storages]
     offsite = [storage.name for storage in storages if storage.offsite]
-    conditions = find_restore_conditions(storages, evidence.archives)
+    conditions = evidence.find_conditions(storages)
     bases = {name: _find_base(archives, name) for name in names}
     revisions = {name: base.revision if base else 0 for name, base in bases.items()}
     lowered: set[str] = set()

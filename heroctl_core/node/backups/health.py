@@ -43,7 +43,10 @@ class BackupHealth:
         backups: Backups,
         keys: NodeKeys,
         get_services: Callable[[], BackupServices],
+        *,
+        has_service_data: bool = False,
     ) -> None:
+        self._has_service_data = has_service_data
         self._replicator = replicator
         self._backups = backups
         self._keys = keys
@@ -188,9 +191,8 @@ class BackupHealth:
             )
         archives, tests = self._backups._recall_history() or ([], [])
         damage = {entry.name: read_damage(self._backups, entry.name) for entry in storages}
-        evidence = BackupEvidence(
-            raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests
-        )
+        generation = raft.lineage[-1].number if raft.lineage else 0
+        evidence = BackupEvidence(generation, archives, damage, tests, self._has_service_data)
         return derive_protection(evidence, storages, uploads, self._replicator.clock_ms())
 
 

@@ -57,7 +57,7 @@ class CopyWriter:
         check()
         if self._is_stored(head):
             return
-        writer = os.urandom(16)
+        writer = os.urandom(saved_copy.WRITER_BYTES)
         self._call(saved_copy.encode_begin(writer, head))
         # `check` now sees any restore before that call. A later one removes the writer's row.
         self._reader.wait_for_barrier("linearizable")

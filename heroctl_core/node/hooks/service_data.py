@@ -96,7 +96,7 @@ class ServiceData:
         """Raise NodeFault unless the data is loaded in time, or the quorum has been lost."""
         self._wait(lambda: self.obstacle is None, timeout_s)
         if (problem := self._describe_obstacle()) and self._has_quorum():
-            hint = "correct deserialize, or raise wait_s if it is slow; the copy is intact"
+            hint = "correct the cause, such as by moving a damaged file away, or raise wait_s"
             raise NodeFault(problem, hint=hint)
 
     def wait_after_restore(self, timeout_s: float) -> str | None:

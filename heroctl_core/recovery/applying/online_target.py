@@ -58,6 +58,7 @@ from ...state.extensions import SHARED_CONFIG
 from ...state.machine import DumpState, StateMachine, View
 from ...state.outcome import Outcome
 from ...state.rows import NOT_ARCHIVED
+from ...state.saved_copy import end_unfinished_saves
 from ...state.shared_config import SHARED_CONFIG_KEY
 from ...state.staging import ABANDONED_MS, collect_user_data_fingerprints
 from ...state.tables import STAGED
@@ -167,7 +168,7 @@ class RunningClusterTarget:
         self._name = self._restores.begin(description, self._actor)
         # The cluster keeps its shared configuration, which cannot change while rows are staged.
         present = self._reader.view("linearizable").get(SHARED_CONFIG, SHARED_CONFIG_KEY)
-        view = replace_shared_config(view, present)
+        view = end_unfinished_saves(replace_shared_config(view, present))
         kinds = [kind for kind in view.kinds if view.count(kind) and kind not in NOT_ARCHIVED]
         self._versions = view.versions
         self._fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}

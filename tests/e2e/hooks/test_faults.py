@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.harness.hook_faults.rounds import run_rounds
 
 # tests/long/test_hook_faults.py runs the other rounds, and random orders.
@@ -28,6 +26,5 @@ def test_members_have_the_right_data_after_overlapping_faults(tmp_path: Path) ->
     run_rounds(tmp_path, 1, ROUNDS)
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="a restore brings back the snapshot's writer row")
 def test_restore_ends_a_save_that_was_running_during_the_snapshot(tmp_path: Path) -> None:
     run_rounds(tmp_path, 1, ["restore_unfinished_save commit"])

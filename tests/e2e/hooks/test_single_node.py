@@ -142,6 +142,8 @@ def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
         shop.add("a")
         revision = cp.backups.flush().revision
         shop.add("b")
+        assert "own data has not changed since its last save" in cp.backups.status().recovery_point
+        assert "own data has not changed since its last save" in heroctl("status")
         shop.calls.clear()
         point = ("snapshot", "restore", "--before", revision + 1, "--online")
         for options in ((), ("--allow-older",)):
