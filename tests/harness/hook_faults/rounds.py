@@ -146,10 +146,15 @@ class HookRound:
         self._rejoin(self._victim)
 
     def bootstrap_from_older_snapshot(self) -> None:
+        """Bootstrap from a snapshot that a write, and perhaps a restore, has made outdated."""
         cluster = self._cluster
+        # A member refuses the archive of its latest bootstrap, so this round needs a new one.
+        archive = self._save(self._helper)
+        if self._rng.random() < 0.5:
+            self._restore(self._helper, self._choose_archive())
         cluster.wait(lambda: cluster.finish(cluster.send(self._victim, "advance_revision")))
         self._lose_quorum(self._victim)
-        call = self._start_bootstrap(self._victim, self._choose_archive())
+        call = self._start_bootstrap(self._victim, archive)
         assert cluster.finish(call), call
         self._rejoin(self._victim)
 
