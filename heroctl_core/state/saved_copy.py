@@ -147,12 +147,16 @@ def describe_missing_data(causes: Mapping[str, str]) -> str:
     )
 
 
-def end_unfinished_saves(view: View) -> View:
-    """Remove the `writer` rows from a state to restore, whose saves may still be running."""
+def end_unfinished_saves(view: View, present: View) -> View:
+    """Remove the `writer` rows from a state to restore, whose saves may still be running.
+
+    No save runs on a table that is empty at present, so a restore test sees the archive's rows.
+    """
     tables = dict(view.tables)
     for section, rows in view.tables.items():
         is_saving = rows.get(OUTDATED) == _MARK and len(rows.get(WRITER) or b"") == WRITER_BYTES
-        if is_application_table(section) and is_saving:
+        is_in_use = section in present.tables and present.count(section)
+        if is_application_table(section) and is_saving and is_in_use:
             table = Table.from_view(rows)
             table.delete(WRITER)
             tables[section] = table.view()

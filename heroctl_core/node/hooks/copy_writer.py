@@ -63,7 +63,8 @@ class CopyWriter:
         self._reader.wait_for_barrier("linearizable")
         chunks = zip(head.chunks, saved_copy.iter_chunks(data), strict=True)
         missing = {key: chunk for key, chunk in chunks if self._get_row(key) is None}
-        self._require_room(sum(map(len, missing.values())))
+        if missing:  # Each key is stored with its chunk, and again in the head.
+            self._require_room(sum(map(len, missing.values())) + 2 * len(head.encode()))
         for chunk in missing.values():
             check()
             self._call(saved_copy.encode_chunk(writer, chunk))
@@ -73,7 +74,7 @@ class CopyWriter:
     def _require_room(self, new_bytes: int) -> None:
         """Refuse a save that would stop halfway, and leave a full state that refuses all writes."""
         limit_bytes = self._commands.state_limit_bytes
-        if new_bytes and self._replicator.machine.size_bytes + new_bytes >= limit_bytes:
+        if self._replicator.machine.size_bytes + new_bytes >= limit_bytes:
             message = f"{new_bytes} more bytes would exceed the state's limit of {limit_bytes}"
             raise CommandRejected("too_large", message)
 

@@ -167,9 +167,12 @@ class ServiceData:
         """Mark the copy as outdated, because the process may be killed before `close` saves."""
         self._is_closing = True
         if self._needs_final_save() and self._has_quorum():
-            with limit_waits_until(time.monotonic() + _MARK_TIMEOUT_S):
-                self._mark_outdated()
-            start_upload()
+            self._upload_mark(start_upload)
+
+    def _upload_mark(self, start_upload: Callable[[], None]) -> None:
+        with limit_waits_until(time.monotonic() + _MARK_TIMEOUT_S):
+            self._mark_outdated()
+        start_upload()
 
     def _needs_final_save(self) -> bool:
         return bool(self._threads) and self._opening.has_succeeded and not self._has_final_save
@@ -189,5 +192,5 @@ class ServiceData:
                 wait_until_current(self._runtime)
         except HeroctlError as error:
             return dict.fromkeys(self._threads, error.message)
-        self.begin_closing(start_upload)  # A task may have written or saved since the first call.
+        self._upload_mark(start_upload)  # A task may have written or saved since `begin_closing`.
         return self.save(CLOSE_TIMEOUT_S)

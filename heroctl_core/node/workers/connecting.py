@@ -276,9 +276,7 @@ def connect(
             raise
     supervisor.start()
     has_kept_recover = bool(request.arguments.get("recover"))
-    block = node_config.backup
-    is_continuous = all((block.enabled, block.storage, block.continuous))
-    has_data = is_continuous and bool(list_data_extensions(extensions))
+    has_data = bool(list_data_extensions(extensions))
     client._final_flush.is_needed = node_config.cluster.recover or has_kept_recover or has_data
     client._start_restore_hooks(directory.path.parent, extensions)
     return client

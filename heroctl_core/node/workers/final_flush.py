@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from ...client.blocking.client import Client
-from ...errors import HeroctlError
+from ...errors import HeroctlError, UsageError
 from ...raft.interface import Mode
 
 FLUSH_LIMIT_S: Final = 7.0
@@ -69,6 +69,8 @@ def _try_flush(client: Client, until_s: float) -> str | None:
             # A node that has just lost its quorum uploads during the retries.
             return "its node is read-only, so it cannot confirm its last upload"
         behind = limit_client().continuous_backup.flush().behind
+    except UsageError:  # Continuous backup is off, which only the node knows for certain.
+        return None
     except HeroctlError as error:
         return error.message
     return f"changes are missing at {', '.join(behind)}" if behind else None

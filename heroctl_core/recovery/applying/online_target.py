@@ -166,9 +166,10 @@ class RunningClusterTarget:
 
     def _stage_rows(self, description: str, view: View) -> None:
         self._name = self._restores.begin(description, self._actor)
+        present = self._reader.view("linearizable")
         # The cluster keeps its shared configuration, which cannot change while rows are staged.
-        present = self._reader.view("linearizable").get(SHARED_CONFIG, SHARED_CONFIG_KEY)
-        view = end_unfinished_saves(replace_shared_config(view, present))
+        view = replace_shared_config(view, present.get(SHARED_CONFIG, SHARED_CONFIG_KEY))
+        view = end_unfinished_saves(view, present)
         kinds = [kind for kind in view.kinds if view.count(kind) and kind not in NOT_ARCHIVED]
         self._versions = view.versions
         self._fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}

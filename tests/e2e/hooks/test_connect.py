@@ -60,7 +60,7 @@ def test_connect_waits_for_the_load(tmp_path):
     state = tmp_path / "state"
     try:
         done = run_worker("FILE.write_text('last')", f"wait_s={DEADLINE_S}")
-        assert done.returncode == 0, done.stderr
+        assert (done.returncode, done.stderr) == (0, "")  # Without backups, it cannot flush.
     finally:
         stop_node(state)
     with ControlPlane.open(data_dir=state, key_file="key") as cp:

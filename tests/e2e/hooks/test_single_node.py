@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import logging
 import os
 import threading
@@ -14,6 +15,8 @@ import pytest
 
 from heroctl_core import ControlPlane, Extension, NodeFault, SnapshotHooks, restore
 from heroctl_core.backup.runs.save import SnapshotSaver
+from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.node.hooks import calls, service_data
 from heroctl_core.node.restores import lifecycle
 from heroctl_core.state import saved_copy
@@ -156,15 +159,39 @@ def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
         assert shop.orders == "a"
 
 
-def test_save_that_does_not_fit_leaves_room_for_other_writes():
-    shop = Shop("shop.db")
-    with open_node(shop.hooks, max_state_bytes=16 * 2**20) as cp:
-        shop.add("a")
+@pytest.mark.parametrize("spare_bytes", [-1000, 2000])
+def test_save_that_does_not_fit_leaves_room_for_other_writes(spare_bytes):
+    limit_bytes = 16 * 2**20
+    data = bytearray(b"old")
+    hooks = SnapshotHooks("blob", serialize=data.copy, deserialize=len, on_disk=True)
+    with open_node(hooks, max_state_bytes=limit_bytes) as cp:
         cp.snapshot.save(io.BytesIO())
-        shop.add("b", 17 * 2**20)
-        assert "would exceed the state's limit" in cp.snapshot.save("a.tar.gz").warning
+        data[:] = os.urandom(limit_bytes - cp._runtime.machine.size_bytes - spare_bytes)
+        assert "would exceed the state's limit" in cp.snapshot.save(io.BytesIO()).warning
         cp.settings.put("still", "writable")
-    assert read_orders("a.tar.gz") == "a"
+        assert [row.row for row in cp.extensions["blob"].list("chunk/")] == [b"old"]
+
+
+def test_staging_cluster_passes_a_snapshot_with_an_unfinished_save():
+    hooks = SnapshotHooks(
+        "blob", serialize=lambda: os.urandom(2**24), deserialize=len, on_disk=True
+    )
+    with open_node(hooks, max_state_bytes=2**24) as cp:
+        cp.snapshot.save("a.tar.gz")
+        assert cp.extensions["blob"].get(saved_copy.WRITER)
+    raft, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
+    key = str(Path("key").absolute())
+    config = {
+        "node": {"data_dir": str(Path("staging").absolute())},
+        "backup": {"encryption_key_file": key},
+        "drill": {"may_be_wiped": True, "token_file": key},
+        "raft": {"listen": raft},
+        "api": {"listen": api},
+    }
+    Path("server.yaml").write_text(json.dumps(config))
+    with ControlPlane.open("server.yaml", bootstrap=True) as staging:
+        checks = staging._drill_host.test(Path("a.tar.gz"), load_key_file("key")).checks
+    assert checks and [check for check in checks if not check.passed] == []
 
 
 def test_first_save_after_a_restore_is_recorded_although_the_data_is_unchanged():
