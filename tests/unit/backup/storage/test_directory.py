@@ -38,6 +38,20 @@ def test_missing_directory_is_unavailable_rather_than_empty(tmp_path: Path, sour
     assert not (tmp_path / "mnt").exists()
 
 
+def test_directory_that_disappears_during_a_listing_is_unavailable(
+    tmp_path: Path, source: Path
+) -> None:
+    (directory := tmp_path / "backups").mkdir()
+    storage = DirectoryStorage("usb", directory)
+    for name in "ab":
+        storage.put(name, source, {})
+    listing = storage.list()
+    assert next(listing).name == "a"
+    directory.rename(tmp_path / "unmounted")
+    with pytest.raises(StorageUnavailable, match="backups does not exist"):
+        next(listing)
+
+
 @pytest.mark.parametrize("is_same_disk", [True, False])
 def test_file_is_moved_in_or_else_copied(
     tmp_path: Path, source: Path, monkeypatch: pytest.MonkeyPatch, is_same_disk: bool
