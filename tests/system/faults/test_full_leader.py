@@ -138,11 +138,14 @@ def test_leader_hands_over_only_after_a_snapshot_has_failed(cluster: Cluster) ->
     node = cluster.nodes[full]
     cluster.disks[full].fill(leave_bytes=MIB)
     assert run_backup(node).state is RunState.DONE
-    # The upload is verified in a temporary file, whose space would be free again later.
     wait(lambda: all(c.state is CopyState.OK for c in node.backups.archives()[0].copies.values()))
     assert not cluster.choices
-    cluster.disks[full].fill()
-    assert NO_SPACE in str(run_backup(node).error)
+
+    def fill_and_back_up() -> str | None:
+        cluster.disks[full].fill()  # The node frees space again whenever it deletes a file.
+        return run_backup(node).error
+
+    assert NO_SPACE in wait(fill_and_back_up)
     wait(lambda: cluster.find_leader() != full)
     assert run_backup(cluster.nodes[cluster.find_leader()]).state is RunState.DONE
 
