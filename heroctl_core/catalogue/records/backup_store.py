@@ -259,7 +259,10 @@ class Backups(BackupActions):
             record = change(None if row is None else unpack(row["record"]))
             expect = 0 if row is None else row["revision"]
             if record is None and row is None:
-                return
+                # A node that is replaying its log may not have the record yet, and refuses this.
+                if self._reader.find(BACKUPS, name, "stale") is None:
+                    return
+                continue
             command = (
                 DeleteBackupRecord(name, expect)
                 if record is None

@@ -12,12 +12,14 @@ from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.errors import (
     HeroctlError,
     Interrupted,
+    NoLeader,
     PermissionMissing,
     StorageDenied,
     StorageUnavailable,
 )
 from heroctl_core.limits import MIB
 from heroctl_core.state.backups import PAUSED, REHEARSAL
+from heroctl_core.state.machine import StateMachine
 from tests.harness.backups.shop_backups import THEIRS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
@@ -152,6 +154,18 @@ def test_records_follow_once_the_cluster_accepts_writes(shop):
     with pytest.raises(HeroctlError):
         shop.room.record_deletions()
     shop.replicator.go_normal()
+    shop.room.record_deletions()
+    assert shop.list_recorded() == set(shop.names[:3])
+
+
+def test_records_follow_although_the_node_first_replays_its_log(shop):
+    shop.replicator.go_read_only()
+    assert shop.make_room() == [0, 1, 2]
+    shop.replicator.go_normal()
+    replaying = StateMachine()
+    replaying.is_incomplete = True
+    with patch.object(shop.replicator, "machine", replaying), pytest.raises(NoLeader):
+        shop.room.record_deletions()
     shop.room.record_deletions()
     assert shop.list_recorded() == set(shop.names[:3])
 
