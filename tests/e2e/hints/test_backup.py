@@ -117,7 +117,10 @@ def test_missing_snapshot_that_can_be_put_back(site: OperatedSite, node: SiteMac
     node.must("backup", "run")
     wait(lambda: "revisions_lost" in node.must("alert", "list"), every_s=0.2)
     with node.operate({"put them back": lambda: all(each() for each in put_back)}) as operator:
-        operator.resolve_alert("copy_missing")
+        operator.follow_alert("copy_missing")
+        # The backup returns before self-repair has verified the snapshot that was put back.
+        wait(lambda: "revisions_lost" not in node.must("alert", "list"), every_s=0.2)
+        operator.resolve_status()
 
 
 def test_many_snapshots_that_are_gone_for_good(site: OperatedSite, node: SiteMachine) -> None:

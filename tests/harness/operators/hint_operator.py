@@ -32,7 +32,7 @@ _POLL_S: Final = 0.2
 # These problems do not end by themselves soon. Any other one may only show work in progress, such
 # as the retry of an upload, so the operator gives it ample time before spending a command on it.
 _NEEDS_DECISION: Final = re.compile(
-    r"key_not_copied|backup_failed|restore_test_failed"
+    r"key_not_copied|revisions_lost|backup_failed|restore_test_failed"
     r"|If the old machines are|To keep |heroctl key finish"
 )
 _PATIENCE_S: Final = DEADLINE_S / 4
@@ -136,8 +136,6 @@ class Operator:
         needs_operator = (
             _NEEDS_DECISION.search(problem.alert or problem.text)
             or (self.situation is not None and self.situation in problem.advice)
-            # Unless the scenario expects the loss, self-repair may be about to end this alert.
-            or (problem.alert == "revisions_lost" and self._accepts_loss(problem.advice))
             or all(isinstance(step, ManualStep) for step in steps)
         )
         # A node that confirms itself can show the general advice just after its start.
@@ -145,9 +143,6 @@ class Operator:
         is_confirming = is_declared and "If the old machines are" in problem.text
         due_s = now_s if needs_operator and not is_confirming else now_s + _PATIENCE_S
         return bool(steps) and now_s >= self._due_s.setdefault(self._identify(problem), due_s)
-
-    def _accepts_loss(self, advice: str) -> bool:
-        return self.accepted_loss is not None and self.accepted_loss in advice
 
     def _follow_once(self, problem: Problem) -> None:
         self._due_s[self._identify(problem)] = math.inf
@@ -223,7 +218,7 @@ class Operator:
             self.terminal.start()
             return
         line = shlex.join(words)
-        is_accepted = self._accepts_loss(line)
+        is_accepted = self.accepted_loss is not None and self.accepted_loss in line
         assert is_accepted or not _LOSSY.search(line), f"the first choice gives up data: {line}"
         self.commands.append(line)
         assert len(self.commands) <= self.commands_max, f"too many commands: {self.commands}"

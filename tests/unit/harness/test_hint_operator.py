@@ -111,40 +111,6 @@ def test_warning_whose_text_changes_is_followed_at_most_once(
     assert operator.commands == commands
 
 
-@dataclass
-class RepairingTerminal:
-    """A terminal whose status reports lost revisions until self-repair finds them again."""
-
-    polls_left: int = 20
-
-    def run(self, *arguments: object) -> CompletedProcess[str]:
-        self.polls_left -= 1
-        advice = "heroctl alert acknowledge revisions_lost usb"
-        alert = f"warning: some revisions are lost (revisions_lost)\n  what to do: {advice}\n"
-        return CompletedProcess([], 0, alert if self.polls_left > 0 else "", "")
-
-    def start(self) -> None:
-        pass
-
-
-def test_unexpected_loss_fails_the_scenario_only_if_it_lasts(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("tests.harness.operators.hint_operator._POLL_S", 0)
-    monkeypatch.setattr("tests.harness.operators.hint_operator._PATIENCE_S", math.inf)
-    operator = Operator(RepairingTerminal())
-    operator.resolve_status()
-    assert operator.commands == []
-
-    operator = Operator(RepairingTerminal(), accepted_loss="acknowledge")
-    operator.resolve_status()
-    assert operator.commands == ["alert acknowledge revisions_lost usb"]
-
-    monkeypatch.setattr("tests.harness.operators.hint_operator._PATIENCE_S", 0)
-    with pytest.raises(AssertionError, match="gives up data"):
-        Operator(RepairingTerminal()).resolve_status()
-
-
 @pytest.mark.parametrize(
     ("choice", "step"),
     [
