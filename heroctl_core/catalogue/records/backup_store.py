@@ -253,13 +253,14 @@ class Backups(BackupActions):
 
         Raises:
             CommandRejected: The write was refused, or it conflicted five times.
+            NoLeader: The record seems absent, but this node is still loading its state.
         """
         for attempt in range(1, _MAX_ATTEMPTS + 1):
             row = self._reader.find(BACKUPS, name, LOCAL if attempt == 1 else "linearizable")
             record = change(None if row is None else unpack(row["record"]))
             expect = 0 if row is None else row["revision"]
             if record is None and row is None:
-                # A node that is replaying its log may not have the record yet, and refuses this.
+                # A stale read raises while the node replays its log and may not have the record.
                 if self._reader.find(BACKUPS, name, "stale") is None:
                     return
                 continue

@@ -7,6 +7,7 @@ import io
 import os
 import shutil
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -47,8 +48,22 @@ def test_directory_that_disappears_during_a_listing_is_unavailable(
         storage.put(name, source, {})
     listing = storage.list()
     assert next(listing).name == "a"
-    directory.rename(tmp_path / "unmounted")
+    directory.rename(tmp_path / "moved")
     with pytest.raises(StorageUnavailable, match="backups does not exist"):
+        next(listing)
+
+
+def test_disk_that_fails_during_a_listing_is_unavailable(tmp_path: Path, source: Path) -> None:
+    (directory := tmp_path / "backups").mkdir()
+    storage = DirectoryStorage("usb", directory)
+    for name in "ab":
+        storage.put(name, source, {})
+    listing = storage.list()
+    assert next(listing).name == "a"
+    with (
+        patch("os.stat", side_effect=OSError(errno.EIO, "Input/output error")),
+        pytest.raises(StorageUnavailable, match="Input/output error"),
+    ):
         next(listing)
 
 
