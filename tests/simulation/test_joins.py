@@ -27,10 +27,12 @@ FAILURES = {
     "join-quorum": (0, "still joining a cluster that has no quorum"),
     "join-abandon": (0, "still joining a cluster that has no quorum"),
     "join-founders": (2, "the cluster did not form"),
-    "join-entries": (22, "although it has acknowledged an entry"),
+    "join-entries": (31, "although it has acknowledged an entry"),
     "join-votes": (10, "although it has voted"),
-    "join-requery": (6, "abandoned its join of a healthy cluster"),
+    "join-requery": (17, "abandoned its join of a healthy cluster"),
     "join-hello-age": (39, "still joining a cluster that has no quorum"),
+    "join-elections": (0, "elections keep a lost member"),
+    "join-contacts": (0, "a live member was replaced"),
     "join-disk-order": (1, "cannot start again"),
 }
 
@@ -51,6 +53,8 @@ def test_seeds_exercise_every_kind_of_deploy_and_crash() -> None:
         "deploys without a probe",
         "first elections interrupted",
         "founders restarted while empty",
+        "joins during elections",
+        "restarts beside a namesake",
         "survivors that need an operator",
         *(f"crashes at step {step} of becoming empty" for step in (1, 2, 3)),
     }

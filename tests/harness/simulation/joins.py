@@ -9,6 +9,9 @@ Besides Raft's safety, the invariants are:
 3. Without a quorum, each node that has received nothing becomes empty, stays so, and names the
    missing quorum. It could otherwise never restore the backups.
 4. A deploy that waits for readiness loses no write, and no node abandons its join.
+5. A new disk replaces its lost member although the leader keeps changing.
+6. A node that was given a member's name by mistake does not replace it, whatever elections happen
+   while that member restarts.
 
 The deploys also meet partitions, and every deploy must end. A simulated crash loses no unsynced
 change to a directory.
@@ -46,6 +49,11 @@ _GAPS_S: Final = (0.0, 0.3, 1.0, 3.0, 6.0, 13.0)
 _ABANDON_S: Final = 12.0
 _SETTLE_S: Final = 60.0
 _STABLE_S: Final = 4.0
+# Each leader is deposed after a third of the wait for a missing member. One of N - 1 possible
+# leaders has then waited long enough after 3 * (N - 1) terms. The join itself takes some more.
+_TERMS_PER_WAIT: Final = 3
+_TERMS_PER_JOIN: Final = 6
+_RESTARTS: Final = 4
 
 
 class _RecoveringMember(Member):
@@ -58,9 +66,12 @@ class _RecoveringMember(Member):
         super().__init__(world, name, directory)
         self.timing = timing
         self.promise: str | None = None
+        self.node_name = name
 
     def build_settings(self) -> RaftSettings:
-        return replace(super().build_settings(), expect=len(self.world.members), recovers=True)
+        settings = super().build_settings()
+        expect = len(self.world.members)
+        return replace(settings, node_name=self.node_name, expect=expect, recovers=True)
 
     def wipe(self) -> None:
         super().wipe()
@@ -156,6 +167,9 @@ class JoinWorld(GenerationWorld):
             else:
                 self._deploy_without_probe(order)
             self._recover()
+        if self.seed % 3 == 0:
+            self._replace_disk_during_elections(self.rng.choice(self._machines))
+            self._restart_beside_namesake(self.rng.choice(self._machines))
 
     # -- Episodes
 
@@ -213,6 +227,55 @@ class JoinWorld(GenerationWorld):
             return
         for member in others:
             self._replace_disk(member)
+
+    def _replace_disk_during_elections(self, joiner: _RecoveringMember) -> None:
+        self.stats["joins during elections"] += 1
+        self._replace_disk(joiner)
+        for _ in range(_TERMS_PER_WAIT * (len(self.members) - 1) + _TERMS_PER_JOIN):
+            self._depose_leader(after_s=joiner.timing.missing_s / _TERMS_PER_WAIT)
+            if (
+                joiner.node is not None
+                and joiner.node.member_id in joiner.node.configuration.voters
+            ):
+                break
+        else:
+            raise Violation("elections keep a lost member in the cluster")
+        self._require_convergence("a join during elections did not end")
+
+    def _restart_beside_namesake(self, member: _RecoveringMember) -> None:
+        """Restart `member` briefly, but for longer in total than a missing one may be silent."""
+        self.stats["restarts beside a namesake"] += 1
+        machines = self._machines
+        namesake = _RecoveringMember(self, "spare", self.directory / "spare", member.timing)
+        namesake.node_name = member.name
+        self.members[namesake.name] = namesake
+        self.boot(namesake)
+        member_id = member.open_directory.member_id
+        for _ in range(_RESTARTS):
+            member.stop()
+            self._wait(member.timing.missing_s / 2)
+            if any(member_id in m.node.configuration.removed for m in machines if m.node):
+                raise Violation("a live member was replaced by its namesake")
+            self.boot(member)
+            if not self.run_until(partial(self.checks.has_converged, machines), _SETTLE_S):
+                raise Violation("a member did not return beside its namesake")
+            self._depose_leader(after_s=1.0)
+
+    def _depose_leader(self, after_s: float) -> None:
+        """Let the next leader work for a while, and then cut it off until it steps down."""
+        if not self.run_until(self._find_leader, _SETTLE_S):
+            raise Violation("no leader was elected")
+        self._wait(after_s)
+        if (leader := self._find_leader()) is None:
+            return
+        self.stats["leaders deposed"] += 1
+        self.links.cut.update((name, leader.name) for name in self.members)
+        self.links.cut.update((leader.name, name) for name in self.members)
+        self.run_until(lambda: self._find_leader() is not leader, _SETTLE_S)
+        self.links.heal()
+
+    def _find_leader(self) -> _RecoveringMember | None:
+        return next((m for m in self._machines if m.node is not None and m.node.leading), None)
 
     def _recover(self) -> None:
         """End the faults, and require a working cluster or nodes that can restore the backups."""

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from heroctl_core.raft.consensus.leadership import Leadership
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.generations import rules
 from heroctl_core.raft.generations.rules import GenerationStep, JoinProgress, RuleInputs, StepKind
+from heroctl_core.raft.members.missing import MissingMembers
 from heroctl_core.raft.network.handshake import Hello
 
 _is_join_final: Final = rules.is_join_final
 _list_hosts_without_quorum: Final = rules.list_hosts_without_quorum
 _decide_whether_to_abandon_join: Final = rules._decide_whether_to_abandon_join
+_on_become_leader: Final = Leadership.on_become_leader
+_update_missing_members: Final = MissingMembers.update
 
 
 def _ignore_progress(**fields: bool) -> Callable[[JoinProgress], bool]:
@@ -37,6 +41,17 @@ def _trust_old_hellos(situation: RuleInputs) -> GenerationStep:
     return _decide_whether_to_abandon_join(replace(situation, observations=observations))
 
 
+def _forget_silence(leadership: Leadership) -> None:
+    leadership._missing_members = MissingMembers(leadership._node.timing)
+    _on_become_leader(leadership)
+
+
+def _ignore_contacts(
+    missing: MissingMembers, followers: Iterable[str], _last_contact_s: object, now_s: float
+) -> frozenset[str]:
+    return _update_missing_members(missing, followers, {}, now_s)
+
+
 _JOIN_ANY_CLUSTER: Final[dict[str, Any]] = {"list_hosts_without_quorum": lambda _: []}
 _NEVER_ABANDON: Final[dict[str, Any]] = {"_decide_whether_to_abandon_join": lambda _: rules.WAIT}
 
@@ -49,6 +64,8 @@ JOINS_WITHOUT: Final[dict[str, tuple[object, dict[str, Any]]]] = {
     "join-votes": (rules, {"is_join_final": _ignore_progress(is_member=False, has_voted=False)}),
     "join-requery": (rules, {"_decide_whether_to_abandon_join": _decide_without_requery}),
     "join-hello-age": (rules, {"_decide_whether_to_abandon_join": _trust_old_hellos}),
+    "join-elections": (Leadership, {"on_become_leader": _forget_silence}),
+    "join-contacts": (MissingMembers, {"update": _ignore_contacts}),
     "join-disk-order": (
         DataDirectory,
         {"discard_empty_generation": DataDirectory.quarantine_generation},

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.members.membership import Candidate
@@ -81,6 +83,53 @@ def test_leader_that_stalls_regularly_replaces_an_absent_member() -> None:
         bench.receive("a", "b", [*response, True])
         bench.run(MISSING_S / 3)
     assert leader.configuration.voters == set("abd")
+
+
+def lead_in_turn(bench: RaftBench, leaders: str, seconds: float) -> None:
+    for letter in leaders:
+        bench.nodes[letter].candidates = {"d": Candidate("node-c", "d:1")}
+        bench.elect(letter)
+        bench.run(seconds)
+        assert bench.nodes[letter].leading
+
+
+def test_silence_outlasts_elections() -> None:
+    bench = RaftBench()
+    node = with_spare(bench)
+    bench.stop("c")
+    lead_in_turn(bench, "baba", 0.4 * MISSING_S)
+    assert node.configuration == members("abc")
+    lead_in_turn(bench, "b", 0.4 * MISSING_S)
+    assert node.configuration.voters == set("abd")
+
+
+def test_contact_with_a_former_leader_restarts_the_silence() -> None:
+    bench = RaftBench()
+    node = with_spare(bench)
+    bench.stop("c")
+    bench.run(0.9 * MISSING_S)
+    lead_in_turn(bench, "b", 1.0)
+    bench.restart("c")
+    bench.run(1.0)
+    bench.stop("c")
+    lead_in_turn(bench, "a", 0.9 * MISSING_S)
+    assert node.configuration == members("abc")
+
+
+def test_silence_towards_a_follower_does_not_count() -> None:
+    """Only b cannot hear c, which keeps replicating. Then b becomes the leader."""
+    bench = RaftBench()
+    with_spare(bench)
+    follower = bench.nodes["b"]
+    bench.nodes["c"].send = partial(send_except_to, "b", bench.nodes["c"].send)
+    bench.run(2 * MISSING_S)
+    lead_in_turn(bench, "b", 0.9 * MISSING_S)
+    assert follower.configuration == members("abc")
+
+
+def send_except_to(deaf: str, send, target: str, frame: list[object]) -> None:
+    if target != deaf:
+        send(target, frame)
 
 
 def test_default_name_of_its_address_replaces_a_moved_member() -> None:
