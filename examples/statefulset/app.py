@@ -3,13 +3,13 @@
 import logging
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from heroctl_core import ControlPlane, HeroctlError
+from heroctl_core import ControlPlane, HeroctlError, NoLeader, NotApplied, NotFound, Status
 
 
 @asynccontextmanager
@@ -45,11 +45,36 @@ def check_readiness(request: Request) -> JSONResponse:
     return JSONResponse(status.mode, status_code=200 if status.is_ready else 503)
 
 
-@app.get("/jobs/{name}")
-def get_job(name: str, request: Request) -> dict[str, Any]:
-    """Return the job, whichever pod has stored it."""
+def can_serve_reads(status: Status) -> bool:
+    """Return whether the member has the cluster's data, however old."""
+    # state_bytes is None while a member joins or loads, and revision is 0 on an empty one.
+    return status.is_ready or (status.state_bytes is not None and status.revision > 0)
+
+
+@app.get("/readablez")
+def check_readability(request: Request) -> JSONResponse:
+    """Succeed while this pod can answer reads, even without a quorum. It is for load balancers."""
     plane: ControlPlane = request.app.state.plane
-    return plane.jobs.get(name).to_json()
+    status = plane.status()
+    is_readable = plane.fault is None and can_serve_reads(status)
+    return JSONResponse(status.mode, status_code=200 if is_readable else 503)
+
+
+@app.get("/jobs/{name}")
+def get_job(name: str, request: Request) -> JSONResponse:
+    """Return the latest job or, without a quorum, this pod's copy and its age."""
+    plane: ControlPlane = request.app.state.plane
+    if plane.status().is_ready:
+        with suppress(NotApplied):  # The quorum may have been lost a moment ago.
+            return JSONResponse(plane.within(1).jobs.get(name).to_json())
+    status = plane.status()
+    if plane.fault is not None or not can_serve_reads(status):
+        raise NoLeader("this pod has no data to serve", hint="use another pod")
+    headers = {"X-Stale-Seconds": "unknown" if status.age_s is None else f"{status.age_s:.1f}"}
+    try:
+        return JSONResponse(plane.jobs.get(name, consistency="stale").to_json(), headers=headers)
+    except NotFound as error:  # The job may be newer than this copy, so the age matters here too.
+        return JSONResponse({"error": str(error)}, status_code=404, headers=headers)
 
 
 @app.put("/jobs/{name}")

@@ -1,9 +1,19 @@
 # Three pods of app.py, each with an embedded node. For the Secret, the image and scaling, see README.md.
-# The service for clients. It routes only to pods that are ready.
+# The service for clients. It routes only to pods that are ready, and so to none without a quorum.
 apiVersion: v1
 kind: Service
 metadata: {name: app-http, labels: {app: app}}
 spec:
+  selector: {app: app}
+  ports: [{name: http, port: 8000}]
+---
+# The service for reads without a quorum. It also routes to pods that are empty, starting or stopping,
+# so its callers must retry. See README.md.
+apiVersion: v1
+kind: Service
+metadata: {name: app-reads, labels: {app: app}}
+spec:
+  publishNotReadyAddresses: true
   selector: {app: app}
   ports: [{name: http, port: 8000}]
 ---

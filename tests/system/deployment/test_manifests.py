@@ -93,6 +93,14 @@ def test_pods_find_each_other_before_they_are_ready(documents: list[dict[str, An
     assert services[spec["serviceName"]]["publishNotReadyAddresses"]
 
 
+def test_only_the_service_for_reads_routes_to_pods_that_are_not_ready() -> None:
+    services = {d["metadata"]["name"]: d["spec"] for d in EMBEDDED if d["kind"] == "Service"}
+    assert "publishNotReadyAddresses" not in services["app-http"]
+    assert services["app-reads"] == services["app-http"] | {"publishNotReadyAddresses": True}
+    (container,) = EMBEDDED[-1]["spec"]["template"]["spec"]["containers"]
+    assert container["readinessProbe"]["httpGet"]["path"] == "/readyz"
+
+
 def test_schema_check_finds_nested_unknown_key(kubernetes: Read) -> None:
     wrong = json.loads(json.dumps(KUBERNETES[-1]))
     wrong["spec"]["template"]["spec"]["containers"][0]["readOnly"] = True

@@ -21,6 +21,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.paths import ROOT
 from tests.harness.pods import Pod
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.servers.proxies import RealProxy
 from tests.harness.servers.s3_server import S3Server, s3_server
 
 SIGN = "app/claims/heroctl-heroctl.alive"
@@ -61,13 +62,18 @@ def send_request(port: int, path: str, body: str | None = None) -> str:
     return wait(try_request, every_s=0.1)
 
 
-def get_status_code(port: int, path: str) -> int:
+def get_status_and_age(port: int, path: str) -> tuple[int, str | None]:
+    """Send one GET, and return its status code and the age that a stale response declares."""
     try:
-        with urlopen(f"http://127.0.0.1:{port}{path}", timeout=DEADLINE_S) as response:
-            return int(response.status)
+        response = urlopen(f"http://127.0.0.1:{port}{path}", timeout=DEADLINE_S)
     except HTTPError as error:
-        error.close()
-        return error.code
+        response = error
+    with response:
+        return response.status, response.headers["X-Stale-Seconds"]
+
+
+def get_status_code(port: int, path: str) -> int:
+    return get_status_and_age(port, path)[0]
 
 
 @pytest.fixture
@@ -116,6 +122,18 @@ class StatefulSet:
         environment["LISTEN"] = f"127.0.0.1:{self.raft_ports[number]}"
         return self.pods[number].run(*UVICORN, self.ports[number], **environment)
 
+    def create_load_balancer(self, directory: Path) -> RealProxy:
+        """Return a Caddy with the example's Caddyfile. Pod 0 stands in for the Service app-http."""
+        proxy = RealProxy("caddy", directory)
+        text = (ROOT / "examples/statefulset/Caddyfile").read_text()
+        text = text.replace("\n:8000 {", f"\n:{proxy.http_port} {{\nbind 127.0.0.1")
+        text = text.replace("app-http:8000", f"localhost:{self.ports[0]}")
+        for number, port in enumerate(self.ports):
+            text = text.replace(f"app-{number}.app:8000", f"127.0.0.1:{port}")
+        assert ":8000" not in text
+        proxy.file.write_text(text)
+        return proxy
+
     def _resolve_variable(self, item: dict[str, Any]) -> str:
         if "value" in item:
             return str(item["value"])
@@ -150,16 +168,56 @@ def test_statefulset_hides_the_reason_for_an_outage_from_its_callers() -> None:
     assert (response.status_code, response.body) == (503, b'{"error":"no_leader"}')
 
 
-def test_statefulset_survives_the_replacement_of_all_pods(tmp_path: Path, s3: S3Server) -> None:
+def test_statefulset_keeps_its_reads_without_a_quorum_and_its_data_without_any_pod(
+    tmp_path: Path, s3: S3Server
+) -> None:
     service = StatefulSet(tmp_path, 3, s3)
-    with service.run(0):
-        send_request(service.ports[0], "/livez")  # This needs no quorum.
-        with service.run(1), service.run(2):
-            send_request(service.ports[0], "/jobs/web", '{"replicas": 3}')
-            for port in service.ports:
-                send_request(port, "/readyz")
-            wait((s3.directory / SIGN).exists)
+    survivor, empty, _ = service.ports
+    state = service.pods[1].volume / "state"
+    paths = ("/readyz", "/readablez", "/jobs/web")
+
+    def probe(port: int) -> list[int]:
+        send_request(port, "/livez")  # This needs no quorum.
+        return [get_status_code(port, path) for path in paths]
+
+    with service.create_load_balancer(tmp_path / "caddy") as proxy, ExitStack() as replacement:
+        with service.run(0):
+            # Once a founder has seen that the bucket is empty, its stale reads raise NotFound.
+            with Client([f"unix:{service.pods[0].volume}/state/heroctl.sock"]) as client:
+                wait(lambda: client.status().state_bytes == 0)
+            assert probe(survivor) == [503, 503, 503]
+            with service.run(1), service.run(2):
+                send_request(proxy.http_port, "/jobs/web", '{"replicas": 3}')
+                # This write stores the commit index of the first, which a killed pod then knows.
+                send_request(proxy.http_port, "/jobs/later", "{}")
+                for port in service.ports:
+                    send_request(port, "/readyz")
+                wait((s3.directory / SIGN).exists)
+                wait(lambda: get_status_and_age(survivor, "/jobs/web") == (200, None))
+            # The survivor may not have noticed the loss yet.
+            code, first_age = get_status_and_age(survivor, "/jobs/web")
+            assert code == 200 and first_age is not None
+            wait(lambda: probe(survivor) == [503, 200, 200])
+
+            state.rename(tmp_path / "detached")
+            replacement.enter_context(service.run(1))
+            assert probe(empty) == [503, 503, 503]
+            proxy.restart()  # It would still avoid that address because of the killed pod.
+
+            def read_repeatedly() -> bool:
+                return all('"replicas":3' in str(proxy.get("app", "/jobs/web")) for _ in range(30))
+
+            wait(read_repeatedly)
+            code, age = get_status_and_age(proxy.http_port, "/jobs/other")
+            assert code == 404 and age is not None and float(age) > float(first_age)
+        with service.run(0):
+            wait(lambda: probe(survivor) == [503, 200, 200])
+            wait(lambda: get_status_and_age(proxy.http_port, "/jobs/web") == (200, "unknown"))
+
+    shutil.rmtree(state)
+    (tmp_path / "detached").rename(state)
     with service.run(1), service.run(2):
+        wait(lambda: probe(service.ports[2]) == [200, 200, 200])
         assert '"replicas":3' in send_request(service.ports[2], "/jobs/web")
 
 
