@@ -128,7 +128,7 @@ def test_survivor_is_bootstrapped_from_its_destination_beside_a_running_replacem
         wait(lambda: survivor.status().raft.mode == "READ_ONLY")
         with open_member(1, "new-1") as replacement:
             done = heroctl("snapshot", "restore", "--latest", "--force-bootstrap", *CONFIRM)
-            assert "on n2, then: start the service that embeds the node" in done.stdout
+            assert "is not running, then: start the service that embeds the node" in done.stdout
             assert "on n1" not in done.stdout
             assert wait(lambda: replacement.settings.get("last")).value == 1
 

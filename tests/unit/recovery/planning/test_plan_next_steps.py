@@ -76,13 +76,23 @@ def test_empty_embedded_node_without_peers_may_be_standalone() -> None:
 
 
 def test_running_peers_are_not_to_be_started() -> None:
-    forced = RestoreOptions(force_bootstrap=True)
+    steps = plan(peers=(replace(UP, cluster_id=""),)).next_steps
+    assert [step.partition(",")[0] for step in steps if ", then: " in step] == [
+        f"on {name}" for name in ("node-2", "node-3") if name != UP.name
+    ]
     for peer in (UP, replace(UP, cluster_id="")):
-        steps = plan(peers=(peer,), options=forced).next_steps
-        assert [step.partition(",")[0] for step in steps if ", then: " in step] == [
-            f"on {name}" for name in ("node-2", "node-3") if name != peer.name
-        ]
+        peers = [replace(peer, name=name) for name in ("node-2", "node-3")]
+        steps = plan(peers=peers, options=RestoreOptions(force_bootstrap=True)).next_steps
+        assert not [step for step in steps if ", then: " in step]
         assert OTHERS_DESTROYED_STEP in steps
+
+
+@pytest.mark.parametrize("declaration", ["force_bootstrap", "others_destroyed"])
+def test_members_that_were_given_up_are_not_named(declaration: str) -> None:
+    steps = plan(options=RestoreOptions(**{declaration: True})).next_steps
+    assert [step for step in steps if ", then: " in step] == [
+        "on each other node that is not running, then: sudo systemctl start heroctl-server"
+    ]
 
 
 @pytest.mark.parametrize(
