@@ -25,6 +25,7 @@ from heroctl_core.errors import (
     Damaged,
     Interrupted,
     Unreachable,
+    UsageError,
 )
 from heroctl_core.responses.backup_waits import is_copy_uploading
 from heroctl_core.snapshot.archive import outline
@@ -58,9 +59,26 @@ def save_snapshot(
 ) -> SnapshotSummaryJson:
     """Save a snapshot to `file` and return its summary, warning if data may be missing.
 
-    If no node responds, the stopped local node's data directory is used. With `upload`, wait until
-    each destination has stored the snapshot or failed, and include the copies in the summary.
+    If no node responds, the stopped local node's data directory is used. `data_dir` may also be a
+    quarantined generation. With `upload`, wait until each destination has stored the snapshot or
+    failed, and include the copies in the summary.
     """
+    save_offline = partial(
+        _save_snapshot_from_stopped_node,
+        file=file,
+        overwrite=overwrite,
+        encrypted=not unencrypted,
+        include_uncommitted=include_uncommitted,
+    )
+    if data_dir is not None and (owner := local.find_owner_of_quarantined(data_dir)):
+        connection.reject_cluster_options("omit it to save the quarantined state")
+        if upload:
+            raise UsageError("a quarantined state cannot be uploaded", hint="omit --upload")
+        stopped = local.resolve_local_machine(owner, key_files).describe_stopped_node()
+        summary = save_offline(stopped, quarantined=data_dir)
+        if warning := summary.get("warning"):
+            output.warn(warning)
+        return summary
     try:
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
@@ -70,13 +88,7 @@ def save_snapshot(
         output.print_notice(
             f"no node is reachable: saving offline from the data directory {machine.data_dir}"
         )
-        summary = _save_snapshot_from_stopped_node(
-            machine.describe_stopped_node(),
-            file,
-            overwrite=overwrite,
-            encrypted=not unencrypted,
-            include_uncommitted=include_uncommitted,
-        )
+        summary = save_offline(machine.describe_stopped_node())
     else:
         with client:
             summary = _save_snapshot_from_running_node(
@@ -161,8 +173,9 @@ def _save_snapshot_from_stopped_node(
     overwrite: bool,
     encrypted: bool,
     include_uncommitted: bool,
+    quarantined: Path | None = None,
 ) -> SnapshotSummaryJson:
-    """Save a snapshot from a stopped node's data directory and return its summary."""
+    """Save a stopped node's state or a `quarantined` one, and return the snapshot's summary."""
     from heroctl_core.node.restores import offline
     from heroctl_core.server import wire
 
@@ -176,6 +189,7 @@ def _save_snapshot_from_stopped_node(
             include_uncommitted=include_uncommitted,
             encrypted=encrypted,
             overwrite=overwrite,
+            quarantined=quarantined,
         )
     if result.uncommitted:
         entries = format_count(result.uncommitted, "log entry", "log entries")

@@ -208,6 +208,20 @@ def resolve_local_machine(
     return LocalMachine(data_dir, key_files, config)
 
 
+def find_owner_of_quarantined(path: Path) -> Path | None:
+    """If `path` is a quarantined generation, return the data directory that knows its key.
+
+    A copy outside any data directory is its own owner. No node writes to either, so reading it
+    needs no lock. A directory in generations/ may be in use, and gives None as any other path does.
+    """
+    if not os.access(path / "header.json", os.F_OK):
+        return None
+    parent = path.resolve().parent
+    if parent.name == "generations":
+        return None
+    return parent.parent if parent.name == "quarantine" else path
+
+
 def _find_unconfigured_data_dir(data_dir: Path | None, default: Config | None) -> Path | None:
     """Return the selected data directory, unless it is that of the default server.yaml."""
     selected = data_dir or os.environ.get("HEROCTL_DATA_DIR")

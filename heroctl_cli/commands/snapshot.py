@@ -32,7 +32,12 @@ if TYPE_CHECKING:
     from heroctl_core.responses.backups import SnapshotSummaryJson
 
 
-@click.command("save", help="Save a snapshot of the cluster's state to FILE. Use - for stdout.")
+@click.command(
+    "save",
+    help="Save a snapshot of the cluster's state to FILE. Use - for stdout. To save the state that "
+    "a node gave up when it joined a restored cluster, pass its directory in quarantine/ as "
+    "--data-dir.",
+)
 @click.argument("file", type=click.Path(allow_dash=True))
 @click.option(
     "--upload",

@@ -40,7 +40,7 @@ from ...errors import (
     UsageError,
     WrongKey,
 )
-from ...raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files
+from ...raft.datadir.checks import KEY_STATE_FILE, check_no_foreign_files, read_header
 from ...raft.datadir.checks import is_claimed as is_claimed
 from ...raft.datadir.data_marker import list_markers_of_stopped_node
 from ...raft.datadir.directory import DataDirectory
@@ -167,9 +167,11 @@ def save(
     encrypted: bool = True,
     overwrite: bool = False,
     clock: Clock | None = None,
+    quarantined: Path | None = None,
 ) -> OfflineSnapshot:
     """Write a verified archive of a stopped node without changing its data.
 
+    With `quarantined`, the generation in that directory is saved instead, and the node may run.
     Temporary files go in `spool_dir`, by default the target's directory, or the system's temporary
     directory if the target is a stream. Raises UsageError, Busy, Damaged, NoKey, WrongKey or
     FileFault.
@@ -180,14 +182,25 @@ def save(
             "an archive needs a cluster key", hint="pass the cluster key file: --key-file FILE"
         )
     _check_outside_data_dir(target, local.data_dir)
-    with closing(DataDirectory.open_existing(local.data_dir)) as data_dir:
-        stored = _read_stored_state(data_dir, include_uncommitted=include_uncommitted)
-        _check_has_received_state(data_dir, stored)
+    with ExitStack() as stack:
+        if quarantined is None:
+            data_dir = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
+            stored = _read_stored_state(data_dir, include_uncommitted=include_uncommitted)
+            _check_has_received_state(data_dir, stored)
+            assert data_dir.header is not None
+            header = data_dir.header
+        else:
+            header = read_header(quarantined / "header.json")
+            stored = read_state_until_failure(
+                quarantined, header, include_uncommitted=include_uncommitted
+            )
         view = stored.machine.view()
         saved, left_out = write_view(
             target,
             view,
-            _build_manifest_header(data_dir, stored, (clock or SystemClock()).time_ms()),
+            _build_manifest_header(
+                local.data_dir, header, stored, (clock or SystemClock()).time_ms()
+            ),
             local.wrappers if encrypted else (),
             unwrap_keyring(view, local.load_all_keys()),
             spool_dir or _choose_spool_dir(target),
@@ -249,13 +262,12 @@ def _read_stored_state(data_dir: DataDirectory, *, include_uncommitted: bool) ->
 
 
 def _build_manifest_header(
-    data_dir: DataDirectory, stored: StoredState, now_ms: int
+    data_dir: Path, header: Header, stored: StoredState, now_ms: int
 ) -> ManifestHeader:
-    header = data_dir.header
+    identity = read_identity(data_dir)  # A copy of a quarantined generation has none.
     view = stored.machine.view()
-    assert header is not None
     return ManifestHeader(
-        cluster_name=data_dir.identity.cluster_name,
+        cluster_name=identity.cluster_name if identity else header.cluster_name,
         cluster_id=header.cluster_id,
         lineage=tuple((g.number, g.restore_id) for g in header.lineage),
         epoch=view.epoch,
@@ -264,7 +276,7 @@ def _build_manifest_header(
         raft_term=stored.term,
         created_ms=now_ms,
         time_ms=view.time_ms,
-        node=data_dir.identity.node_name,
+        node=identity.node_name if identity else "unknown",
         stale=True,  # No quorum has confirmed that this replica is complete.
     )
 

@@ -613,11 +613,7 @@ class GenerationActions:
         )
         self.host.close_generation()
         path = self.directory.quarantine_generation()
-        text = (
-            f"left generation {header.generation} for generation {number} of node {peer.name}; "
-            f"data missing from the new generation is kept in {path}: "
-            f"{summary or 'no commands in the log'}"
-        )
+        text = messages.describe_departure(header, peer, path, summary)
         log.warning("%s", text)
         self.host.reopen()
         return text

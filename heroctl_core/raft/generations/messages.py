@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
 from ...base.formatting import format_count, shell_quote
@@ -13,6 +14,7 @@ from ..network.handshake import Hello, extends_lineage
 from .rules import DepartureRecord
 
 _DESTROYED: Final = "permanently destroyed, run: heroctl cluster resume --others-destroyed"
+SELF_CONFIRMING: Final = "This node confirms itself if it finds no other recovery"
 
 # The usual hint for a lost quorum suggests a forced bootstrap, which would make things worse here.
 SUSPENDED_HINT: Final = (
@@ -119,6 +121,20 @@ def describe_pending_join(departure: DepartureRecord) -> str:
     )
 
 
+def describe_departure(header: Header, peer: Hello, quarantined: Path, summary: str) -> str:
+    """Explain that a node has left the generation of `header`, and how to read what it kept.
+
+    The command is given even without a `summary`, which omits writes that were compacted.
+    """
+    number, _ = peer.lineage[-1]
+    return (
+        f"left generation {header.generation} for generation {number} of node {peer.name}; "
+        f"data missing from the new generation is kept in {quarantined}: "
+        f"{summary or 'no commands in the log'}; to read that data, run: heroctl snapshot save "
+        f"kept.tar.gz --include-uncommitted --data-dir {shell_quote(quarantined)}"
+    )
+
+
 def summarize_abandoned_commands(entries: Iterable[Entry], known_index: int) -> str:
     """Summarize the commands after `known_index`, naming the last twenty.
 
@@ -136,7 +152,7 @@ def summarize_abandoned_commands(entries: Iterable[Entry], known_index: int) -> 
     listed = descriptions[-_LISTED_COMMANDS_MAX:]
     unlisted_count = len(descriptions) - len(listed)
     older = f"{unlisted_count} older ones, " if unlisted_count else ""
-    return f"{len(descriptions)} commands: {older}{', '.join(listed)}"
+    return f"{format_count(len(descriptions), 'command')}: {older}{', '.join(listed)}"
 
 
 def _describe_entry_commands(data: bytes) -> list[str]:
