@@ -59,6 +59,16 @@ class GenerationConflicts:
         """Return whether this node's generation needs no confirmation."""
         return self._on_engine(lambda: self._runtime.generations.confirmed)
 
+    def awaits_resume(self) -> bool:
+        """Return whether this node refuses writes or locks until an operator resumes it."""
+        generations = self._runtime.generations
+
+        def check_on_engine() -> bool:
+            is_contested = generations.contested is not None or generations.was_contested
+            return is_contested or generations.has_final_sign
+
+        return self._on_engine(check_on_engine)
+
     def confirm(
         self, restore_id: str, *, overrides_conflict: bool, lock_pause_s: float = math.inf
     ) -> None:

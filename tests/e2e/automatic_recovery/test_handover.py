@@ -374,6 +374,16 @@ def test_old_disk_gives_way_to_its_successor_until_it_is_resumed(site, monkeypat
     assert list_names(deploy(site, "next")) == {"old"}
 
 
+def test_declaration_resumes_a_recovered_node_that_gave_way(site):
+    for name in ("first", "old", "new"):
+        run_release(site, name)
+    old = site.open("old")
+    wait_for_warning(old, "CONTESTED")
+    assert main.run(["cluster", "resume", "--others-destroyed", "--addr", old.address]) == 0
+    assert old.status().raft.fencing == "serving"
+    old.settings.put("late", "written")
+
+
 @pytest.mark.parametrize("upload", ["flush", "run", "close"])
 def test_node_that_wakes_up_reads_the_sign_before_it_uploads(site, monkeypatch, upload):
     monkeypatch.setattr(sign_writer, "_POLL_S", ENDLESS_S)
