@@ -14,7 +14,6 @@ from ..network.handshake import Hello, extends_lineage
 from .rules import DepartureRecord
 
 _DESTROYED: Final = "permanently destroyed, run: heroctl cluster resume --others-destroyed"
-SELF_CONFIRMING: Final = "This node confirms itself if it finds no other recovery"
 
 # The usual hint for a lost quorum suggests a forced bootstrap, which would make things worse here.
 SUSPENDED_HINT: Final = (
@@ -124,13 +123,15 @@ def describe_pending_join(departure: DepartureRecord) -> str:
 def describe_departure(header: Header, peer: Hello, quarantined: Path, summary: str) -> str:
     """Explain that a node has left the generation of `header`, and how to read what it kept.
 
-    The command is given even without a `summary`, which omits writes that were compacted.
+    The command is given even without a `summary`. That omits compacted writes, and those that the
+    restored node had in its log but not in its snapshot.
     """
     number, _ = peer.lineage[-1]
+    summary = summary or "no commands beyond the log of the restored node"
     return (
         f"left generation {header.generation} for generation {number} of node {peer.name}; "
         f"data missing from the new generation is kept in {quarantined}: "
-        f"{summary or 'no commands in the log'}; to read that data, run: heroctl snapshot save "
+        f"{summary}; to read that data, run: heroctl snapshot save "
         f"kept.tar.gz --include-uncommitted --data-dir {shell_quote(quarantined)}"
     )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -39,11 +40,15 @@ def test_service_keeps_its_writes_and_its_data_through_the_loss_of_its_quorum(se
     wait(lambda: run_heroctl(survivor, "backup flush").returncode == 0, every_s=POLL_S)
     survivor.add_order("after-flush")
 
-    # Two services are killed while a client writes through all three.
+    # Two services are killed while a client writes through all three. After the first is gone,
+    # each write needs the survivor's disk, so the survivor has every acknowledged write.
     with write_continuously(founders) as acknowledged:
-        wait(lambda: len(acknowledged) >= 30 and survivor in acknowledged.copy().values())
-        returning.kill()
+        wait(lambda: len(acknowledged) >= 30)
         destroyed.kill()
+        count = len(acknowledged)
+        wait(lambda: len(acknowledged) >= count + 10)
+        returning.kill()
+    writes_to_keep = set(acknowledged)
     wait(lambda: survivor.read_status()["mode"] == "READ_ONLY", every_s=POLL_S)
 
     # The survivor refuses writes to the cluster, but still serves stale reads and its own data.
@@ -52,13 +57,7 @@ def test_service_keeps_its_writes_and_its_data_through_the_loss_of_its_quorum(se
     survivor.add_order("without-quorum")
     stale = survivor.read("stale")
     assert stale.orders == ["saved", "after-flush", "without-quorum"]
-
-    # The survivor "had" the acknowledged writes that this read returned. It may not have learned
-    # that the very last ones were committed. But the client wrote one at a time, so the survivor
-    # must have every write up to the last one that it acknowledged itself.
-    writes_to_keep = stale.settings & acknowledged.keys()
-    since_first_gap = itertools.dropwhile(lambda name: name in writes_to_keep, acknowledged)
-    assert survivor not in [acknowledged[name] for name in since_first_gap]
+    assert stale.settings >= set(acknowledged[:-1])  # It may not know that the last was committed.
 
     # The operator follows the runbook while the service runs. The last order is in no snapshot.
     saved = run_heroctl(survivor, "snapshot save emergency.tar.gz")
@@ -69,6 +68,11 @@ def test_service_keeps_its_writes_and_its_data_through_the_loss_of_its_quorum(se
         "snapshot restore emergency.tar.gz --force-bootstrap --yes --confirm-cluster heroctl",
     )
     assert restored.returncode == 0, restored.stderr
+    if "may not have been acknowledged" in restored.stderr:
+        (safety_copy,) = re.findall(r"safety copy of the previous state: (.*)", restored.stdout)
+        wait(lambda: survivor.read_status()["is_ready"], every_s=POLL_S)
+        kept = run_heroctl(survivor, f"snapshot restore-object {safety_copy} setting/write-* --yes")
+        assert kept.returncode == 0, kept.stderr
 
     # The survivor accepts writes as a cluster of one, and has lost nothing.
     orders_to_keep = ["saved", "after-flush", "without-quorum", "after-snapshot"]
@@ -121,9 +125,9 @@ def write_continuously(services):
     """Write one setting at a time through each service in turn, until the block ends.
 
     Yields:
-        A growing mapping, in order, from each acknowledged setting to the service that wrote it.
+        The growing list of the acknowledged settings.
     """
-    acknowledged = {}
+    acknowledged = []
     should_stop = threading.Event()
 
     def write():
@@ -132,7 +136,7 @@ def write_continuously(services):
                 return
             with suppress(NotApplied, OutcomeUnknown, Unreachable):
                 service.put_setting(f"write-{number}")
-                acknowledged[f"write-{number}"] = service
+                acknowledged.append(f"write-{number}")
 
     with ThreadPoolExecutor() as pool:
         writer = pool.submit(write)

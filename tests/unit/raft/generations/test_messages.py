@@ -36,5 +36,5 @@ def test_command_from_another_release_is_counted() -> None:
     strange = b"\x00" + pack([1, [pack([9999, 1, bytes(16), 1, "a", "b", []])]])
     assert (
         summarize_abandoned_commands([(strange, 5, 1)], 4)
-        == "1 commands: a command from another release"
+        == "1 command: a command from another release"
     )

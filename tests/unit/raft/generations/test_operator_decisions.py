@@ -70,7 +70,7 @@ def test_confirmed_generation_can_yield_to_another_confirmed_one(
     """All of its commands are reported as abandoned, because the other has a different history."""
     markers.confirm_generation(generations.directory, "nobody else is left")
     meet_twin(generations, confirmed=True)
-    assert "1 commands: PutJob job-1" in operator_decisions.yield_to_generation(
+    assert "1 command: PutJob job-1" in operator_decisions.yield_to_generation(
         generations, 0.0, "n9"
     )
     promised = markers.read_departure_record(generations.directory)
