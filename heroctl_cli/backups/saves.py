@@ -32,7 +32,7 @@ from heroctl_core.snapshot.archive import outline
 
 from ..cluster import connection, local
 from ..terminal import output, progress
-from . import archives
+from . import archives, status_report
 
 if TYPE_CHECKING:
     from heroctl_core.node.restores.offline import LocalSettings
@@ -101,6 +101,11 @@ def save_snapshot(
             )
             if upload:
                 summary = _wait_for_snapshot_uploads(client, summary)
+        if include_uncommitted and summary["stale"]:
+            output.warn(
+                "the snapshot omits any log entries not known to be committed, because the node is "
+                "running; to include them, stop it, and repeat this command with --overwrite"
+            )
     if summary["stale"]:
         output.warn(
             "no quorum: this snapshot has only one node's local state; later writes may be missing"
@@ -287,6 +292,7 @@ def _format_copy_state(copy: CopyJson) -> str:
 def show_schedule(addr: str | None) -> None:
     with connection.connect(addr) as client:
         response = TypedApi(client).get_backup_schedule()
+        status_report.warn_about_holds(TypedApi(client).get_status())
     if not response["enabled"]:
         output.warn("backup.enabled is false on this node: no backups run while it is the leader")
     output.print_result(response, text=lambda: _print_backup_schedule(response))

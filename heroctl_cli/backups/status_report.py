@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
+from heroctl_core.responses.backup_holds import iter_backup_holds
 from heroctl_core.responses.cluster import CONFLICT_ALERTS, UNREADABLE_BACKUPS
 
 from ..commands.alert import print_alerts
@@ -59,6 +60,13 @@ def print_summary(report: BackupStatusJson, status: StatusJson) -> None:
         output.print_prose("recovery point: unknown until the alert above is resolved")
     else:
         output.print_prose(_describe_recovery_point(report))
+
+
+def warn_about_holds(status: StatusJson) -> None:
+    """Print a warning for each state that keeps backups from running until an operator acts."""
+    for hold in iter_backup_holds(status):
+        if not hold.is_routine:
+            output.warn(f"{hold.text}; {hold.advice}")
 
 
 def _list_obstacles(status: StatusJson) -> list[str]:
@@ -129,7 +137,7 @@ def _print_snapshots(snapshots: list[RedundancyJson]) -> None:
     )
 
 
-def print_details(report: BackupStatusJson) -> None:
+def print_details(report: BackupStatusJson, status: StatusJson) -> None:
     """Print each snapshot's copies, each destination's lag, and the latest runs."""
     snapshots = report["snapshots"]
     output.print_line()
@@ -146,7 +154,9 @@ def print_details(report: BackupStatusJson) -> None:
             f"last run: {run['started_at']} on {run['node']}, {run['state']}{detail}"
         )
     if report["next_run"] is not None:
-        output.print_line(f"next run: {report['next_run']}")
+        hold = next(iter_backup_holds(status), None)
+        next_run = f"on hold {hold.condition}" if hold else report["next_run"]
+        output.print_line(f"next run: {next_run}")
     test = report["last_test"]
     if test is not None:
         detail = f": {test['error']}" if test["error"] else ""

@@ -370,11 +370,14 @@ def show_backup_status(addr: str | None) -> int:
     """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
         report = TypedApi(client).get_backup_status()
-        if output.get_settings().output_format == "table":
-            status_report.print_summary(report, TypedApi(client).get_status())
+        status = TypedApi(client).get_status()
+    if output.get_settings().output_format == "table":
+        status_report.print_summary(report, status)
+    else:
+        status_report.warn_about_holds(status)
     for warning in iter_status_warnings(report):
         output.warn(warning)
-    output.print_result(report, text=lambda: status_report.print_details(report))
+    output.print_result(report, text=lambda: status_report.print_details(report, status))
     return 0 if report["holds"] else PartialCopy.exit_code
 
 

@@ -39,7 +39,10 @@ def _test_alert_channels(addr: str | None) -> None:
 @connection.add_connection_options
 def _list_alerts(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        alerts = TypedApi(client).get_status().get("alerts", [])
+        status = TypedApi(client).get_status()
+    alerts = status.get("alerts", [])
+    if status["is_paused"]:
+        output.warn("the cluster is paused after a restore, so its alerts are suspended")
     output.print_result(alerts, text=lambda: print_alerts(alerts))
     if not alerts:
         output.print_notice("this node reports no active alerts")

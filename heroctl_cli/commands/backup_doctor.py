@@ -44,7 +44,9 @@ def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[Diagno
         config = local.resolve_local_machine(None).config
         if connection.is_cluster_specified(addr) or config is None:
             raise
-        output.print_notice("no node is reachable: checking server.yaml locally")
+        output.print_notice(
+            "no node is reachable: checking server.yaml locally, but not whether backups run"
+        )
     # This imports every storage backend.
     from heroctl_core.node.backups.doctor import examine_backup_setup
 

@@ -12,6 +12,7 @@ from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import NotFound, RecoveryError
 
 from ..backups.restores import read_confirmation
+from ..backups.status_report import warn_about_holds
 from ..cluster import connection
 from ..cluster.long_requests import wait_for_node
 from ..cluster.names import add_name_argument
@@ -157,6 +158,7 @@ def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     state = "PAUSED" if status["is_paused"] else status["fencing"]
     text = f"node {status['node']}: {state}"
     output.print_result(status, text=lambda: output.print_line(text))
+    warn_about_holds(status)  # Each resume ends only one of them.
 
 
 @click.command(

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from heroctl_core.responses.backup_holds import iter_backup_holds
 from heroctl_core.responses.backups import (
     BackupStatusJson,
     DestinationJson,
@@ -81,10 +82,9 @@ def summarize_nodes(status: StatusJson) -> SummaryTile:
 
 
 def explain_schedule_hold(status: StatusJson) -> str:
-    """Explain why scheduled backups and restore tests are on hold, or return "" if they run."""
-    if not status["has_quorum"]:
-        return "On hold until there is a quorum."
-    return "On hold while the cluster is paused." if status["is_paused"] else ""
+    """Explain why scheduled backups are on hold, or return "" if they run."""
+    hold = next(iter_backup_holds(status), None)
+    return f"On hold {hold.condition}." if hold else ""
 
 
 def summarize_newest_backup(
@@ -201,9 +201,8 @@ def summarize_restore_test(
     last = backups["last_test"]
     note = "No test is scheduled."
     if next_at is not None:
-        note = (
-            explain_schedule_hold(status) or f"The next one is {format_due_time(next_at, now_ms)}."
-        )
+        hold = explain_schedule_hold({**status, "alerts": []})  # A collision stops only backups.
+        note = hold or f"The next one is {format_due_time(next_at, now_ms)}."
     if last is None:
         return SummaryTile("Restore test", "None yet", note, "warn")
     if last["verdict"] == "passed":

@@ -87,6 +87,11 @@ def summarize_health(
             StatusBadge("bad", "Not safe"),
             (*describe_data_loss(status), *_make_sentence_unless_empty(cluster_note)),
         )
+    if status["fencing"] == "unconfirmed":
+        text = "Backups are on hold until the old cluster is known to be gone. See heroctl status."
+        return HealthSummary(
+            StatusBadge("warn", "Unconfirmed since the restore"), (SentencePart(text),)
+        )
     if "recovery_point" not in status:
         return _summarize_unknown_recovery_point(status)
     if is_restore_untested(status):

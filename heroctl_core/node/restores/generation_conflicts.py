@@ -18,6 +18,7 @@ from ...base.clock import Clock
 from ...catalogue.records.last_loss import follows_final_sign
 from ...errors import RecoveryError
 from ...raft.generations.messages import CONTESTED_HINT
+from ...raft.interface import Mode
 from .engine_calls import call_on_engine
 
 if TYPE_CHECKING:
@@ -59,15 +60,15 @@ class GenerationConflicts:
         """Return whether this node's generation needs no confirmation."""
         return self._on_engine(lambda: self._runtime.generations.confirmed)
 
-    def awaits_resume(self) -> bool:
-        """Return whether this node refuses writes or locks until an operator resumes it."""
+    def is_held(self) -> bool:
+        """Return whether this node is read-only, or grants no locks until it is resumed."""
         generations = self._runtime.generations
 
         def check_on_engine() -> bool:
             is_contested = generations.contested is not None or generations.was_contested
             return is_contested or generations.has_final_sign
 
-        return self._on_engine(check_on_engine)
+        return self._runtime.status().mode is Mode.READ_ONLY or self._on_engine(check_on_engine)
 
     def confirm(
         self, restore_id: str, *, overrides_conflict: bool, lock_pause_s: float = math.inf

@@ -81,7 +81,10 @@ def resume_generation(
         if generations.confirmed:
             hint = "its generation is confirmed, so this step is done; check it with heroctl status"
         else:
-            hint = "run heroctl status to see its state"
+            hint = (
+                "its restore is not confirmed yet; if the old machines are permanently destroyed, "
+                "run: heroctl cluster resume --others-destroyed"
+            )
         raise RecoveryError(
             "this node is not contested (no split-brain conflict): there is nothing to resume",
             hint=hint,

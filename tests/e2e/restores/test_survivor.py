@@ -119,16 +119,35 @@ def test_refusals_without_a_quorum_name_the_next_step(open_member, heroctl, monk
         survivor.jobs.put("web", {}, actor=actor)
 
     monkeypatch.setenv("HEROCTL_DATA_DIR", "n0")
-    assert re.search("fail +schedule +this node is read-only", heroctl("backup", "doctor", code=1))
-    heroctl("snapshot", "save", "emergency.tar.gz")
+    assert re.search("fail +schedule +backups are on hold", heroctl("backup", "doctor", code=1))
+    assert "stop it" in heroctl("snapshot", "save", "emergency.tar.gz", "--include-uncommitted")
     heroctl("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap", "--paused", *CONFIRMED)
     wait(lambda: survivor.status().is_ready)
     findings = heroctl("backup", "doctor", code=1)
-    assert "next at" not in findings
-    for command in re.findall(r"run: heroctl (cluster resume.*)", findings):
-        heroctl(*command.split())
+    assert "next at" not in findings and findings.count("backups are on hold") == 2
+    assert "next run: on hold" in heroctl("backup", "status", code=10)
+    assert "on hold while" in heroctl("backup", "status", "-o", "json", code=10)
+    assert "on hold while" in heroctl("backup", "schedule")
+    assert "suspended" in heroctl("alert", "list")
+    (command,) = re.findall(r"run: heroctl (.*)", heroctl("cluster", "resume"))
+    assert command in findings and command in heroctl("cluster", "resume", code=9)
+    assert "on hold" not in heroctl(*command.split()) + heroctl("backup", "schedule")
     assert "next at" in heroctl("backup", "doctor")
     wait(lambda: list(Path("far").glob("*-g2-*.tar.gz")))
+
+
+def test_declaration_is_not_a_remedy_for_a_later_loss(open_member, heroctl, monkeypatch):
+    for member in form_cluster(open_member):
+        member.close()
+    monkeypatch.setenv("HEROCTL_DATA_DIR", "n0")
+    heroctl("snapshot", "save", "emergency.tar.gz")
+    heroctl("snapshot", "restore", "emergency.tar.gz", "--others-destroyed", *CONFIRMED)
+    survivor = open_member(0, DEADLINE_S)
+    with open_member(1, DEADLINE_S) as other:
+        wait(lambda: other.status().is_ready and survivor.status().raft.fencing == "serving")
+        heroctl("cluster", "resume", "--others-destroyed")
+    wait(lambda: not survivor.status().has_quorum)
+    assert "heroctl status" in heroctl("cluster", "resume", "--others-destroyed", code=9)
 
 
 def test_read_that_waits_for_the_first_quorum_suggests_a_stale_read(open_member, monkeypatch):

@@ -50,6 +50,7 @@ def make_status(*connected: bool, **changes: Any) -> dict[str, Any]:
         "cluster_id": "c" * 32,
         "role": "follower",
         "has_quorum": True,
+        "fencing": "serving",
         "is_paused": False,
         "mode_since": "2026-09-21T04:11:00Z",
         "members": members,

@@ -23,6 +23,7 @@ def make_status(**changes: Any) -> dict[str, Any]:
         "cluster_id": "c" * 32,
         "role": "follower",
         "has_quorum": True,
+        "fencing": "serving",
         "is_paused": False,
         "mode_since": "2026-12-23T04:11:00Z",
         "members": members,
@@ -67,6 +68,11 @@ LOSS = "If the whole site were lost now, you would lose the last 8 seconds of ch
             {"alerts": [WARNING, CRITICAL], "restore_tested_at": None},
             *("bad", "Not safe"),
             f"{LOSS} The cluster itself is healthy.",
+        ),
+        (
+            {"fencing": "unconfirmed"},
+            *("warn", "Unconfirmed since the restore"),
+            "Backups are on hold until the old cluster is known to be gone. See heroctl status.",
         ),
         (
             {"restore_tested_at": None, "alerts": [WARNING]},
