@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING
 import click
 
 from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.group_access import reset_data_directory_modes
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE, DEFAULT_DATA_DIR, Config
 from heroctl_core.crypto.keys import BackupKey, load_key_file
 from heroctl_core.crypto.recipients import Recipient
-from heroctl_core.errors import ConfigError, NoKey
+from heroctl_core.errors import ConfigError, NoKey, UsageError
 
 from ..terminal import output
 from .local_arguments import find_embedded_node
@@ -213,13 +214,31 @@ def find_owner_of_quarantined(path: Path) -> Path | None:
 
     A copy outside any data directory is its own owner. No node writes to either, so reading it
     needs no lock. A directory in generations/ may be in use, and gives None as any other path does.
+
+    Raises:
+        UsageError, FileFault: The path is meant to be one, but is mistyped or unreadable. The
+            caller might otherwise save the running cluster instead.
     """
-    if not os.access(path / "header.json", os.F_OK):
+    path = Path(os.path.realpath(path))
+    if os.access(path / "header.json", os.F_OK):
+        if path.parent.name == "generations":
+            return None
+        return path.parent.parent if _is_data_directory(path.parent.parent) else path
+    quarantine = next((each for each in (path, path.parent) if each.name == "quarantine"), None)
+    if quarantine is None or _is_data_directory(path):
         return None
-    parent = path.resolve().parent
-    if parent.name == "generations":
-        return None
-    return parent.parent if parent.name == "quarantine" else path
+    with wrap_os_errors(quarantine):
+        kept = sorted(map(shell_quote, quarantine.iterdir()))
+    raise UsageError(
+        f"{path} is not a quarantined generation",
+        hint=f"pass one of these as --data-dir: {', '.join(kept)}"
+        if kept
+        else "this node has none",
+    )
+
+
+def _is_data_directory(path: Path) -> bool:
+    return os.access(path / "node.json", os.F_OK)
 
 
 def _find_unconfigured_data_dir(data_dir: Path | None, default: Config | None) -> Path | None:

@@ -21,7 +21,7 @@ from ..base.codec import unpack
 from ..base.deadlines import limit_wait
 from ..base.quoting import quote
 from ..errors import NoLeader, NotApplied, UsageError
-from ..raft.interface import READ_TIMEOUT_HINT, READ_TIMEOUT_S, Replicator
+from ..raft.interface import READ_TIMEOUT_S, Replicator, make_read_timeout_error
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
 from .access_control.authorization import Actor, check_actor_type, list_read_denials
@@ -208,9 +208,7 @@ def wait_until_current(replicator: Replicator, deadline_s: float = READ_TIMEOUT_
     try:
         replicator.read_barrier().result(timeout_s)
     except TimeoutError as error:
-        waited_s = min(timeout_s, deadline_s)
-        message = f"no leader confirmed the read within {waited_s:g} s"
-        raise NoLeader(message, hint=READ_TIMEOUT_HINT) from error
+        raise make_read_timeout_error(min(timeout_s, deadline_s)) from error
 
 
 def call_between_entries(replicator: Replicator, function: Callable[[], T], deadline_s: float) -> T:

@@ -60,15 +60,24 @@ class GenerationConflicts:
         """Return whether this node's generation needs no confirmation."""
         return self._on_engine(lambda: self._runtime.generations.confirmed)
 
-    def is_held(self) -> bool:
-        """Return whether this node is read-only, or grants no locks until it is resumed."""
-        generations = self._runtime.generations
+    def check_not_read_only(self) -> None:
+        """Raise RecoveryError if this node is read-only, although its restore is confirmed.
 
-        def check_on_engine() -> bool:
-            is_contested = generations.contested is not None or generations.was_contested
-            return is_contested or generations.has_final_sign
-
-        return self._runtime.status().mode is Mode.READ_ONLY or self._on_engine(check_on_engine)
+        The declaration that confirmed the restore must not end a later conflict. A start script may
+        repeat it, and the rival is then a successor that may still be running.
+        """
+        status = self._runtime.status()
+        if status.fencing == "contested":
+            raise RecoveryError(
+                "this restore is already confirmed, but the node is contested, and stays read-only",
+                hint="heroctl status names the other cluster; to keep this node's state, stop that "
+                "cluster, then run: heroctl cluster resume",
+            )
+        if status.mode is Mode.READ_ONLY:
+            raise RecoveryError(
+                "this restore is already confirmed, but the node has no quorum",
+                hint="start the other members; if they are lost, heroctl status shows what to do",
+            )
 
     def confirm(
         self, restore_id: str, *, overrides_conflict: bool, lock_pause_s: float = math.inf

@@ -127,12 +127,12 @@ def describe_departure(header: Header, peer: Hello, quarantined: Path, summary: 
     restored node had in its log but not in its snapshot.
     """
     number, _ = peer.lineage[-1]
-    summary = summary or "no commands beyond the log of the restored node"
+    known = f": {summary}" if summary else ""
     return (
         f"left generation {header.generation} for generation {number} of node {peer.name}; "
-        f"data missing from the new generation is kept in {quarantined}: "
-        f"{summary}; to read that data, run: heroctl snapshot save "
-        f"kept.tar.gz --include-uncommitted --data-dir {shell_quote(quarantined)}"
+        f"any data missing from the new generation is kept in {quarantined}{known}; to read that "
+        "data, run: heroctl snapshot save kept.tar.gz --include-uncommitted --data-dir "
+        f"{shell_quote(quarantined)}"
     )
 
 

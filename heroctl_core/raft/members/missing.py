@@ -6,7 +6,8 @@ as soon as that member restarts.
 A node counts a member's silence only while it leads. A follower may be the only one that cannot
 reach that member, which then still replicates and votes. The count is kept across elections, or a
 cluster whose leaders keep changing would never replace a member. Any frame from the member restarts
-it, even one that arrives while this node is a follower.
+it, even one that arrives while this node is a follower. So do long terms of other leaders, which
+would have replaced a lost member themselves, and may have been hearing it all along.
 """
 
 from __future__ import annotations
@@ -35,14 +36,22 @@ class MissingMembers:
         # This clock takes the time between two terms for a stall, and so leaves most of it out.
         self._clock = ListeningClock(timing.election_timeout_s)
         self._contacts: dict[str, _Contact] = {}
+        self._term = 0
+        self._updated_s = 0.0
 
     def update(
-        self, followers: Iterable[str], last_contact_s: Mapping[str, float], now_s: float
+        self, followers: Iterable[str], last_contact_s: Mapping[str, float], term: int, now_s: float
     ) -> frozenset[str]:
         """Return the followers that are missing. The leader calls this at every heartbeat.
 
         `last_contact_s` has the monotonic time of each member's last frame.
         """
+        if term > self._term:
+            average_term_s = (now_s - self._updated_s) / (term - self._term)
+            if average_term_s >= self._timing.missing_s:
+                self._contacts = {}
+        self._term = term
+        self._updated_s = now_s
         listening_s = self._clock.read(now_s)
         contacts = {}
         for member_id in followers:

@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from ...errors import NoLeader
-from ...raft.interface import READ_TIMEOUT_HINT, READ_TIMEOUT_S
+from ...raft.interface import READ_TIMEOUT_S, make_read_timeout_error
 from .pool import EventLoopInbox
 
 _HOLD_S: Final = 0.02  # A barrier that takes longer no longer holds back the next one.
@@ -74,8 +73,7 @@ class SharedReadBarriers:
         if self._loop.time() < barrier.holds_until_s:
             self._hold_timer = self._loop.call_at(barrier.holds_until_s, self._check_hold)
             return
-        message = f"no leader confirmed the read within {READ_TIMEOUT_S:g} s"
-        error = NoLeader(message, hint=READ_TIMEOUT_HINT)
+        error = make_read_timeout_error()
         barrier.timeout = self._loop.call_later(_TIMEOUT_S, self._finish, barrier, error)
         self._stop_holding_back(barrier)
 

@@ -374,13 +374,15 @@ def test_old_disk_gives_way_to_its_successor_until_it_is_resumed(site, monkeypat
     assert list_names(deploy(site, "next")) == {"old"}
 
 
-def test_declaration_resumes_a_recovered_node_that_gave_way(site):
+def test_repeated_declaration_fails_on_a_node_that_gave_way(site, capsys):
     for name in ("first", "old", "new"):
         run_release(site, name)
     old = site.open("old")
     wait_for_warning(old, "CONTESTED")
-    assert main.run(["cluster", "resume", "--others-destroyed", "--addr", old.address]) == 0
-    assert old.status().raft.fencing == "serving"
+    assert main.run(["cluster", "resume", "--others-destroyed", "--addr", old.address]) == 9
+    assert capsys.readouterr().err.endswith("then run: heroctl cluster resume\n")
+    assert old.status().raft.fencing == "contested"
+    resume(old)
     old.settings.put("late", "written")
 
 

@@ -147,7 +147,8 @@ def test_running_node_is_force_bootstrapped_only_without_quorum(
     done = at("node-3", *words, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
     assert "restored: cluster local" in done.stdout
-    assert "on node-3, wait for a leader: heroctl status\n  on node-1, node-2, then:" in done.stdout
+    assert "on node-3, wait for a leader: heroctl status\n  on each other node" in done.stdout
+    assert "node-1" not in done.stdout.partition("next:")[2]
     assert "first:" not in done.stdout
     receipt = json.loads((cluster.nodes["node-3"].data_dir / "receipt.json").read_text())
     assert receipt["archive"] == str(archive)

@@ -58,7 +58,7 @@ def form_cluster(open_member, **options):
 
 def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeypatch, caplog):
     survivor, returning, lost = form_cluster(open_member)
-    survivor.jobs.put("web", {"replicas": 1})
+    wait(lambda: survivor.jobs.put("web", {"replicas": 1}))
     survivor.close()
     wait(lambda: returning.jobs.put("billing", {"replicas": 3}))
     wait(lambda: returning.secrets.put("db", b"example"))
@@ -85,6 +85,7 @@ def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeyp
     assert save[:-1] == save_words
     with monkeypatch.context() as environment:
         environment.setenv("HEROCTL_ADDR", survivor.address)
+        assert quarantined in heroctl(*save_words, f"{quarantined}-typo", code=2)
         heroctl(*save_words, quarantined)
     assert re.findall(r"added +(\w+ \w+)", heroctl(*diff)) == ["job billing", "secret db"]
     heroctl(*restore, "secret/db")
@@ -95,16 +96,61 @@ def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeyp
     assert "--upload" in heroctl(*save, quarantined, "--upload", code=2)
     assert "--addr" in heroctl(*save, quarantined, "--addr", survivor.address, code=2)
     heroctl(*save, next(Path("n1/generations").iterdir()), code=3)  # Its node is writing to it.
-    shutil.copytree(quarantined, "copy")
-    assert "--key-file" in heroctl(*save, "copy", code=8)
-    assert "2 jobs, 1 secrets" in heroctl(*save, "copy", "--key-file", "key")
+    copy = shutil.copytree(quarantined, "quarantine/copy")
+    assert "--key-file" in heroctl(*save, copy, code=8)
+    assert "2 jobs, 1 secrets" in heroctl(*save, copy, "--key-file", "key")
+
+
+@pytest.mark.parametrize("remedy", ["stop", "safety copy"])
+def test_write_whose_commit_the_survivor_never_saw_is_kept(
+    open_member, heroctl, monkeypatch, remedy
+):
+    members = form_cluster(open_member)
+    leader = wait(lambda: next((m for m in members if m.status().raft.role == "leader"), None))
+    survivor, lost = (member for member in members if member is not leader)
+    number = members.index(survivor)
+    node = survivor._runtime.node
+    has_timed_out = elections.Elections.has_timed_out
+    monkeypatch.setattr(  # The survivor stays a follower, even on a busy machine.
+        elections.Elections,
+        "has_timed_out",
+        lambda timer: timer is not node.elections and has_timed_out(timer),
+    )
+    lost.close()
+    receive = node.receive
+
+    def receive_until_stored(sender, frame):
+        is_stored = any(b"billing" in data for data, _, _ in node.log.entries)
+        return None if is_stored else receive(sender, frame)
+
+    monkeypatch.setattr(node, "receive", receive_until_stored)
+    leader.within(DEADLINE_S).jobs.put("billing", {"replicas": 3})
+    leader.close()
+    wait(lambda: not survivor.status().has_quorum)
+
+    monkeypatch.setenv("HEROCTL_DATA_DIR", f"n{number}")
+    restore = ("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap")
+    assert "0 jobs" in heroctl("snapshot", "save", "emergency.tar.gz")
+    assert "may not have been acknowledged" in heroctl(*restore, "--dry-run")
+    if remedy == "stop":
+        survivor.close()
+        heroctl(*list_commands("Comparing stopped members")[0], "--overwrite")
+        heroctl(*restore, *CONFIRMED)
+        survivor = open_member(number, DEADLINE_S)
+    else:
+        (copy,) = re.findall(r"previous state: (.*)", heroctl(*restore, *CONFIRMED))
+        wait(lambda: survivor.status().is_ready)
+        assert "added   job billing" in heroctl("snapshot", "diff", "emergency.tar.gz", copy)
+        heroctl("snapshot", "restore-object", copy, "job/billing")
+    assert survivor.jobs.get("billing").spec == {"replicas": 3}
 
 
 def test_refusals_without_a_quorum_name_the_next_step(open_member, heroctl, monkeypatch):
     survivor, *others = form_cluster(open_member, backup="far")
-    survivor.jobs.put("web", {"replicas": 1})
-    survivor.acl.policies.put("none", [{"resource": "job", "name": "x", "actions": ["read"]}])
-    actor = survivor.acl.authenticate(survivor.acl.tokens.put("ci", ["none"]).text)
+    wait(lambda: survivor.jobs.put("web", {"replicas": 1}))
+    acl = survivor.within(DEADLINE_S).acl
+    acl.policies.put("none", [{"resource": "job", "name": "x", "actions": ["read"]}])
+    actor = acl.authenticate(acl.tokens.put("ci", ["none"]).text)
     for other in others:
         other.close()
     wait(lambda: not survivor.status().has_quorum)
@@ -147,7 +193,7 @@ def test_declaration_is_not_a_remedy_for_a_later_loss(open_member, heroctl, monk
         wait(lambda: other.status().is_ready and survivor.status().raft.fencing == "serving")
         heroctl("cluster", "resume", "--others-destroyed")
     wait(lambda: not survivor.status().has_quorum)
-    assert "heroctl status" in heroctl("cluster", "resume", "--others-destroyed", code=9)
+    assert "has no quorum" in heroctl("cluster", "resume", "--others-destroyed", code=9)
 
 
 def test_read_that_waits_for_the_first_quorum_suggests_a_stale_read(open_member, monkeypatch):

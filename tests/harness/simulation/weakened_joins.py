@@ -47,9 +47,13 @@ def _forget_silence(leadership: Leadership) -> None:
 
 
 def _ignore_contacts(
-    missing: MissingMembers, followers: Iterable[str], _last_contact_s: object, now_s: float
+    missing: MissingMembers,
+    followers: Iterable[str],
+    _last_contact_s: object,
+    term: int,
+    now_s: float,
 ) -> frozenset[str]:
-    return _update_missing_members(missing, followers, {}, now_s)
+    return _update_missing_members(missing, followers, {}, term, now_s)
 
 
 _JOIN_ANY_CLUSTER: Final[dict[str, Any]] = {"list_hosts_without_quorum": lambda _: []}

@@ -127,6 +127,21 @@ def test_silence_towards_a_follower_does_not_count() -> None:
     assert follower.configuration == members("abc")
 
 
+def test_silence_expires_under_a_stable_leader() -> None:
+    """Node c returns and replicates from b, but the former leader a cannot hear it."""
+    bench = RaftBench()
+    node = bench.start_cluster()
+    bench.start("d", members("abc"))
+    bench.stop("c")
+    bench.run(MISSING_S + 1)
+    bench.elect("b")
+    returned = bench.restart("c")
+    returned.send = partial(send_except_to, "a", returned.send)
+    bench.run(2 * MISSING_S + 1)
+    lead_in_turn(bench, "a", 0.9 * MISSING_S)
+    assert node.configuration == members("abc")
+
+
 def send_except_to(deaf: str, send, target: str, frame: list[object]) -> None:
     if target != deaf:
         send(target, frame)
