@@ -127,7 +127,7 @@ def describe_departure(header: Header, peer: Hello, quarantined: Path, summary: 
     restored node had in its log but not in its snapshot.
     """
     number, _ = peer.lineage[-1]
-    known = f": {summary}" if summary else ""
+    known = f", including {summary}" if summary else ""
     return (
         f"left generation {header.generation} for generation {number} of node {peer.name}; "
         f"any data missing from the new generation is kept in {quarantined}{known}; to read that "

@@ -78,7 +78,9 @@ def resume_generation(
     elif generations.has_final_sign:
         generations.clear_final_sign(now_s)
     elif not contested:
-        if generations.confirmed:
+        if not situation.local.has_quorum:
+            hint = "this node has no quorum; heroctl status shows what to do"
+        elif generations.confirmed:
             hint = "its generation is confirmed, so this step is done; check it with heroctl status"
         else:
             hint = (

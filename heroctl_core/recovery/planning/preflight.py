@@ -324,7 +324,9 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
             f"the current state is known only up to revision {target_facts.revision}: the list of "
             f"losses and the safety copy do not cover {target_facts.unapplied}"
         )
-    if target_facts.doubtful:
+    head = archive.header
+    is_same_state = (head.epoch, head.revision) == (target_facts.epoch, target_facts.revision)
+    if target_facts.doubtful and not is_same_state:
         warnings.append(
             f"{format_count(target_facts.doubtful, 'write')} may not have been acknowledged; "
             f"{'it is' if target_facts.doubtful == 1 else 'they are'} kept in the safety copy"

@@ -65,14 +65,15 @@ def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeyp
     returning.close()
     lost.close()
 
-    save, inspect = list_commands("Comparing stopped members")
+    compare, inspect, save = list_commands("Comparing stopped members")
     revisions = []
     for member in ("n1", "n0"):
         monkeypatch.setenv("HEROCTL_DATA_DIR", member)
-        heroctl(*save, "--overwrite")
+        heroctl(*compare, "--overwrite")
         revisions += map(int, re.findall(r"revision  (\d+) of generation 1", heroctl(*inspect)))
     assert revisions[0] > revisions[1]
 
+    heroctl(*save)  # The operator chooses the wrong member.
     heroctl("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap", *CONFIRMED)
     survivor = open_member(0, DEADLINE_S)
     with pytest.raises(NotFound):
@@ -134,8 +135,8 @@ def test_write_whose_commit_the_survivor_never_saw_is_kept(
     assert "may not have been acknowledged" in heroctl(*restore, "--dry-run")
     if remedy == "stop":
         survivor.close()
-        heroctl(*list_commands("Comparing stopped members")[0], "--overwrite")
-        heroctl(*restore, *CONFIRMED)
+        heroctl(*list_commands("Comparing stopped members")[-1], "--overwrite")
+        assert "may not have been acknowledged" not in heroctl(*restore, *CONFIRMED)
         survivor = open_member(number, DEADLINE_S)
     else:
         (copy,) = re.findall(r"previous state: (.*)", heroctl(*restore, *CONFIRMED))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.members.membership import Candidate
@@ -121,7 +119,7 @@ def test_silence_towards_a_follower_does_not_count() -> None:
     bench = RaftBench()
     with_spare(bench)
     follower = bench.nodes["b"]
-    bench.nodes["c"].send = partial(send_except_to, "b", bench.nodes["c"].send)
+    ignore_frames(follower, "c")
     bench.run(2 * MISSING_S)
     lead_in_turn(bench, "b", 0.9 * MISSING_S)
     assert follower.configuration == members("abc")
@@ -135,16 +133,16 @@ def test_silence_expires_under_a_stable_leader() -> None:
     bench.stop("c")
     bench.run(MISSING_S + 1)
     bench.elect("b")
-    returned = bench.restart("c")
-    returned.send = partial(send_except_to, "a", returned.send)
+    ignore_frames(node, "c")
+    bench.restart("c")
     bench.run(2 * MISSING_S + 1)
     lead_in_turn(bench, "a", 0.9 * MISSING_S)
     assert node.configuration == members("abc")
 
 
-def send_except_to(deaf: str, send, target: str, frame: list[object]) -> None:
-    if target != deaf:
-        send(target, frame)
+def ignore_frames(node: RaftNode, source: str) -> None:
+    receive = node.receive
+    node.receive = lambda sender, frame: None if sender == source else receive(sender, frame)
 
 
 def test_default_name_of_its_address_replaces_a_moved_member() -> None:

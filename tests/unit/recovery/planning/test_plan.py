@@ -268,6 +268,13 @@ def test_plan_warns_about_doubtful_archive_and_state() -> None:
     assert plan().warnings == ()
     (one,) = plan(present=replace(PRESENT, doubtful=1)).warnings
     assert one == "1 write may not have been acknowledged; it is kept in the safety copy"
+    saved = replace(PRESENT, doubtful=1, epoch=HEAD.epoch, revision=HEAD.revision)
+    assert plan(present=saved).warnings == ()  # The snapshot includes the write.
+
+
+def test_survivor_is_warned_about_another_one_that_runs() -> None:
+    (warning,) = plan(peers=(UP,), options=RestoreOptions(force_bootstrap=True)).warnings
+    assert "may have newer writes" in warning and UP.name in warning
 
 
 def test_revoke_tokens_revives_none() -> None:
