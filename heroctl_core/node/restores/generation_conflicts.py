@@ -75,8 +75,8 @@ class GenerationConflicts:
             )
         if status.mode is Mode.READ_ONLY:
             raise RecoveryError(
-                "this restore is already confirmed, but the node has no quorum",
-                hint="start the other members; if they are lost, heroctl status shows what to do",
+                "this restore is already confirmed, but the node is read-only",
+                hint="heroctl status shows why; without a quorum, start the other members",
             )
 
     def confirm(

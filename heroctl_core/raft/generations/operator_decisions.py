@@ -78,7 +78,8 @@ def resume_generation(
     elif generations.has_final_sign:
         generations.clear_final_sign(now_s)
     elif not contested:
-        if not situation.local.has_quorum:
+        node = generations.host.node
+        if node is None or not node.has_quorum():
             hint = "this node has no quorum; heroctl status shows what to do"
         elif generations.confirmed:
             hint = "its generation is confirmed, so this step is done; check it with heroctl status"

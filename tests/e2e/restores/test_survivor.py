@@ -194,7 +194,7 @@ def test_declaration_is_not_a_remedy_for_a_later_loss(open_member, heroctl, monk
         wait(lambda: other.status().is_ready and survivor.status().raft.fencing == "serving")
         heroctl("cluster", "resume", "--others-destroyed")
     wait(lambda: not survivor.status().has_quorum)
-    assert "has no quorum" in heroctl("cluster", "resume", "--others-destroyed", code=9)
+    assert "is read-only" in heroctl("cluster", "resume", "--others-destroyed", code=9)
 
 
 def test_read_that_waits_for_the_first_quorum_suggests_a_stale_read(open_member, monkeypatch):
