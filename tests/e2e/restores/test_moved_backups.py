@@ -12,6 +12,7 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import BackupRepository, ControlPlane, RecoveryRequest, outline
+from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.files import write_atomic
 from heroctl_core.config.destinations import parse_destination
@@ -184,7 +185,8 @@ def test_recover_uses_the_former_versions_in_a_bucket(tmp_path: Path, heroctl: C
         recover = build_dry_run(old, new, *url)
         snapshots = open_storage(server.storage())
         segments = open_segment_storage(server.storage())
-        *older, newest = sorted(each.name for each in snapshots.list())
+        names = [each.name for each in snapshots.list()]
+        *older, newest = sorted(names, key=lambda name: parse_archive_name(name).revision)
 
         for name in older:
             snapshots.delete(name)
