@@ -158,7 +158,7 @@ def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     state = "PAUSED" if status["is_paused"] else status["fencing"]
     text = f"node {status['node']}: {state}"
     output.print_result(status, text=lambda: output.print_line(text))
-    warn_about_holds(status)  # Each resume ends only one of them.
+    warn_about_holds(status)  # A cluster can be paused and unconfirmed, but this ends only one.
 
 
 @click.command(

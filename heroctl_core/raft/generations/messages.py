@@ -123,8 +123,8 @@ def describe_pending_join(departure: DepartureRecord) -> str:
 def describe_departure(header: Header, peer: Hello, quarantined: Path, summary: str) -> str:
     """Explain that a node has left the generation of `header`, and how to read what it kept.
 
-    The command is given even without a `summary`. That omits compacted writes, and those that the
-    restored node had in its log but not in its snapshot.
+    The command is given even if `summary` is empty, because a summary omits compacted writes, and
+    those that the restored node had in its log but not in its snapshot.
     """
     number, _ = peer.lineage[-1]
     known = f", including {summary}" if summary else ""

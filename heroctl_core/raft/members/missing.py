@@ -33,7 +33,7 @@ class MissingMembers:
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
-        # This clock takes the time between two terms for a stall, and so leaves most of it out.
+        # The clock treats the time between two terms as a stall, and so leaves most of it out.
         self._clock = ListeningClock(timing.election_timeout_s)
         self._contacts: dict[str, _Contact] = {}
         self._term = 0
@@ -46,7 +46,7 @@ class MissingMembers:
 
         `last_contact_s` has the monotonic time of each member's last frame.
         """
-        if term > self._term:
+        if term > self._term:  # Other nodes may have led since the last call.
             average_term_s = (now_s - self._updated_s) / (term - self._term)
             if average_term_s >= self._timing.missing_s:
                 self._contacts = {}

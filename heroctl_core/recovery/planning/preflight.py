@@ -325,8 +325,8 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
             f"losses and the safety copy do not cover {target_facts.unapplied}"
         )
     head = archive.header
-    is_same_state = (head.epoch, head.revision) == (target_facts.epoch, target_facts.revision)
-    if target_facts.doubtful and not is_same_state:
+    present_state = (target_facts.cluster_id, target_facts.epoch, target_facts.revision)
+    if target_facts.doubtful and (head.cluster_id, head.epoch, head.revision) != present_state:
         warnings.append(
             f"{format_count(target_facts.doubtful, 'write')} may not have been acknowledged; "
             f"{'it is' if target_facts.doubtful == 1 else 'they are'} kept in the safety copy"

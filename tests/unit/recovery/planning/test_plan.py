@@ -270,6 +270,7 @@ def test_plan_warns_about_doubtful_archive_and_state() -> None:
     assert one == "1 write may not have been acknowledged; it is kept in the safety copy"
     saved = replace(PRESENT, doubtful=1, epoch=HEAD.epoch, revision=HEAD.revision)
     assert plan(present=saved).warnings == ()  # The snapshot includes the write.
+    assert one in plan(FOREIGN, present=saved).warnings
 
 
 def test_survivor_is_warned_about_another_one_that_runs() -> None:
