@@ -12,6 +12,12 @@ from typing import Final
 
 from .errors import HeroctlError
 
+# Backup records keep only the text of an error, so every release must use these words.
+FULL_MESSAGE: Final = "the destination is full"
+FULL_HINT: Final = (
+    "free up space there, or keep fewer backups: heroctl snapshot prune shows what can be deleted"
+)
+
 _OPERATION: Final = r"operation (\d+): "
 # The leading `.*` is greedy so that a caller cannot move the match by putting the same words into a
 # name of its own.
@@ -22,6 +28,16 @@ _CONFLICTS: Final = (
     ("acl", r"token (.*) is the last that can write acl .*"),
     ("lock", r"lock .*: this lease holds (.*?)(?: already)?"),
 )
+
+
+def describes_lack_of_space(error: str) -> bool:
+    """Check whether a recorded error, which may be truncated, is that of a full destination."""
+    return FULL_MESSAGE in error or FULL_HINT in error
+
+
+def is_error_of(location: str, error: str) -> bool:
+    """Check whether a recorded error is that of the destination or directory `location`."""
+    return error.startswith(f"{location}: ")
 
 
 def parse_unknown_route(message: str) -> str | None:

@@ -12,7 +12,8 @@ from typing import Final
 
 from ...base.formatting import shell_quote
 from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, CopyState, Run, RunState
-from ..storage.base import BackupStorage, describes_lack_of_space
+from ...released_messages import describes_lack_of_space, is_error_of
+from ..storage.base import BackupStorage
 from ..storage.digest import fetch_digest
 from .retention import NEWEST_VERIFIED, RetentionPlan
 
@@ -28,7 +29,7 @@ def has_run_out_of_space(location: str, archives: Iterable[Archive], runs: Itera
     if location.startswith(LOCAL_PREFIX):  # A run that cannot store its file records no snapshot.
         ended = (run for run in runs if run.state in (RunState.DONE, RunState.FAILED))
         error = next((run.error or "" for run in ended), "")
-        return error.startswith(f"{location}: ") and describes_lack_of_space(error)
+        return is_error_of(location, error) and describes_lack_of_space(error)
     for copy in (archive.copies[location] for archive in archives if location in archive.copies):
         # The error of a copy that was stored comes from a later check, not from its upload.
         if copy.state not in (CopyState.PENDING, CopyState.FAILED):

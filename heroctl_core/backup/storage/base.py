@@ -21,18 +21,6 @@ TRANSFER_CHUNK_BYTES: Final = 128 * 1024
 ProgressCallback = Callable[[int], None]
 
 
-# Backup records keep only the text of an error, so every release must use these words.
-FULL_MESSAGE: Final = "the destination is full"
-FULL_HINT: Final = (
-    "free up space there, or keep fewer backups: heroctl snapshot prune shows what can be deleted"
-)
-
-
-def describes_lack_of_space(error: str) -> bool:
-    """Check whether a recorded error, which may be truncated, is that of a full destination."""
-    return FULL_MESSAGE in error or FULL_HINT in error
-
-
 def no_progress(_bytes: int) -> None:
     """Ignore a progress update. This is the default progress callback."""
 

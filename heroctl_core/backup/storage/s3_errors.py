@@ -25,7 +25,7 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from .base import FULL_HINT, FULL_MESSAGE
+from ...released_messages import FULL_HINT, FULL_MESSAGE
 
 # S3 rejects signatures that are 15 minutes off. This leaves room for a slow upload.
 SKEW_S: Final = 840

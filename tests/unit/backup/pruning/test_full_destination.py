@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_core.backup.naming.names import VERSION_SEPARATOR, build_segment_name
 from heroctl_core.backup.runs.run import format_error_for_record
-from heroctl_core.backup.storage.base import FULL_HINT, ListedObject
+from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
@@ -23,6 +23,7 @@ from heroctl_core.catalogue.records.backup_records import (
     replace_archive_copy,
 )
 from heroctl_core.errors import CommandRejected, StorageDenied
+from heroctl_core.released_messages import FULL_HINT
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.backups.shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 from tests.harness.clock import ManualClock
