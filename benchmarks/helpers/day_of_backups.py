@@ -12,7 +12,7 @@ from typing import Final
 from benchmarks.helpers.large_archive import build_and_save_machine
 from benchmarks.helpers.preloaded_state import NEARLY_FULL, job_name, job_spec
 from benchmarks.helpers.scale import scale
-from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
+from heroctl_core.backup.continuous.capture import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage

@@ -14,7 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
+from heroctl_core.backup.continuous.capture import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import DIGEST, build_archive_record, build_metadata
 from heroctl_core.backup.naming.timelines import _REPLACES_MAX

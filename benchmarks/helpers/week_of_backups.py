@@ -13,7 +13,7 @@ from benchmarks.helpers.cluster import free_addresses
 from benchmarks.helpers.day_of_backups import DAY_S, EVERY_S
 from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
 from benchmarks.helpers.scale import scale
-from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
+from heroctl_core.backup.continuous.capture import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.backup.storage.factory import open_segment_storage

@@ -1,7 +1,7 @@
 """Write change segments on the leader and track the progress of each destination.
 
-The writer also requests a snapshot when a destination needs a new chain. Uploads are done by
-`sender`.
+The writer also requests a snapshot when a destination needs a new chain. `capture` builds each
+segment, `sender` uploads it, and `lag_tracker` computes the lag from the progress.
 
 A new leader resumes from the replicated progress record, which is up to a minute old. Uploading
 changes twice is harmless: segments contain only committed rows, and a restore takes from each
@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 
 from ... import limits
 from ...base.clock import Clock
@@ -25,31 +25,22 @@ from ...catalogue.records.active_leader import is_active_leader
 from ...catalogue.records.backup_records import Run, RunState, UploadedChanges
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.declarations import CHANGES, FLUSH
-from ...catalogue.records.journal_release import open_journal
 from ...catalogue.records.record_types import FlushRequest
 from ...catalogue.rotation import KeyringSource
 from ...errors import FileFault, UsageError, WrongKey
 from ...raft.interface import Generation, RaftStatus, Replicator
 from ...snapshot.archive import KeyWrapper
-from ...snapshot.change_segment import (
-    ChangeSegment,
-    RevisionChanges,
-    RowChange,
-    SegmentHeader,
-    encode_segment,
-)
-from ...state.audit import Audit
-from ...state.journal import Journal, TimedEvents, compute_state_fingerprint
-from ...state.secrets import KEYRING_KEY
-from ..health.lag import DestinationLag, find_restorable_state
+from ...snapshot.change_segment import encode_segment
+from ...state.journal import Journal, compute_state_fingerprint
 from ..naming.names import build_segment_name, parse_segment_name
 from ..runs.run import is_restored_state_needed
+from .capture import CapturedChanges, build_segment, call_with_journal, capture_changes
 from .flush import FLUSH_TIMEOUT_S
+from .lag_tracker import LagTracker
 from .member_uploads import MemberUploads
 from .progress import (
     REQUESTED_BY,
     SpooledSegment,
-    find_newest_snapshot_at,
     find_reachable_revision,
     find_required_base_revision,
     may_request_backup_run,
@@ -58,9 +49,6 @@ from .progress import (
 from .sender import SegmentSender
 from .spool import Spool
 
-T = TypeVar("T")
-
-_CALL_TIMEOUT_S: Final = 5.0
 _INTERVAL_S: Final = 1.0
 _RECORD_EVERY_S: Final = 60.0
 
@@ -71,7 +59,7 @@ class SegmentWriter:
     """A writer that turns the leader's change journal into spooled segments.
 
     One thread calls `flush_if_due`, `run_maintenance` and `update_lag`, each regardless of whether
-    the others failed. Any thread may read `lags` and `spool_error`.
+    the others failed. Any thread may read `lag_tracker` and `spool_error`.
     """
 
     def __init__(
@@ -90,7 +78,7 @@ class SegmentWriter:
         member_uploads: MemberUploads | None = None,
     ) -> None:
         """Set up the writer. `list_moved` names the destinations whose records do not apply."""
-        self.lags: tuple[DestinationLag, ...] = ()
+        self.lag_tracker = LagTracker(replicator, backups, senders, list_moved)
         self.spool_error: str | None = None  # Why this leader could not write its last segment.
         self.wakeup = threading.Event()  # Set to have `flush_if_due` called immediately.
         self._replicator = replicator
@@ -99,21 +87,19 @@ class SegmentWriter:
         self._wrappers = wrappers
         self._spool = spool
         self._senders = senders
+        self._destinations = [sender.name for sender in senders]
         self._clock = clock
         self._node = node
         self._every_s = every_s
         self._list_moved = list_moved
         self._member_uploads = member_uploads
-        self._since_ms = replicator.time_ms()
         # The term and generation in which this node leads.
         self._leadership: tuple[object, ...] | None = None
         # The generation in which the senders' progress applies, or None on an ordinary follower.
         self._sending_in: Generation | None = None
-        self._lag_inputs: object = None  # The inputs of the last `update_lag`.
         self._is_journal_full = False
-        self._flushed_revision = self._examined_revision = (
-            0  # The last revision that was flushed, and the last one examined.
-        )
+        # The last revision that was flushed, and the last one examined.
+        self._flushed_revision = self._examined_revision = 0
         self._released_revision = 0  # The journal was last trimmed up to this revision.
         self._state_fingerprint = ""  # The state fingerprint at the newest segment.
         self._segment_count = 0  # The segments written since the snapshot at `_counted_from`.
@@ -208,7 +194,8 @@ class SegmentWriter:
         if now_s < self._next_progress_s:
             return
         self._next_progress_s = now_s + _INTERVAL_S
-        waiting = (lag for lag in self.lags if not lag.sent_revision and lag.problem is None)
+        lags = self.lag_tracker.lags
+        waiting = (lag for lag in lags if not lag.sent_revision and lag.problem is None)
         previous = self._responses
         self._responses = sum(count_responses(lag.destination) for lag in waiting)
 
@@ -237,12 +224,6 @@ class SegmentWriter:
         until_flush_s = self._next_flush_s - self._clock.monotonic_s()
         return min(until_flush_s, _INTERVAL_S) if until_flush_s > 0 else _INTERVAL_S
 
-    def _call_with_journal(self, function: Callable[[Journal], T]) -> T:
-        """Call `function` with the journal on the engine's thread, and return its result."""
-        call = self._replicator.call
-        names = [sender.name for sender in self._senders]
-        return call(lambda: function(open_journal(self._replicator, names))).result(_CALL_TIMEOUT_S)
-
     def _on_journal_full(self) -> None:
         self._is_journal_full = True
         self.wakeup.set()
@@ -250,7 +231,7 @@ class SegmentWriter:
     def _read_replicated_upload_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's replicated progress, which may be up to a minute old."""
         moved = self._list_moved()
-        names = [sender.name for sender in self._senders if sender.name not in moved]
+        names = [name for name in self._destinations if name not in moved]
         records = {name: CHANGES[name].read(self._backups) for name in names}
         return {name: record for name, record in records.items() if record is not None}
 
@@ -265,7 +246,7 @@ class SegmentWriter:
                 journal.lower_floor_if_unchanged(sent.revision, sent.rows_print)
             return journal.floor
 
-        floor = self._call_with_journal(prepare_journal)
+        floor = call_with_journal(self._replicator, self._destinations, prepare_journal)
         start = self._find_start_revision(generation.number, floor)
         counts = [(sent.counted_from, sent.segment_count) for sent in recorded.values()]
         self._counted_from, self._segment_count = max(counts, default=(0, 0))
@@ -300,9 +281,8 @@ class SegmentWriter:
             return False
         self._next_flush_s = self._clock.monotonic_s() + self._every_s
         self._is_journal_full = False
-        captured = self._call_with_journal(
-            lambda journal: capture_changes(self._replicator, journal, self._flushed_revision)
-        )
+        capture = partial(capture_changes, self._replicator, after=self._flushed_revision)
+        captured = call_with_journal(self._replicator, self._destinations, capture)
         if captured.after > self._flushed_revision:
             log.warning(
                 "changes between revisions %d and %d are not in any change segment, so a new "
@@ -393,7 +373,9 @@ class SegmentWriter:
         # The snapshot of a restored state takes its time from the first change that follows it.
         if revision == self._released_revision or self._replicator.machine.restored is not None:
             return
-        while self._call_with_journal(lambda journal: journal.release_through(revision)):
+        while call_with_journal(
+            self._replicator, self._destinations, lambda journal: journal.release_through(revision)
+        ):
             pass
         self._released_revision = revision
 
@@ -466,136 +448,11 @@ class SegmentWriter:
         return needs_snapshot(sender.name, after, self._backups.archives(), generation, now_ms)
 
     def update_lag(self) -> None:
-        """Recompute how far each backup destination is behind, and publish it in `lags`."""
-        lineage = self._replicator.status().lineage
-        sent = self._get_upload_progress()
-        problems = {sender.name: self.spool_error or sender.problem for sender in self._senders}
-        inputs = self._replicator.machine.revision, sent, problems
-        if inputs == self._lag_inputs or not lineage:
-            return
-        self._backups.restore_tests()  # The status weighs `lags` against the tests last read.
-        moved = self._list_moved()
-        archives = self._backups.archives()
-        generation = lineage[-1].number
-        restorable = {
-            sender.name: find_restorable_state(
-                sent.get(sender.name), find_newest_snapshot_at(sender.name, archives, generation)
-            )
-            for sender in self._senders
-        }
-        restorable |= dict.fromkeys(moved, (0, 0))
-
-        def find_oldest_missing_times(journal: Journal) -> list[int | None]:
-            """Return the time of the oldest change that each destination is missing.
-
-            If the journal does not reach back far enough, assume a change right after the stored
-            state.
-            """
-            # Otherwise a follower that restarted in an idle cluster would assume such a change.
-            for progress in sent.values():
-                journal.lower_floor_if_unchanged(progress.revision, progress.rows_print)
-            return [
-                journal.first_change_time_after(revision)
-                if time_ms and revision >= journal.floor
-                else time_ms or self._since_ms
-                for revision, time_ms in restorable.values()
-            ]
-
-        self.lags = tuple(
-            DestinationLag(
-                sender.name,
-                since_ms,
-                *restorable[sender.name],
-                problems[sender.name],
-                sent.get(sender.name),
-            )
-            for sender, since_ms in zip(
-                self._senders, self._call_with_journal(find_oldest_missing_times), strict=True
-            )
-        )
-        self._lag_inputs = inputs
-
-    def get_current_lags(self) -> tuple[DestinationLag, ...]:
-        """Return `lags`, counting the writes since they were computed. This never blocks."""
-        journal = self._replicator.machine.journal
-        lags = []
-        for lag in self.lags:
-            since_ms = lag.waiting_since_ms
-            if since_ms is None and journal and journal.has_change_after(lag.sent_revision):
-                since_ms = self._replicator.time_ms() - 100  # The smallest lag that is reported.
-            lags.append(replace(lag, waiting_since_ms=since_ms))
-        return tuple(lags)
+        """Report the upload progress to `lag_tracker`."""
+        self.lag_tracker.update(self._get_upload_progress(), self.spool_error)
 
     def _get_upload_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's progress: live on the leader, and as recorded elsewhere."""
         if self._leadership is None:
             return self._read_replicated_upload_progress()
         return {sender.name: sender.sent for sender in self._senders if sender.sent is not None}
-
-
-@dataclass(frozen=True, slots=True)
-class CapturedChanges:
-    """The changes after revision `after`, with a summary of the state when they were captured."""
-
-    status: RaftStatus
-    after: int
-    revision: int
-    epoch: int
-    time_ms: int
-    real_ms: int
-    versions: Mapping[str, int]
-    fingerprints: Mapping[str, int]
-    audit: Audit
-    keyring: bytes | None  # The raw row of the keyring table.
-    journal_events: TimedEvents
-
-
-def capture_changes(replicator: Replicator, journal: Journal, after: int) -> CapturedChanges:
-    """Capture the changes after revision `after`. Call this on the engine's thread.
-
-    If the journal starts later than `after`, the capture starts there.
-    """
-    machine = replicator.machine
-    age_ms = replicator.time_ms() - machine.time_ms  # This is the age of the newest entry.
-    return CapturedChanges(
-        replicator.status(),
-        max(after, journal.floor),
-        machine.revision,
-        machine.epoch,
-        machine.time_ms,
-        replicator.clock_ms() - age_ms,
-        machine.extension_versions,
-        machine.fingerprints(),
-        machine.audit.copy(),
-        machine.get("keyring", KEYRING_KEY),
-        journal.read_after(after),
-    )
-
-
-def build_segment(captured: CapturedChanges) -> ChangeSegment:
-    """Build a change segment from captured changes. Any thread may call this."""
-    lineage = tuple(
-        (generation.number, generation.restore_id) for generation in captured.status.lineage
-    )
-    return ChangeSegment(
-        SegmentHeader(
-            captured.status.cluster_id, lineage, captured.epoch, captured.after, captured.revision
-        ),
-        captured.time_ms,
-        captured.real_ms,
-        captured.versions,
-        captured.audit.head(),
-        captured.fingerprints,
-        group_by_revision(captured.journal_events),
-    )
-
-
-def group_by_revision(journal_events: TimedEvents) -> tuple[RevisionChanges, ...]:
-    """Group journal events by revision into the steps of a change segment."""
-    steps: list[RevisionChanges] = []
-    for (revision, kind, key, row, is_deleted), time_ms in zip(*journal_events, strict=True):
-        changes: tuple[RowChange, ...] = ((kind, key, None if is_deleted else row),)
-        if steps and steps[-1].revision == revision:
-            changes = steps.pop().changes + changes
-        steps.append(RevisionChanges(revision, time_ms, changes))
-    return tuple(steps)

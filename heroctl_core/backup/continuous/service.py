@@ -60,7 +60,7 @@ class ContinuousBackupService:
     @property
     def lags(self) -> tuple[DestinationLag, ...]:
         """The backup lag of each destination, to within a second."""
-        return self._writer.get_current_lags()
+        return self._writer.lag_tracker.get_current_lags()
 
     @property
     def has_failed_local_write(self) -> bool:
@@ -91,7 +91,7 @@ class ContinuousBackupService:
 
         Call this before `start`, and only if both have the same destinations.
         """
-        self._writer.lags = previous.lags
+        self._writer.lag_tracker.lags = previous.lags
 
     def begin_closing(self) -> None:
         """With `recover`, upload now and then every second, even if this node does not lead."""

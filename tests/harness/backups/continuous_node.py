@@ -96,7 +96,9 @@ class ContinuousNode(BackedUp):
 
     def get_lag(self, place: str = "near") -> DestinationLag:
         """Return the lag that the node reports for a destination."""
-        return next(each for each in self.segment_writer.lags if each.destination == place)
+        return next(
+            each for each in self.segment_writer.lag_tracker.lags if each.destination == place
+        )
 
     def restore_fingerprints(self, place: str, folder: Path) -> dict[str, int]:
         """Return the fingerprints of the newest state that one destination can restore."""

@@ -8,7 +8,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from heroctl_core.backup.continuous.segment_writer import group_by_revision
+from heroctl_core.backup.continuous.capture import group_by_revision
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.backup.storage.base import BackupStorage

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, cast
 
 from heroctl_core.backup.conflicts.timeline_monitor import TimelineMonitor
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
-from heroctl_core.backup.continuous.segment_writer import group_by_revision
+from heroctl_core.backup.continuous.capture import group_by_revision
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
 from heroctl_core.backup.naming.timelines import read_replaced_timelines

@@ -147,7 +147,7 @@ class UpkeepCluster:
         now_ms = self._clock.time_ms()
         recorder = damage_recorder.DamageRecorder(
             lambda: damage_recorder.read_expectations(
-                backups, replicator.status(), names, self._writer.lags
+                backups, replicator.status(), names, self._writer.lag_tracker.lags
             ),
             lambda name, judgement: damage_recorder.record_judgement(
                 backups, name, judgement, replicator.machine.revision, now_ms
@@ -168,7 +168,9 @@ class UpkeepCluster:
         offsite = [storage.name for storage in storages if storage.offsite]
         uploads = None
         if self._config.backup.continuous:
-            uploads = LagSummary(self._writer.lags, offsite, now_ms, leads=True, has_leader=True)
+            uploads = LagSummary(
+                self._writer.lag_tracker.lags, offsite, now_ms, leads=True, has_leader=True
+            )
         evidence = read_evidence(self.backups, self.replicator.status().lineage[-1].number)
         return derive_protection(evidence, storages, uploads, now_ms)
 

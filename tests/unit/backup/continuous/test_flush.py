@@ -35,7 +35,7 @@ class Threads:
 
     @property
     def lags(self) -> Sequence[DestinationLag]:
-        return self.node.segment_writer.lags
+        return self.node.segment_writer.lag_tracker.lags
 
     def wake(self) -> None:
         self.node.clock.advance(1)

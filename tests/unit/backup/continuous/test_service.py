@@ -55,25 +55,6 @@ def test_change_reaches_every_destination_after_the_interval(node: ContinuousNod
     assert second.real_ms == second.time_ms, "not when it was cut: a restore would show another age"
 
 
-def test_lag_is_the_age_of_the_oldest_unsent_change(node: ContinuousNode) -> None:
-    put(node, "a")
-    made_ms = node.clock.time_ms()
-    node.advance()
-    assert node.get_lag().sent_ms == 0, "no snapshot, so segments are of no use"
-    node.save()
-    node.advance()
-    assert node.get_lag().waiting_since_ms is None
-    node.clock.advance(1)
-    put(node, "b")
-    lost_ms = node.clock.time_ms()
-    node.advance(4)
-    assert node.get_lag().waiting_since_ms == lost_ms > made_ms
-    assert node.get_lag().seconds_at(node.clock.time_ms()) == 4
-    node.advance(6)
-    assert node.get_lag().waiting_since_ms is None
-    assert node.get_lag().sent_revision == node.ranges()[-1][1]
-
-
 def test_new_leader_resumes_from_the_record_without_a_gap(node: ContinuousNode) -> None:
     known = store_first_backup(node)
     put(node, "c")
@@ -297,17 +278,6 @@ def test_former_leader_deletes_fully_uploaded_segments(node: ContinuousNode) -> 
     node.node.replicator.go_read_only()
     node.advance()
     assert not node.spool.segments and not [*(node.folder / "unsent").iterdir()]
-
-
-def test_former_leader_stops_reporting_its_upload_failure(node: ContinuousNode) -> None:
-    store_first_backup(node)
-    node.changes["near"].failures["put"] = StorageUnavailable("near: 503")
-    put(node, "c")
-    node.advance()
-    assert any(lag.problem for lag in node.segment_writer.lags)
-    node.node.replicator.go_read_only()
-    node.advance()
-    assert not any(lag.problem for lag in node.segment_writer.lags)
 
 
 def test_segments_with_equal_times_are_sent_in_revision_order(node: ContinuousNode) -> None:

@@ -41,7 +41,9 @@ def block(tmp_path):
 
 def open_health(site, block, *, keys=(KEY,), is_continuous=False, is_shared=False):
     config = Config(cluster=Cluster(shared=is_shared), backup=block)
-    continuous = SimpleNamespace(lags=site.segment_writer.lags) if is_continuous else None
+    continuous = (
+        SimpleNamespace(lags=site.segment_writer.lag_tracker.lags) if is_continuous else None
+    )
     services = BackupServices(config, continuous=continuous)
     return BackupHealth(site.node.replicator, site.backups, NodeKeys(keys, KEY), lambda: services)
 
