@@ -30,6 +30,7 @@ from typing import Any, ClassVar, Final, Self
 from . import limits
 from .base.quoting import shorten
 from .base.redaction import redact, redact_excerpt
+from .released_messages import strip_location
 
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)
@@ -73,6 +74,10 @@ class HeroctlError(Exception):
     def hint(self, hint: str | None) -> None:
         self._hint = hint and redact(hint)
         self.__notes__ = [] if hint is None else [f"hint: {self._hint}"]
+
+    def _describe_at(self, location: str) -> str:
+        """Return the message for a text that already names the backup destination `location`."""
+        return strip_location(location, self.message)
 
 
 class ConfigError(HeroctlError):

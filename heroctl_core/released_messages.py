@@ -10,13 +10,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .errors import HeroctlError
-
 # Backup records keep only the text of an error, so every release must use these words.
 FULL_MESSAGE: Final = "the destination is full"
 FULL_HINT: Final = (
     "free up space there, or keep fewer backups: heroctl snapshot prune shows what can be deleted"
 )
+NOTHING_DELETED: Final = "nothing is deleted: "  # It begins the recorded warning of a prune.
+UNCONFIRMED: Final = "UNCONFIRMED: "  # It begins the status warning of a restored cluster.
 
 _OPERATION: Final = r"operation (\d+): "
 # The leading `.*` is greedy so that a caller cannot move the match by putting the same words into a
@@ -40,14 +40,19 @@ def is_error_of(location: str, error: str) -> bool:
     return error.startswith(f"{location}: ")
 
 
+def strip_location(location: str, error: str) -> str:
+    """Remove `location` from the start of an error, where records and responses have it."""
+    return error.removeprefix(f"{location}: ")
+
+
 def parse_unknown_route(message: str) -> str | None:
     """Return the method and path for which a node up to release 0.6.0 has no route, or None."""
     return message.removeprefix("no route ") if message.startswith("no route ") else None
 
 
-def is_unknown_parameter(error: HeroctlError, name: str) -> bool:
+def is_unknown_parameter(message: str, name: str) -> bool:
     """Return whether a released node refused the query parameter `name`, which it does not know."""
-    return f"unknown query parameter {name!r}" in error.message
+    return f"unknown query parameter {name!r}" in message
 
 
 def reports_stored_end(warning: str) -> bool:

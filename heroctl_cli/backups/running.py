@@ -135,7 +135,7 @@ def _download_export(client: Client, query: Mapping[str, object], file: Path) ->
         try:
             received = client.download(path, query, stream, bar.set_total)
         except UsageError as error:
-            if not released_messages.is_unknown_parameter(error, "allow_older"):
+            if not released_messages.is_unknown_parameter(error.message, "allow_older"):
                 raise
             received = client.download(path, {**query, "allow_older": None}, stream, bar.set_total)
     return cast("ExportSummaryJson", received.summary)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
+from heroctl_core.released_messages import UNCONFIRMED
 from heroctl_core.responses.backup_holds import iter_backup_holds
 from heroctl_core.responses.cluster import CONFLICT_ALERTS, UNREADABLE_BACKUPS
 
@@ -23,7 +24,7 @@ _NO_RECORDS: Final = "no backups are recorded yet; to see the stored ones: heroc
 _NOT_VERIFIED: Final = "not verified yet"
 # The records show none of these causes, so they are taken from the node's status.
 _OBSTACLES: Final = (
-    "UNCONFIRMED: ",
+    UNCONFIRMED,
     "PAUSED since the restore: backups",
     "REHEARSAL: ",
     ", and the leader's appl",  # The backup settings differ between the nodes.

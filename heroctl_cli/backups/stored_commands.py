@@ -15,6 +15,7 @@ from heroctl_core.base.formatting import format_count, format_size, shell_quote
 from heroctl_core.catalogue.records.backup_results import iter_status_warnings
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable, UsageError
+from heroctl_core.released_messages import strip_location
 
 from ..cluster import connection, local
 from ..cluster.long_requests import wait_for_node
@@ -341,7 +342,7 @@ def _print_deleted_backup_counts(results: Mapping[str, DeletionJson]) -> None:
             )
         for name, reason in response["skipped"].items():
             output.print_line(
-                f"{destination}: {name} was kept: {reason.removeprefix(f'{destination}: ')}"
+                f"{destination}: {name} was kept: {strip_location(destination, reason)}"
             )
 
 

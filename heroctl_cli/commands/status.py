@@ -10,6 +10,7 @@ import click
 from heroctl_core.base.formatting import format_count, format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
+from heroctl_core.released_messages import UNCONFIRMED
 from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
 from ..cluster import connection, quorum
@@ -49,7 +50,7 @@ def _list_problems(status: StatusJson) -> tuple[list[str], list[ActiveAlertJson]
     """Return the warnings and the alerts to print, with each problem only once."""
     warnings = quorum.merge_unreachable_warnings(status)
     alerts = [each.copy() for each in status.get("alerts", ()) if _is_worth_showing(each, status)]
-    hold = next((text for text in warnings if text.startswith("UNCONFIRMED: ")), None)
+    hold = next((text for text in warnings if text.startswith(UNCONFIRMED)), None)
     for active in alerts:
         if hold and active["name"] == "backup_blocked":  # The warning has more specific advice.
             active["action"] = hold

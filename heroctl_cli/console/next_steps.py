@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from heroctl_core.base.clock import rfc3339
+from heroctl_core.released_messages import strip_location
 from heroctl_core.responses.backups import BackupStatusJson
 from heroctl_core.responses.cluster import ActiveAlertJson, StatusJson
 from heroctl_core.toolkit.names import parse_archive_name
@@ -97,7 +98,7 @@ def _build_alert_item(alert: ActiveAlertJson, now_ms: int) -> AlertItem:
     ack = alert.get("acknowledged")
     started_at = alert.get("since")
     subject = alert["subject"]
-    cause = alert.get("cause", "").removeprefix(f"{subject}: ")
+    cause = strip_location(subject, alert.get("cause", ""))
     parts = (cause, alert.get("advice", alert["action"]))
     return AlertItem(
         "bad" if alert["severity"] == "critical" else "warn",

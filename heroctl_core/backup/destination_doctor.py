@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from hashlib import sha256
 from itertools import islice
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 
 PROBE: Final = "heroctl-probe-"
 PROBE_BYTES: Final = 1 << 20
-_TRANSFERS_WORK: Final = "uploads and downloads work"
 _SKEW_MAX_MS: Final = 60_000  # S3 rejects signatures that are 15 minutes off.
 _SAMPLED_RUNS: Final = 400  # This is enough to estimate the number of runs per month.
 _SPOOL_COPIES: Final = 3  # One copy is written, one is read back, and one allows for growth.
@@ -79,6 +78,7 @@ class Finding:
     subject: str
     text: str
     action: str = ""
+    _transfers_work: bool = field(default=False, kw_only=True, repr=False, compare=False)
 
     def to_json(self) -> DiagnosisJson:
         """Serialize the finding for the API and the command line.
@@ -101,7 +101,7 @@ def ok_finding(subject: str, text: str) -> Finding:
 
 def finding_from_error(subject: str, error: HeroctlError, level: Level = Level.FAIL) -> Finding:
     """Return a finding with the message and hint of an error."""
-    return Finding(level, subject, error.message.removeprefix(f"{subject}: "), error.hint or "")
+    return Finding(level, subject, error._describe_at(subject), error.hint or "")
 
 
 def check_destination(
@@ -241,12 +241,8 @@ def _check_probe_object_downloads_intact(
             Finding(Level.FAIL, destination, message, "do not use this destination for backups")
         ]
     rates = [PROBE_BYTES / 1e6 / max(spent_s, 1e-6) for spent_s in (put_s, get_s)]
-    findings = [
-        ok_finding(
-            destination,
-            "{}: {:.1f} MB/s up, {:.1f} MB/s down".format(_TRANSFERS_WORK, *rates),
-        )
-    ]
+    text = "uploads and downloads work: {:.1f} MB/s up, {:.1f} MB/s down".format(*rates)
+    findings = [Finding(Level.OK, destination, text, _transfers_work=True)]
     ahead_ms = now_ms - head.modified_ms
     if abs(ahead_ms) > _SKEW_MAX_MS:
         side = "ahead of" if ahead_ms > 0 else "behind"
@@ -399,7 +395,7 @@ def check_space(directory: Path, backup: Backup, destinations: Sequence[Finding]
     if not is_nearly_full(free, disk.total):
         if free >= needed:
             return ok_finding("disk", text)
-        can_make_room = any(each.text.startswith(_TRANSFERS_WORK) for each in destinations)
+        can_make_room = any(each._transfers_work for each in destinations)
         if can_make_room and level is Level.WARN:
             return ok_finding("disk", f"{text}, so the oldest local copies will be deleted early")
     return Finding(level, "disk", text, "free up disk space, or lower backup.retention_days")

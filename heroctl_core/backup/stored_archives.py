@@ -251,7 +251,7 @@ class StoredBackups(Service):
             {e.name: partial(_build_manual_prune_plan, e, versions) for e in chosen}
         )
         return {
-            name: RetentionPlan((), error=_strip_destination_prefix(result, name))
+            name: RetentionPlan((), error=result._describe_at(name))
             if isinstance(result, HeroctlError)
             else result
             for name, result in results.items()
@@ -523,12 +523,4 @@ def split_results_and_errors(
     """Split per-destination results into the successful ones and a list of error messages."""
     good = {name: a for name, a in results.items() if not isinstance(a, HeroctlError)}
     errors = {name: a for name, a in results.items() if isinstance(a, HeroctlError)}
-    return good, [
-        f"could not query {name}: {_strip_destination_prefix(a, name)}"
-        for name, a in errors.items()
-    ]
-
-
-def _strip_destination_prefix(error: HeroctlError, destination: str) -> str:
-    """Return an error's message without the leading destination name."""
-    return str(error).removeprefix(f"{destination}: ")
+    return good, [f"could not query {name}: {a._describe_at(name)}" for name, a in errors.items()]

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from heroctl_core import Job, NotFound, parse_problem
-from heroctl_core.released_messages import split_operation_number
+from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.errors import StorageUnavailable
+from heroctl_core.released_messages import is_error_of, split_operation_number
 from heroctl_core.server.route import Router
 from heroctl_core.server.wire import build_problem_document
 from heroctl_core.values.job_status import derive_status
@@ -33,6 +36,17 @@ def test_operation_number_is_split_from_a_rejection() -> None:
     """Only a number at the start counts, because the rest may quote the caller's input."""
     assert split_operation_number("operation 12: no") == (12, "no")
     assert split_operation_number("job operation 1: no") == (None, "job operation 1: no")
+
+
+def test_storage_error_begins_with_its_destination(tmp_path: Path) -> None:
+    """Pruning recognizes a recorded error by that name, and other texts leave it out."""
+    with pytest.raises(StorageUnavailable) as raised:
+        DirectoryStorage("far", tmp_path / "gone").head("object")
+    error = raised.value
+    assert is_error_of("far", error.message)
+    assert not is_error_of("fa", error.message)
+    assert error._describe_at("far") == f"directory {tmp_path / 'gone'} does not exist"
+    assert error._describe_at("near") == error.message
 
 
 @pytest.mark.parametrize(("revision", "is_counted"), [(3, False), (12, False), (20, True)])

@@ -174,7 +174,7 @@ class ContinuousBackup(Service):
             if is_foreign and not self._reaches_newest_snapshot(name, listed, position):
                 unchecked[name] = "this node does not see its newest snapshot; ask the leader"
             elif isinstance(listed, HeroctlError):
-                unchecked[name] = listed.message.removeprefix(f"{name}: ")
+                unchecked[name] = listed._describe_at(name)
                 if is_directory and isinstance(listed, StorageUnavailable):  # It is not mounted.
                     stored[name] = 0
             else:

@@ -25,6 +25,7 @@ from ...catalogue.records.failed_checks import (
 from ...catalogue.records.record_types import PassProgress
 from ...errors import FileFault, PermissionMissing, StorageError
 from ...raft.interface import Replicator
+from ...released_messages import strip_location
 from ..health.safety import read_evidence
 from ..inventory.catalog import Catalog, Location
 from ..inventory.findings import find_latest_window_start_ms
@@ -159,7 +160,7 @@ class LocationCheck:
         """Mark the newest copy after an error, or clear the marks. Only changes are written."""
         self._reader.abort_if_closing()  # A reload may have corrected the destination's settings.
         if error is not None:
-            error = error.removeprefix(f"{self._name}: ")
+            error = strip_location(self._name, error)
             log.warning("cannot read the backups at %s: %s", self._name, error)
             if not rules.may_mark_copies(self._replicator.status().members):
                 return

@@ -340,6 +340,6 @@ def _call_logging_errors(task: Callable[[], object], destination: str | None = N
     try:
         task()
     except HeroctlError as error:
-        log.warning("%s: %s", failure, str(error).removeprefix(f"{destination}: "))
+        log.warning("%s: %s", failure, error._describe_at(destination) if destination else error)
     except Exception:
         log.exception(failure)

@@ -31,6 +31,7 @@ from ...errors import (
     StorageUnavailable,
 )
 from ...raft.interface import Replicator
+from ...released_messages import strip_location
 from ...snapshot.archive import open_archive, outline
 from ..conflicts.collisions import CollisionCheck
 from ..naming.object_metadata import build_metadata
@@ -176,7 +177,7 @@ class SnapshotUploader:
 
     def _format_upload_error(self, error: Exception) -> str:
         """Format an error for a copy's record, without the redundant destination name."""
-        return format_error_for_record(error).removeprefix(f"{self.name}: ")
+        return strip_location(self.name, format_error_for_record(error))
 
     def _choose_copy_state_after_error(self, error: Exception, archive: Archive) -> CopyState:
         """Return a copy's state after an error. Only a collision or a lost file is final."""

@@ -24,6 +24,7 @@ from ...errors import (
     PartialCopy,
     Unreachable,
 )
+from ...released_messages import UNCONFIRMED
 from ...responses.backup_waits import has_run_ended
 from ..wire import parse_problem
 from .backend import sleep
@@ -222,7 +223,7 @@ def _describe_upload_hold(api: BackupApi) -> str | None:
             if alert["name"] == "changes_wrong":
                 return f"{alert['text']}; {alert['action']}"
         for warning in status["warnings"]:
-            if warning.startswith("UNCONFIRMED: "):  # It ends with the command that confirms.
+            if warning.startswith(UNCONFIRMED):  # It ends with the command that confirms.
                 return f"this cluster was restored, and is still {warning}"
     return None
 

@@ -20,6 +20,7 @@ from ...catalogue.records.earlier_cluster import (
 from ...catalogue.records.failed_checks import find_failed_checks
 from ...config.destinations import RECOVER_HINT
 from ...kinds import EXTRA_SECTIONS
+from ...released_messages import strip_location
 from ...responses.cluster import CONFLICT_ALERTS, UNREADABLE_BACKUPS
 from ...server.status import Status
 from ...state.rows import KINDS, LOCKS
@@ -136,7 +137,7 @@ def _list_upload_failures(node: NodeParts, config: Config, lag: LagSummary | Non
         if entry.problem and not entry.is_lowered:  # Damage has its own alert.
             errors[entry.destination] = entry.problem
     return [
-        f"backups do not reach {name}: {error.removeprefix(f'{name}: ')}"
+        f"backups do not reach {name}: {strip_location(name, error)}"
         for name in (storage.name for storage in config.backup.storage)
         if (error := errors.get(name))
     ]

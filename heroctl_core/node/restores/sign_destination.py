@@ -317,7 +317,7 @@ class SignDestination:
         return _Moment(self._clock.monotonic_s(), self._clock.time_ms() / 1000)
 
     def _record_failure(self, error: HeroctlError) -> None:
-        problem = error.message.removeprefix(f"{self.name}: ")
+        problem = error._describe_at(self.name)
         failure = Hold(
             f"the sign of life cannot be stored at {self.name}: {problem}. A recovery may need "
             "an operator, and a copy of this cluster could take it for lost",

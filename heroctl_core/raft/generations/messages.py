@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from ...base.formatting import format_count, shell_quote
+from ...released_messages import UNCONFIRMED
 from ...state.envelope import decode
 from ..datadir.header import Header
 from ..log.entries import REGULAR, Entry, decode_commands, get_kind
@@ -90,12 +91,12 @@ def describe_unconfirmed_generation(
     `note` describes an automatic confirmation, which does not depend on them.
     """
     if note is not None:
-        return f"UNCONFIRMED: backups are on hold. {note}"
+        return f"{UNCONFIRMED}backups are on hold. {note}"
     if not header.parent_voters:
-        return f"UNCONFIRMED: backups are on hold. If the old machines are {_DESTROYED}"
+        return f"{UNCONFIRMED}backups are on hold. If the old machines are {_DESTROYED}"
     missing = sorted(s.name for m, s in header.parent.members.items() if m not in departed_voters)
     return (
-        f"UNCONFIRMED: backups wait for {format_count(len(missing), 'former member')}: "
+        f"{UNCONFIRMED}backups wait for {format_count(len(missing), 'former member')}: "
         f"{', '.join(missing)}. Start them with their original disks. If those are {_DESTROYED}"
     )
 
