@@ -185,6 +185,7 @@ class NotApplied(HeroctlError):
     exit_code = 4
     http_status = 503
     retry_after_s = 0
+    _write_message = ""  # If a read barrier failed, the message of a write in the same situation.
 
 
 class NoLeader(NotApplied):

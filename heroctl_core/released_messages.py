@@ -41,7 +41,7 @@ def is_error_of(location: str, error: str) -> bool:
 
 
 def strip_location(location: str, error: str) -> str:
-    """Remove `location` from the start of an error, where records and responses have it."""
+    """Remove the destination or resource that a recorded or received error begins with."""
     return error.removeprefix(f"{location}: ")
 
 

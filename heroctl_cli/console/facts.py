@@ -131,9 +131,7 @@ def summarize_newest_backup(
         name = "Newest backup offsite"
         tone = "bad" if is_late else "warn"
     at = newest["created_at"]
-    return SummaryTile(
-        name, f"{format_time_ago(at, now_ms).removesuffix(' ago')} old", note, tone, at
-    )
+    return SummaryTile(name, format_time_ago(at, now_ms, "old"), note, tone, at)
 
 
 def _is_stored_at_any_destination(snapshot: RedundancyJson, destinations: Sequence[str]) -> bool:

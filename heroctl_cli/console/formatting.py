@@ -21,7 +21,7 @@ def format_number(value: int) -> str:
     return f"{value:,}".replace(",", _THOUSANDS_SEPARATOR)
 
 
-def format_time(text: str, now_ms: int) -> str:
+def format_time(text: str, now_ms: int, *, omit_today: bool = False) -> str:
     """Format an RFC 3339 time as `Today 07:09`, `Yesterday 16:40` or `18 Dec 09:27`.
 
     The year is included if it is not the current one.
@@ -29,6 +29,8 @@ def format_time(text: str, now_ms: int) -> str:
     at = datetime.fromisoformat(text).astimezone(UTC)
     now = datetime.fromtimestamp(now_ms / 1e3, UTC)
     days = (now.date() - at.date()).days
+    if omit_today and days == 0:
+        return f"{at:%H:%M}"
     relative_day = {-1: "Tomorrow", 0: "Today", 1: "Yesterday"}.get(days)
     year = "" if at.year == now.year else f" {at.year}"
     return f"{relative_day or f'{at.day} {at:%b}{year}'} {at:%H:%M}"
@@ -39,10 +41,7 @@ def describe_cron(line: str, zone: str) -> str:
 
     The time zone is only displayed, so this machine does not need to know it.
     """
-    description = (
-        line if find_cron_error(line) else Schedule(line).describe().removesuffix(" (UTC)")
-    )
-    return f"{description} ({zone})"
+    return f"{line} ({zone})" if find_cron_error(line) else Schedule(line, zone).describe()
 
 
 def split_for_wrapping(command: str) -> list[str]:
@@ -77,10 +76,10 @@ def build_query_string(**parameters: object) -> str:
     return "?" + urlencode({key: value for key, value in parameters.items() if value})
 
 
-def format_time_ago(text: str, now_ms: int) -> str:
+def format_time_ago(text: str, now_ms: int, suffix: str = "ago") -> str:
     """Format how long ago an RFC 3339 time was, such as `4 hours ago`."""
     seconds = now_ms // 1000 - int(datetime.fromisoformat(text).timestamp())
-    return f"{format_age(max(0, seconds))} ago"
+    return f"{format_age(max(0, seconds))} {suffix}"
 
 
 def lowercase_first(text: str) -> str:
@@ -90,7 +89,7 @@ def lowercase_first(text: str) -> str:
 
 def format_since_time(text: str, now_ms: int) -> str:
     """Format a time to follow the word "since", omitting the date if it is today."""
-    return lowercase_first(format_time(text, now_ms).removeprefix("Today "))
+    return lowercase_first(format_time(text, now_ms, omit_today=True))
 
 
 def format_due_time(text: str, now_ms: int) -> str:

@@ -15,6 +15,7 @@ from heroctl_core import Client, limits, parse_problem
 from heroctl_core.base.formatting import format_count
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError
+from heroctl_core.released_messages import strip_location
 
 from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output
@@ -60,7 +61,7 @@ def validate_steps(
 
 def _strip_resource_prefix(step: PlanStep, error: HeroctlError) -> str:
     """Return the error's message without its leading resource kind and name."""
-    return error.message.removeprefix(f"{step.kind} {step.name}: ").removeprefix(f"{step.kind}: ")
+    return strip_location(step.kind, strip_location(f"{step.kind} {step.name}", error.message))
 
 
 def _find_rejected_steps(

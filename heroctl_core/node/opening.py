@@ -243,13 +243,12 @@ def _build_backup(keys: tuple[Path, ...], destination: object) -> Backup:
         )
     from ..config.destinations import list_prefix_warnings, parse_destination
 
+    url = destination if isinstance(destination, str) and "://" in destination else None
     try:
-        if not (isinstance(destination, str) and "://" in destination):
-            destination = str(parse_path_argument("backup", destination))
-        storage = parse_destination(destination)
+        storage = parse_destination(url or str(parse_path_argument("backup:", destination)))
     except UsageError as error:
-        problem = error.message.removeprefix("backup ")
-        raise BackupArgumentError(f"backup: {problem}", hint=error.hint) from None
+        message = f"backup: {error.message}" if url else error.message
+        raise BackupArgumentError(message, hint=error.hint) from None
     for warning in list_prefix_warnings([storage]):
         log.warning("%s", warning)
     return replace(block, enabled=True, storage=(storage,), continuous=Continuous())

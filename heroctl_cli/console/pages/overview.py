@@ -242,7 +242,7 @@ def _list_recent_changes(records: Sequence[AuditRecordJson], now_ms: int) -> lis
     """Return the applied writes, newest first, from audit records that are oldest first."""
     return [
         RecentChange(
-            format_time(record["time"], now_ms).removeprefix("Today "),
+            format_time(record["time"], now_ms, omit_today=True),
             format_actor(record),
             audit.build_action_cell(record),
         )

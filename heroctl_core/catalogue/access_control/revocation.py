@@ -23,11 +23,6 @@ from ..reads import StateReader
 from .authorization import Actor, Credential, build_token_expired_error
 
 _AGE_MAX_S: Final = 1.0  # The manual promises two seconds, which leaves one for errors of the age.
-# How the message of a failed read barrier begins, and that of a write in the same situation.
-_WRITE_WORDING: Final = {
-    "cannot serve a linearizable read": "the cluster is read-only",
-    "no leader confirmed the read": "no leader",
-}
 
 
 class RevocationGuard:
@@ -88,8 +83,6 @@ class RevocationGuard:
 
 def convert_to_write_error(error: BaseException) -> BaseException:
     """Return the error of a write that was not proposed, because its read barrier failed."""
-    if isinstance(error, NotApplied):
-        for of_read, of_write in _WRITE_WORDING.items():
-            if error.message.startswith(of_read):
-                return type(error)(of_write + error.message.removeprefix(of_read), hint=error.hint)
+    if isinstance(error, NotApplied) and error._write_message:
+        return type(error)(error._write_message, hint=error.hint)
     return error.with_traceback(None)  # Several requests may share this error.

@@ -7,6 +7,7 @@ from typing import Final
 from ... import limits
 from ...base.redaction import redact
 from ...errors import StateDefect
+from ...state.envelope import UnknownKind
 
 RECOVERY_HINT: Final = (
     "if no node can apply this entry, stop all nodes and run heroctl snapshot save FILE, then "
@@ -23,7 +24,7 @@ def describe_error(error: Exception) -> str:
 def explain_apply_failure(index: int, error: Exception) -> StateDefect:
     """Return an error that names the failed entry, the cause and the way to recover."""
     if isinstance(error, StateDefect):
-        cause = error.message.removeprefix(f"log index {index}: ")
+        cause = str(error.__cause__ if isinstance(error.__cause__, UnknownKind) else error)
         hint = f"{error.hint}; {RECOVERY_HINT}"
     else:
         cause = describe_error(error)

@@ -35,6 +35,7 @@ from ...errors import ConfigError, FileFault
 from .authentication import Certificate
 
 WARN_DAYS: Final = 30
+_HAS_NO_NAME: Final = f"has no name {CERTIFICATE_SCHEME}CLUSTER/NODE"
 _DAY_S: Final = 86_400
 _NOTICE_FRACTION: Final = 0.25
 
@@ -249,7 +250,7 @@ def parse_certificate_subject(fields: Mapping[str, Any]) -> Certificate:
         if kind == "URI" and value.startswith(CERTIFICATE_SCHEME)
     ]
     if len(subjects) != 1 or len(subjects[0]) != 2 or not all(subjects[0]):
-        raise ValueError(f"its certificate has no name {CERTIFICATE_SCHEME}CLUSTER/NODE")
+        raise ValueError(f"its certificate {_HAS_NO_NAME}")
     cluster, node = subjects[0]
     not_before_s = ssl.cert_time_to_seconds(fields["notBefore"])
     key_id = pem.find_derived_key_id(fields.get("issuer", ()))
@@ -345,9 +346,8 @@ def parse_own_certificate_subject(files: TlsFiles, own: Mapping[str, Any]) -> Ce
     try:
         return parse_certificate_subject(own)
     except ValueError as error:
-        text = str(error).removeprefix("its certificate ")
         raise ConfigError(
-            f"tls.cert_file {files.cert_file} {text}",
+            f"tls.cert_file {files.cert_file} {_HAS_NO_NAME}",
             hint=suggest_new_certificate(files.owner.node),
         ) from error
 

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from heroctl_core.catalogue.access_control.revocation import convert_to_write_error
 from heroctl_core.errors import ReadOnly
 from heroctl_core.raft.consensus.elections import FIRST_QUORUM_S
-from heroctl_core.raft.interface import AdminOperation
+from heroctl_core.raft.interface import AdminOperation, make_read_timeout_error
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied
@@ -87,3 +88,16 @@ def test_contested_node_does_not_suggest_a_forced_bootstrap() -> None:
             future.result(0)
         hint = str(caught.value.hint)
         assert "start it first" in hint and "force-bootstrap" not in hint
+
+
+def test_write_whose_read_barrier_fails_reports_the_error_of_a_write() -> None:
+    """A write with a token waits for a barrier first, which its caller knows nothing about."""
+    bench = RaftBench()
+    node = bench.start("a", members("abc"))
+    bench.run(FIRST_QUORUM_S + 0.2)
+    read = node.reads.submit()
+    expected = refusal(bench)
+    error = read.exception(0)
+    assert error is not None
+    assert str(convert_to_write_error(error)) == str(expected) != str(error)
+    assert str(convert_to_write_error(make_read_timeout_error(5))) == "no leader within 5 s"
