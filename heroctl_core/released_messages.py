@@ -17,6 +17,27 @@ FULL_HINT: Final = (
 )
 NOTHING_DELETED: Final = "nothing is deleted: "  # It begins the recorded warning of a prune.
 UNCONFIRMED: Final = "UNCONFIRMED: "  # It begins the status warning of a restored cluster.
+# The status says this while a node checks the declaration that the old machines are destroyed.
+SELF_CONFIRMING: Final = "This node confirms itself if it finds no other recovery"
+# The warning about a failed check begins with these words.
+UNREADABLE_BACKUPS: Final = "the stored backups cannot be read"
+# The only harmless reason for having no safety copy. The CLI compares it with the text that a node
+# of any release sends, so it must not change.
+WAS_EMPTY: Final = "the data directory was empty"
+REQUEST_ID_LABEL: Final = ", request id "  # It precedes the id in the error of an unknown outcome.
+SERIES_LIMIT: Final = " metric series, the limit is "  # A rejection has a number on each side.
+# The records show none of these reasons for missing backups, so they are taken from the status.
+BACKUP_OBSTACLES: Final = (
+    UNCONFIRMED,
+    "PAUSED since the restore: backups",
+    "REHEARSAL: ",
+    ", and the leader's appl",  # The backup settings differ between the nodes.
+    "hidden: needs read permission on operator",
+)
+OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")  # A next step after a restore.
+# A scheduler up to release 0.7.0 says only in a machine's description that a version is ready.
+READY_VERSION: Final = "{} ready"
+UNREACHABLE_MEMBER: Final = "{} is unreachable at {}: "  # The reason follows name and address.
 
 _OPERATION: Final = r"operation (\d+): "
 # The leading `.*` is greedy so that a caller cannot move the match by putting the same words into a

@@ -6,7 +6,6 @@ output is the same.
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby
@@ -19,6 +18,7 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import format_age, format_count, format_row_counts, shell_quote
 from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.kinds import EXTRA_SECTIONS
+from heroctl_core.released_messages import OTHER_NODE_STEP, WAS_EMPTY
 
 from ..terminal import output, progress
 from . import possible_loss
@@ -46,7 +46,6 @@ _OWN_TABLES: Final = (*EXTRA_SECTIONS, "ext-heroctl-cluster")  # They are named 
 _VERBOSE: Final = "heroctl.restore.verbose"
 _REHEARSAL: Final = "rehearsal: this cluster never writes to a destination or sends alerts"
 _BRIEF_FACTS: Final = ("snapshot", "saved", "state", "made of", "age", "restores")
-_OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")
 
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Print the plan without changing anything."
@@ -354,8 +353,6 @@ def _describe_age(report: RestoreReportJson) -> str:
 
 
 def _print_pre_restore_backup_location(report: RestoreReportJson) -> None:
-    from heroctl_core.recovery.applying.execution import WAS_EMPTY
-
     copy = report["safety_copy"]
     omission_reason = report["no_safety_copy"]
     if copy:
@@ -374,12 +371,12 @@ def _merge_identical_next_steps(steps: Sequence[str]) -> list[str]:
     """Merge consecutive steps that run the same command on different nodes."""
 
     def strip_node_prefix(step: str) -> str:
-        match = _OTHER_NODE_STEP.fullmatch(step)
+        match = OTHER_NODE_STEP.fullmatch(step)
         return match[2] if match else step
 
     merged = []
     for command, group in groupby(steps, strip_node_prefix):
-        nodes = [match[1] for step in group if (match := _OTHER_NODE_STEP.fullmatch(step))]
+        nodes = [match[1] for step in group if (match := OTHER_NODE_STEP.fullmatch(step))]
         merged.append(f"on {', '.join(nodes)}, {command}" if nodes else command)
     return merged
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
-from heroctl_core.released_messages import UNCONFIRMED
+from heroctl_core.released_messages import BACKUP_OBSTACLES, UNREADABLE_BACKUPS
 from heroctl_core.responses.backup_holds import iter_backup_holds
-from heroctl_core.responses.cluster import CONFLICT_ALERTS, UNREADABLE_BACKUPS
+from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
 from ..commands.alert import print_alerts
 from ..terminal import output
@@ -22,14 +22,6 @@ NO_BACKUPS: Final = "no backups yet; to create one, set backup.enabled and run: 
 _LOCAL_PREFIX: Final = "local@"
 _NO_RECORDS: Final = "no backups are recorded yet; to see the stored ones: heroctl backup timeline"
 _NOT_VERIFIED: Final = "not verified yet"
-# The records show none of these causes, so they are taken from the node's status.
-_OBSTACLES: Final = (
-    UNCONFIRMED,
-    "PAUSED since the restore: backups",
-    "REHEARSAL: ",
-    ", and the leader's appl",  # The backup settings differ between the nodes.
-    "hidden: needs read permission on operator",
-)
 
 
 def _needs_only_more_destinations(report: BackupStatusJson) -> bool:
@@ -73,7 +65,7 @@ def warn_about_holds(status: StatusJson) -> None:
 def _list_obstacles(status: StatusJson) -> list[str]:
     if not status["has_quorum"]:
         return ["this node has no quorum, so backups may have stopped; see: heroctl status"]
-    return [text for text in status["warnings"] if any(part in text for part in _OBSTACLES)]
+    return [text for text in status["warnings"] if any(part in text for part in BACKUP_OBSTACLES)]
 
 
 def _describe_newest_snapshot(report: BackupStatusJson) -> list[str]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from heroctl_core.released_messages import UNREACHABLE_MEMBER
+
 from .joining import is_waiting_to_join
 
 if TYPE_CHECKING:
@@ -40,7 +42,7 @@ def merge_unreachable_warnings(status: StatusJson) -> list[str]:
     warnings = list(status["warnings"])
     by_reason: dict[str, dict[str, str]] = {}
     for member in status["members"]:
-        prefix = f"{member['name']} is unreachable at {member['address']}: "
+        prefix = UNREACHABLE_MEMBER.format(member["name"], member["address"])
         for warning in warnings:
             if warning.startswith(prefix):
                 by_reason.setdefault(warning.removeprefix(prefix), {})[warning] = member["name"]

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from heroctl_core.base.formatting import format_age, format_count
+from heroctl_core.released_messages import UNREADABLE_BACKUPS
 from heroctl_core.responses.cluster import (
-    UNREADABLE_BACKUPS,
     ActiveAlertJson,
     MemberJson,
     StatusJson,

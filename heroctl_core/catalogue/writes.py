@@ -20,6 +20,7 @@ from ..base.deadlines import limit_wait
 from ..base.request_ids import normalize_request_id
 from ..errors import CommandRejected, Conflict, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator, has_schema, list_members_with_older_schema
+from ..released_messages import REQUEST_ID_LABEL, SERIES_LIMIT
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.audit import SECURITY_KINDS, AuditNames
@@ -94,7 +95,7 @@ SERIES_HINT: Final = (
     "each new label value creates a new series; list them with heroctl metrics list, and delete "
     "unused ones with heroctl metrics delete NAME"
 )
-_SERIES_LIMIT: Final = re.compile(r"\d+ metric series, the limit is \d+")
+_SERIES_REJECTION: Final = re.compile(rf"\d+{SERIES_LIMIT}\d+")
 
 
 def document_write(function: F) -> F:
@@ -120,7 +121,7 @@ def unwrap_outcome(outcome: Outcome) -> Written:
 
 def build_rejection_error(outcome: Rejected) -> CommandRejected:
     """Return the error for a rejected command. An outcome has no hint, so it is added here."""
-    is_series_limit = outcome.reason == "too_large" and _SERIES_LIMIT.fullmatch(outcome.message)
+    is_series_limit = outcome.reason == "too_large" and _SERIES_REJECTION.fullmatch(outcome.message)
     hint = SERIES_HINT if is_series_limit else None
     return CommandRejected(outcome.reason, outcome.message, hint=hint)
 
@@ -379,7 +380,7 @@ class CommandWriter:
         except TimeoutError as error:
             waited_s = min(timeout_s, self._deadline_s)
             raise OutcomeUnknown(
-                f"no outcome within {waited_s:g} s, request id {request_id.hex()}",
+                f"no outcome within {waited_s:g} s{REQUEST_ID_LABEL}{request_id.hex()}",
                 request_id=request_id,
             ) from error
         except OutcomeUnknown as error:

@@ -25,6 +25,7 @@ from ..errors import (
     Overloaded,
     Unreachable,
 )
+from ..released_messages import REQUEST_ID_LABEL
 from .dialing import LookupPending, NodeAddress
 from .response_parser import MalformedResponse
 from .wire import ClientRequest, ConnectFailed, ForeignResponse, ResponseLost
@@ -429,7 +430,7 @@ class RetryState:
     def _build_outcome_unknown_error(self, error: HeroctlError) -> OutcomeUnknown:
         request_id = self._call.request_id
         assert request_id is not None
-        message = error.message.removesuffix(f", request id {request_id.hex()}")
+        message = error.message.removesuffix(f"{REQUEST_ID_LABEL}{request_id.hex()}")
         if isinstance(error, OutcomeUnknown):
             hints = [error.hint]
         else:
@@ -438,7 +439,7 @@ class RetryState:
                 error.hint,
             ]
         return OutcomeUnknown(
-            f"{message}, request id {request_id.hex()}",
+            f"{message}{REQUEST_ID_LABEL}{request_id.hex()}",
             hint="; ".join(filter(None, hints)),
             request_id=request_id,
         )

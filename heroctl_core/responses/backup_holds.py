@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from ..released_messages import SELF_CONFIRMING
+
 if TYPE_CHECKING:
     from .cluster import StatusJson
 
-# The status says this while a node checks the declaration that the old machines are destroyed.
-SELF_CONFIRMING: Final = "This node confirms itself if it finds no other recovery"
 _SEE_STATUS: Final = "heroctl status shows what to do"
 _UNCONFIRMED: Final = "until this restored cluster is confirmed"
 

@@ -8,8 +8,6 @@ from .common import Keywords, ListJson, Newer, Time, component
 
 # During these alerts, a restore might not return what this cluster has uploaded.
 CONFLICT_ALERTS: Final = ("timeline_conflict", "changes_wrong")
-# The warning about a failed check begins with these words.
-UNREADABLE_BACKUPS: Final = "the stored backups cannot be read"
 
 
 @component

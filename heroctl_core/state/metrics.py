@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack
+from ..released_messages import SERIES_LIMIT
 from . import points
 from .points import Sample
 from .rows import (
@@ -225,9 +226,7 @@ def _check_series_count_within_limit(rows: StateRows, new_blocks: list[str]) -> 
     new = {series_key_of_block(key) for key in new_blocks} - rows.series_blocks.keys()
     count = len(rows.series_blocks) + len(new)
     if new and count > limits.METRIC_SERIES:
-        raise RuleViolation(
-            "too_large", f"{count} metric series, the limit is {limits.METRIC_SERIES}"
-        )
+        raise RuleViolation("too_large", f"{count}{SERIES_LIMIT}{limits.METRIC_SERIES}")
 
 
 def _build_block_row(

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+from ..released_messages import READY_VERSION
 from .job_volumes import PlacedVolume, parse_placed_volumes
 
 if TYPE_CHECKING:
@@ -110,8 +111,7 @@ class JobStatus:
                     if type(more.get(key)) is kind
                 }
                 if not isinstance(ready := more.get("ready_on"), list):
-                    # A scheduler up to release 0.7.0 says this only in its descriptions.
-                    prefix = f"{version} ready"
+                    prefix = READY_VERSION.format(version)
                     ready = [m for m, text in machines.items() if str(text).startswith(prefix)]
                 optional["_ready_on"] = tuple(map(str, ready))
                 if isinstance(drained := more.get("drained"), list):

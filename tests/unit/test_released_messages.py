@@ -10,8 +10,9 @@ import pytest
 from heroctl_core import Job, NotFound, parse_problem
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.released_messages import is_error_of, split_operation_number
+from heroctl_core.released_messages import BACKUP_OBSTACLES, is_error_of, split_operation_number
 from heroctl_core.server.route import Router
+from heroctl_core.server.status import _PAUSED_WARNING, _REHEARSAL_WARNING
 from heroctl_core.server.wire import build_problem_document
 from heroctl_core.values.job_status import derive_status
 
@@ -55,3 +56,8 @@ def test_replica_count_after_a_restore_ignores_the_message(revision: int, is_cou
     job = Job("web", {}, {}, 1, revision, 0, 0, status_revision=15 if is_counted else 4)
     status = derive_status(job, restored_revision=10)
     assert replace(status, message="reworded").is_counted is is_counted
+
+
+@pytest.mark.parametrize("warning", [_PAUSED_WARNING, _REHEARSAL_WARNING])
+def test_warning_about_suspended_backups_keeps_its_released_words(warning: str) -> None:
+    assert any(phrase in warning for phrase in BACKUP_OBSTACLES)

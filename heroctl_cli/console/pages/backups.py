@@ -11,13 +11,14 @@ from heroctl_core import Client
 from heroctl_core.base.formatting import format_count
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import UsageError
+from heroctl_core.released_messages import UNREADABLE_BACKUPS
 from heroctl_core.responses.backups import (
     BackupKeyJson,
     BackupStatusJson,
     RestoreTestJson,
     ScheduleJson,
 )
-from heroctl_core.responses.cluster import UNREADABLE_BACKUPS, StatusJson
+from heroctl_core.responses.cluster import StatusJson
 
 from .. import copies, recovery
 from ..cluster import ClusterApi, call_if_permitted

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
 from ...catalogue.records.backup_records import Archive, UploadedChanges
-from ...responses.cluster import UNREADABLE_BACKUPS
+from ...released_messages import UNREADABLE_BACKUPS
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
 if TYPE_CHECKING:

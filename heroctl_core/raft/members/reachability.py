@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.formatting import shell_quote
+from ...released_messages import UNREACHABLE_MEMBER
 from ..network.handshake import Hello
 from .membership import find_unlisted_members
 
@@ -149,7 +150,7 @@ class Reachability:
             if name and address != self._address and now_s - failure.since_s >= _GRACE_S:
                 advice = self._advise_removal(node, name) if node else ""
                 self._reported.add(address)
-                yield f"{name} is unreachable at {address}: {failure.reason}{advice}"
+                yield UNREACHABLE_MEMBER.format(name, address) + f"{failure.reason}{advice}"
 
     def _advise_removal(self, node: RaftNode, name: str) -> str:
         """Return the end of a warning about a voter that is not among the peers, if it is one.
@@ -178,10 +179,9 @@ class Reachability:
             reason = "no other node connects to it"
         else:
             return
-        yield (
-            f"{self._settings.node_name} is unreachable at {self._address}: {reason}. Peers get "
-            "that address from raft.advertise, or from this node's own entry in raft.peers; it "
-            f"listens at {self._settings.listen}"
+        yield UNREACHABLE_MEMBER.format(self._settings.node_name, self._address) + (
+            f"{reason}. Peers get that address from raft.advertise, or from this node's own entry "
+            f"in raft.peers; it listens at {self._settings.listen}"
         )
 
 

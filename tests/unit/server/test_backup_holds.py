@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.responses.backup_holds import SELF_CONFIRMING, iter_backup_holds
+from heroctl_core.released_messages import SELF_CONFIRMING
+from heroctl_core.responses.backup_holds import iter_backup_holds
 
 HEALTHY = {
     "fencing": "serving",

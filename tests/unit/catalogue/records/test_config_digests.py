@@ -7,6 +7,7 @@ from heroctl_core.catalogue.records.declarations import CONFIG_DIGESTS
 from heroctl_core.config.flatten import compute_config_digest
 from heroctl_core.config.model import Backup, Config, Node
 from heroctl_core.node.backups.config_comparison import BackupConfigCheck
+from heroctl_core.released_messages import BACKUP_OBSTACLES
 from tests.harness.in_memory.replicator import InMemoryReplicator
 
 ENABLED = Backup(enabled=True)
@@ -31,6 +32,7 @@ def test_differing_backup_config_produces_a_warning(
     other = build_check(replicator, catalogue, "memory", Backup())  # This is the only member.
     other.publish_digest()
     assert "server.yaml of memory differs from that of n1" in here.find_warnings()[0]
+    assert any(phrase in here.find_warnings()[0] for phrase in BACKUP_OBSTACLES)
     assert other.find_warnings() == ()
 
 
