@@ -161,6 +161,19 @@ LINUX_ONLY_MODULES = (
     *("orchestration.drivers.launcher", "orchestration.drivers.containers"),
 )
 
+TEXT_METHODS = re.compile(r"(starts|ends)with|remove(pre|suf)fix|r?partition|split|replace")
+MESSAGE = re.compile(r"\b(error|message|warning|hint|reason|problem|cause|\w+\.text)['\")\]]*$")
+PHRASE = re.compile(r"[A-Za-z:;,] | [A-Za-z]")
+# This module rewrites the messages of click.
+FOREIGN_MESSAGE_MODULES = ("heroctl_cli.main",)
+# These are still matched, but only within a process, and through the constant that produces them.
+# Add none: give the error a field instead.
+MATCHED_CONSTANTS = {
+    *("CA_HINT", "KEY_HINT", "NO_BUCKET_HINT", "NO_CREDENTIALS_HINT", "RECOVER_HINT"),
+    *("UNSET_VARIABLE", "_EXPIRED", "_NO_NODE_HINT", "_SEPARATOR"),
+    "NEWEST_VERIFIED",
+}
+
 
 @dataclass(frozen=True, slots=True)
 class Import:
@@ -477,6 +490,71 @@ def test_no_untyped_dictionary_crosses_a_module_of_backup_or_recovery() -> None:
         for name in find_untyped_dictionaries(ast.parse(source))
     }
     assert names == FOREIGN_DICTIONARIES
+
+
+def is_phrase(node: ast.expr | None, constants: set[str]) -> bool:
+    """Check whether an expression is a literal with words, or the name of one of `constants`."""
+    if isinstance(node, ast.JoinedStr):
+        return any(is_phrase(part, constants) for part in node.values)
+    if isinstance(node, ast.Constant):
+        return isinstance(node.value, str) and bool(PHRASE.search(node.value))
+    return isinstance(node, ast.Name) and node.id in constants
+
+
+def find_matched_phrases(sources: Mapping[str, str]) -> list[str]:
+    """Return each expression that compares a message with a phrase, or cuts it at one."""
+    trees = {module: ast.parse(source) for module, source in sources.items()}
+    constants = {
+        ast.unparse(node.target if isinstance(node, ast.AnnAssign) else node.targets[0])
+        for tree in trees.values()
+        for node in tree.body
+        if isinstance(node, ast.Assign | ast.AnnAssign) and is_phrase(node.value, set())
+    } - MATCHED_CONSTANTS
+    matches = []
+    for module, tree in trees.items():
+        for node in ast.walk(tree):
+            match node:
+                case ast.Compare(left, _, [right]):
+                    operands = [left, right]
+                case ast.Call(ast.Attribute(text, name), [first, *_]) if TEXT_METHODS.match(name):
+                    operands = [text, first]
+                case _:
+                    continue
+            has_phrase = any(is_phrase(each, constants) for each in operands)
+            if has_phrase and any(MESSAGE.search(ast.unparse(each)) for each in operands):
+                matches.append(f"{module}:{node.lineno} {ast.unparse(node)}")
+    return matches
+
+
+def test_only_released_messages_depends_on_our_own_wording() -> None:
+    """The check knows a message only by a name such as `error` or `warning`.
+
+    It cannot see regular expressions, single words, phrases in local variables or collections, or
+    the console's templates and scripts. The constants of released_messages.py may be used anywhere.
+    """
+    sources = {
+        module: source
+        for module, (_, source) in read_sources().items()
+        if module not in ("released_messages", *FOREIGN_MESSAGE_MODULES)
+    }
+    advice = "Use a field or a class. Move a stored or sent phrase to released_messages.py."
+    matches = find_matched_phrases(sources)
+    assert not matches, "\n".join([advice, *matches])
+
+
+@pytest.mark.parametrize(
+    ("source", "is_reported"),
+    [
+        ('str(error).removeprefix(f"{name}: ")', True),
+        ('warning.startswith("UNCONFIRMED: ")', True),
+        ('FULL = "the destination is full"\nFULL in copy.error', True),
+        ('lag["problem"] == "cannot be read"', True),
+        ('error.reason == "not_found"', False),
+        ('header.partition(": ")', False),
+    ],
+)
+def test_match_of_a_phrase_is_reported(source: str, is_reported: bool) -> None:
+    assert bool(find_matched_phrases({"module": source})) is is_reported
 
 
 def find_cycle(graph: Mapping[str, set[str]]) -> list[str]:
