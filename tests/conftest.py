@@ -24,12 +24,11 @@ from tests.harness.default_schedules import wait_out_default_schedules
 from tests.harness.injectors.late_threads import delay_background_threads
 from tests.harness.node_kinds import NODE_KINDS
 from tests.harness.process_state import preserve_process_state
+from tests.harness.tiers import list_directory_markers
 
 # A test with none of these markers is in the default tier.
 _OTHER_TIERS: Final = frozenset({"process", "slow", "system", "long", "ceph"})
-# Tests in these directories, and tests that use these fixtures, are marked `process` automatically.
-# The tests in this directory itself are static checks, which scripts/check runs.
-_PROCESS_DIRECTORIES: Final = frozenset({".", "e2e", "smoke", "system"})
+# Tests that use these fixtures are marked `process` automatically.
 _PROCESS_FIXTURES: Final = frozenset({"killed", "rclone"})
 _VIOLATIONS: Final = pytest.StashKey[list[str]]()
 
@@ -75,11 +74,10 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Assign a test to its tier."""
-    directory = _get_top_directory(item.path)
-    if directory in _PROCESS_DIRECTORIES or _PROCESS_FIXTURES & set(item.fixturenames):
+    for marker in list_directory_markers(item.path):
+        item.add_marker(marker)
+    if _PROCESS_FIXTURES & set(item.fixturenames):
         item.add_marker("process")
-    if directory == "long":
-        item.add_marker("long")
     if _is_in_default_tier(item):
         item.add_marker(
             pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
@@ -127,12 +125,6 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     if violations := item.stash.get(_VIOLATIONS, None):
         pytest.fail(violations[0], pytrace=False)
     return result
-
-
-@cache
-def _get_top_directory(module: Path) -> str:
-    """Return the subdirectory of tests/ that contains a module, or "." if there is none."""
-    return module.parent.relative_to(Path(__file__).parent).as_posix().partition("/")[0]
 
 
 def _is_in_default_tier(item: pytest.Item) -> bool:

@@ -10,22 +10,13 @@ permissions:
   contents: read
 
 jobs:
+  # scripts/test defines the groups. Together they are what .ci/run runs without arguments.
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    # The system tests install Debian's packages and npm's axe-core. They mount file systems and
-    # create namespaces, so the container is privileged.
-    container:
-      image: node:20-bookworm
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0  # The version counts the commits since the last release.
-          persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          init-shell: none
-      - name: Let git read a checkout that another user owns
-        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+    strategy:
+      fail-fast: false  # One run shows all failures.
+      matrix:
+        group: [checks, in-process, process, system]
+    uses: ./.github/workflows/run-tests.yml
+    with:
+      arguments: --system=${{ matrix.group }}
+      timeout-minutes: 60
