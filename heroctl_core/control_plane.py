@@ -52,8 +52,15 @@ _WAIT_POLL_S: Final = 0.1
 class ControlPlane(NodeCoordination):
     """A running node, either embedded in a service or inside `heroctl server`.
 
-    Create it with `open` and use it as a context manager. All methods are thread-safe. A node does
-    not survive a fork, so open it after forking.
+    Its services are attributes, as in `cp.jobs.put(...)`:
+
+    - Replicated data: `jobs`, `secrets`, `settings`, `ingress`, `nodes`, `metrics`, `extensions`.
+    - Security: `acl`, `audit`, `rotation`.
+    - Coordination: `locks`, `groups`, `tasks`.
+    - Operations: `members`, `snapshot`, `backups`, `alerts`, `shared_config`.
+
+    Create a node with `open` and use it as a context manager. All methods are thread-safe. A node
+    does not survive a fork, so open it after forking.
 
     Attributes:
         config: The configuration in effect, including the shared configuration.

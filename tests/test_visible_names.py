@@ -66,6 +66,13 @@ def test_view_shows_the_names_of_its_node(objects: dict[str, Any]) -> None:
     assert list_shown(cp.within(1).settings) == list_shown(cp.settings)
 
 
+def test_docstring_of_a_node_lists_exactly_its_services(objects: dict[str, Any]) -> None:
+    """Most are declared in base classes, where a reader of the class does not see them."""
+    services = {match[1] for path in objects if (match := re.match(r"cp\.(\w+)", path))}
+    items = re.findall(r"(?m)^- .*", inspect.getdoc(ControlPlane) or "")
+    assert set(re.findall(r"`(\w+)`", " ".join(items))) == services
+
+
 def test_jedi_completes_the_names_of_dir(
     objects: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -118,6 +118,33 @@ def test_named_modules_exist(files: list[Path]) -> None:
     assert missing == []
 
 
+def list_definitions(path: Path) -> set[str]:
+    nodes = ast.walk(ast.parse(path.read_text("utf-8")))
+    return {node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.ClassDef)}
+
+
+def test_map_of_the_core_names_only_existing_files_and_functions() -> None:
+    """In each list item, a function must be defined in the file that was named before it."""
+    sections = (ROOT / "docs/internals/architecture.md").read_text("utf-8").split("\n## ")
+    promises = sections[1].split("\n**")[1:]
+    assert len(promises) == 5
+    missing = []
+    for promise in promises:
+        items = promise.split("\n- ")[1:]
+        assert items
+        for item in items:
+            path = None
+            for name in re.findall(r"`([^`]+)`", item):
+                if name.endswith((".py", "/")):
+                    path = LIBRARY / name
+                    is_found = path.exists()
+                else:
+                    is_found = path and path.is_file() and name in list_definitions(path)
+                if not is_found:
+                    missing.append(name)
+    assert missing == []
+
+
 def test_every_page_is_reached_from_the_readme() -> None:
     seen: set[Path] = set()
     waiting = [ROOT / "README.md"]
