@@ -19,8 +19,7 @@ One scheduled backup:
    timeline that the cluster does not have.
 3. `runs/save.py` writes and verifies the snapshot, and `runs/run.py` records it.
 4. `runs/upload.py` sends it to each destination through `storage`, and confirms the copy.
-5. `pruning/retention.py` gives the reason to keep or delete each older snapshot, and
-   `pruning/prune.py` deletes.
+5. `pruning` deletes the expired snapshots. Its docstring lists every way in which one is deleted.
 6. Until the next run, `continuous` uploads change segments, and `repair` reads the stored objects.
    `inventory/coverage.py` decides what they can restore, and `health` what the status promises.
 

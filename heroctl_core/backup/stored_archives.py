@@ -24,7 +24,6 @@ from ..catalogue.access_control.authorization import (
 from ..catalogue.reads import check_type
 from ..catalogue.records.backup_records import (
     LOCAL_PREFIX,
-    CopyState,
     Pruned,
     RestoreTest,
     Run,
@@ -32,6 +31,7 @@ from ..catalogue.records.backup_records import (
     list_active_locations,
 )
 from ..catalogue.records.backup_store import Backups
+from ..catalogue.records.copy_states import find_good_locations
 from ..catalogue.records.declarations import DELETING
 from ..errors import (
     CommandRejected,
@@ -426,10 +426,8 @@ class StoredBackups(Service):
         )
 
     def _find_newest_verified_snapshot(self) -> str | None:
-        for archive in read_judged_archives(self._backups):
-            if any(copy.state is CopyState.OK for copy in archive.copies.values()):
-                return archive.name
-        return None
+        good = filter(find_good_locations, read_judged_archives(self._backups))
+        return next((archive.name for archive in good), None)
 
     def _select_destinations(
         self, place: str | None, action: str, actor: Actor
@@ -500,7 +498,7 @@ def _delete_snapshot(
     try:
         retention.storage.head(name)
     except ObjectMissing:
-        if not retention.has_record_of(name):
+        if not retention.upkeep.has_record_of(name):
             return None
     except StorageDenied:
         list_stored_archives(

@@ -18,6 +18,7 @@ from typing import Final
 from ...base.clock import DAY_MS
 from ...catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ...catalogue.records.backup_store import Backups, list_damage
+from ...catalogue.records.copy_states import JudgedArchive
 from ...catalogue.records.damage import Damage, DamageFinding
 from ...config.model import Backup, Storage
 from ...raft.interface import RaftStatus
@@ -82,11 +83,12 @@ class BackupEvidence:
                 elif test.destination == destination and (archive.name, destination) not in passed:
                     yield replace(doubt, kind="segment", name=None, after=base, revision=base + 1)
 
-    def judge_archives(self) -> list[Archive]:
+    def judge_archives(self) -> list[JudgedArchive]:
         """Return the snapshots, in which no copy that a finding speaks against counts as good."""
         locations = {name for archive in self.archives for name in archive.copies}
         findings = {name: found for name in locations if (found := self.list_findings(name))}
-        return [_judge_copies(item, findings) if findings else item for item in self.archives]
+        judged = (_judge_copies(item, findings) if findings else item for item in self.archives)
+        return [*map(JudgedArchive, judged)]
 
     def list_open_findings(self, destination: str) -> list[DamageFinding]:
         """Return the recorded findings at a destination that no newer snapshot has resolved."""
@@ -108,10 +110,9 @@ def read_evidence(backups: Backups, generation: int) -> BackupEvidence:
     )
 
 
-def read_judged_archives(backups: Backups, evicted: Iterable[Archive] = ()) -> list[Archive]:
-    """Return the recorded and `evicted` snapshots. No copy known to be bad counts as good."""
-    evidence = read_evidence(backups, generation=0)  # Any generation will do.
-    return replace(evidence, archives=[*evidence.archives, *evicted]).judge_archives()
+def read_judged_archives(backups: Backups) -> list[JudgedArchive]:
+    """Return the recorded snapshots, in which no copy that is known to be bad counts as good."""
+    return read_evidence(backups, generation=0).judge_archives()  # Any generation will do.
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +181,7 @@ def may_have_unrecorded_backups(
 
 
 def lower_lag(
-    lag: DestinationLag, evidence: BackupEvidence, archives: list[Archive], now_ms: int
+    lag: DestinationLag, evidence: BackupEvidence, archives: list[JudgedArchive], now_ms: int
 ) -> DestinationLag:
     """Return the lag up to the first finding after the destination's newest intact snapshot.
 

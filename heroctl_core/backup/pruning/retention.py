@@ -6,10 +6,6 @@ bucket, or the newest name is not the newest state.
 
 `plan_retention` has three steps. `find_kept` applies the rules that keep a snapshot, and all others
 have expired. `find_veto` looks for a reason to distrust that result. `build_plan` combines the two.
-
-After an automatic recovery, change segments expire with the old or the new `keep_days`, whichever
-is longer. An older snapshot with an intact manifest then counts as verified, because every recovery
-starts without backup records.
 """
 
 from __future__ import annotations
@@ -78,6 +74,7 @@ class RetentionPlan:
     held: tuple[str, ...] = ()
     ends_hold: bool = False
     _awaits_policy_age: bool = False  # The `doubt` ends after one retention period.
+    _newest_verified: tuple[str, ...] = ()  # The snapshots that replace all the expired ones.
 
     pieces = DeprecatedAlias("segments")
     waits = DeprecatedAlias("no_base_reason")
@@ -181,11 +178,13 @@ class _KeptSnapshots:
         reasons: The reason for keeping each one, by name.
         held: Those that only the hold after a restore keeps.
         base: The snapshot from which point-in-time recovery starts, or None if none is old enough.
+        newest_verified: Those that are kept as the newest verified backup, newest first.
     """
 
     reasons: Mapping[str, str]
     held: tuple[str, ...]
     base: str | None
+    newest_verified: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,7 +254,11 @@ def find_kept(
         for name, reason in _find_snapshots_protected_after_restore(candidates, facts.hold, now_ms):
             if name not in reasons:
                 held[name] = reason
-    return _KeptSnapshots(reasons | held, tuple(held), base)
+
+    newest = _find_newest_verified(snapshots.past_history)
+    newest |= _find_newest_verified(snapshots.past) - history_names
+    newest_first = tuple(archive.name for archive in snapshots.own if archive.name in newest)
+    return _KeptSnapshots(reasons | held, tuple(held), base, newest_first)
 
 
 def find_veto(
@@ -314,7 +317,7 @@ def build_plan(
         else:
             decisions.append(RetentionDecision(archive.name, may_delete, expiry_reason))
     decisions += map(_keep_foreign_object, foreign_names)
-    plan = RetentionPlan(tuple(decisions), held=kept.held)
+    plan = RetentionPlan(tuple(decisions), held=kept.held, _newest_verified=kept.newest_verified)
 
     if veto is None:
         if kept.base is not None:
@@ -330,11 +333,6 @@ def build_plan(
     if veto.is_overridable:
         return replace(plan, doubt=veto.reason, _awaits_policy_age=veto.ends_with_policy_age)
     return replace(plan, blocked=veto.reason)
-
-
-def is_keeping_pre_restore_segments(hold: RetentionHold, now_ms: int) -> bool:
-    """Return whether the pre-restore retention policy may still need change segments."""
-    return hold.policy is None or now_ms - hold.policy.changes_days * DAY_MS < hold.restored_ms
 
 
 def get_policy_in_force(
@@ -430,23 +428,25 @@ def _find_snapshots_kept_by_policy(
 
     `snapshots` must be sorted newest first.
     """
-    kept: dict[str, str] = {}
-    verified = [archive for archive in snapshots if archive.verified]
-    if verified:
-        # A wrong clock may have given the newest state an old date.
-        for archive in (verified[0], max(verified, key=lambda a: a.parsed.state)):
-            kept[archive.name] = NEWEST_VERIFIED
+    kept = dict.fromkeys(_find_newest_verified(snapshots), NEWEST_VERIFIED)
     days = format_count(policy.days, "day")
     for archive in snapshots:
         if archive.parsed.created_ms > now_ms - policy.days * DAY_MS:
             kept.setdefault(archive.name, f"not older than {days}")
-    unverified = [archive for archive in snapshots if not archive.verified]
-    verified_first = verified + unverified
+    verified_first = sorted(snapshots, key=lambda archive: not archive.verified)
     for archive in verified_first[: policy.keep_at_least]:
         kept.setdefault(archive.name, f"kept by keep_at_least: {policy.keep_at_least}")
     for name, reason in _select_last_snapshot_per_period(snapshots, policy.keep):
         kept.setdefault(name, reason)
     return kept
+
+
+def _find_newest_verified(snapshots: list[_OwnSnapshot]) -> set[str]:
+    """Return the newest by date and by state, because a wrong clock can make the two differ."""
+    verified = [archive for archive in snapshots if archive.verified]
+    if not verified:
+        return set()
+    return {verified[0].name, max(verified, key=lambda archive: archive.parsed.state).name}
 
 
 def _find_snapshots_protected_after_restore(

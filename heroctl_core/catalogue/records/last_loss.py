@@ -5,12 +5,18 @@ from __future__ import annotations
 from ...state.machine import StateMachine
 from ...tasks.records import LastLoss
 from .declarations import ORIGIN
+from .record_types import RestoreOrigin
+
+
+def is_automatic_recovery(origin: RestoreOrigin | None) -> bool:
+    """Check whether the recorded restore was an automatic recovery."""
+    return origin is not None and "intact_epoch" in origin
 
 
 def read_last_loss(machine: StateMachine) -> LastLoss | None:
     """Return the last possible loss, or None unless an automatic recovery began this epoch."""
     origin = ORIGIN.read_state(machine)
-    if origin is None or origin.get("epoch") != machine.epoch or "intact_epoch" not in origin:
+    if origin is None or origin.get("epoch") != machine.epoch or not is_automatic_recovery(origin):
         return None
     return LastLoss(origin["intact_epoch"], origin["lost_until_ms"])
 

@@ -12,6 +12,7 @@ from ...backup.inventory.destination_contents import (
     list_stored_archives,
     merge_listings,
 )
+from ...backup.pruning.facts import RetentionSettings
 from ...backup.pruning.prune import Retention
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.directory import DirectoryStorage
@@ -43,25 +44,26 @@ def open_retention(
     has_moved: Callable[[], bool] = lambda: False,
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
-    policy = RetentionPolicy.from_config(config.backup)
-    node = config.node.name
-    changes = {entry.name: open_segment_storage(entry) for entry in config.backup.storage}.get(
-        storage.name
+    block = config.backup
+    entry = next((each for each in block.storage if each.name == storage.name), None)
+    guard = Watchdog.guard_each_request
+    segments = None if entry is None else guard(open_segment_storage(entry))
+    settings = RetentionSettings(
+        config.cluster.name,
+        config.node.name,
+        RetentionPolicy.from_config(block),
+        destinations=[each.name for each in block.storage],
+        interval_ms=Schedule(block.schedule).estimate_longest_gap_ms(),
+        is_bucket=bool(entry and entry.bucket),
     )
     return Retention(
         replicator,
         backups,
-        Watchdog.guard_each_request(storage),
-        policy,
-        cluster=config.cluster.name,
-        node=node,
+        Location(guard(storage), segments),
+        settings,
         keys=keys,
-        changes=changes and Watchdog.guard_each_request(changes),
-        destinations=[entry.name for entry in config.backup.storage],
         check_timelines=surveyor.check_before_deleting,
         has_moved=has_moved,
-        interval_ms=Schedule(config.backup.schedule).estimate_longest_gap_ms(),
-        is_bucket=any(each.name == storage.name for each in config.backup.storage if each.bucket),
     )
 
 

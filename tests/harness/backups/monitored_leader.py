@@ -15,6 +15,7 @@ from heroctl_core.backup.conflicts.timeline_monitor import (
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.inventory.catalog import Location, read_header
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.config.retention_policy import RetentionPolicy
@@ -93,12 +94,10 @@ class MonitoredLeader(BackedUp):
 
     def open_retention(self, storage: BackupStorage | None = None, **policy: Any) -> Retention:
         """Return retention at `far` or at `storage`. It keeps one day and at least one snapshot."""
+        kept = RetentionPolicy(1, **{"keep_at_least": 1, **policy})
         return Retention(
-            *(self.node.replicator, self.backups, storage or self.stores["far"]),
-            RetentionPolicy(1, **{"keep_at_least": 1, **policy}),
-            cluster=CLUSTER,
-            node="memory",
-            destinations=[*self.stores],
+            *(self.node.replicator, self.backups, Location(storage or self.stores["far"])),
+            RetentionSettings(CLUSTER, "memory", kept, [*self.stores]),
             check_timelines=self.surveyor.check_before_deleting,
         )
 

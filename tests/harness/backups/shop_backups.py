@@ -6,7 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base.clock import DAY_MS
@@ -88,15 +90,9 @@ class Shop:
     ) -> Retention:
         """Return a node's retention for a destination."""
         policy = RetentionPolicy(days, keep_at_least=3, changes_days=changes_days)
-        return Retention(
-            *(self.replicator, self.backups, storage, policy),
-            cluster="shop",
-            node=node,
-            keys=keys,
-            is_bucket=is_bucket,
-            changes=changes,
-            destinations=("near", "far"),
-        )
+        settings = RetentionSettings("shop", node, policy, ("near", "far"), is_bucket=is_bucket)
+        location = Location(storage, changes)
+        return Retention(self.replicator, self.backups, location, settings, keys=keys)
 
     def fill(self, storage: BackupStorage, days: Iterable[int]) -> list[str]:
         """Store and record a verified archive for each age, and a run; return the names."""

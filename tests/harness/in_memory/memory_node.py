@@ -21,6 +21,7 @@ from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.health.lag import LagSummary, compute_recovery_point
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.destination_contents import DestinationTraits
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.planned import Planned
 from heroctl_core.backup.runs.save import SnapshotSaver
@@ -210,11 +211,8 @@ class MemoryNode(CatalogueParts):
         retention = Retention(
             self.replicator,
             self.backups,
-            self.far,
-            RetentionPolicy(30, keep_at_least=3),
-            cluster=CLUSTER,
-            node=CLUSTER,
-            changes=self.changes,
+            Location(self.far, self.changes),
+            RetentionSettings(CLUSTER, CLUSTER, RetentionPolicy(30, keep_at_least=3)),
         )
         destinations = {
             "near": DestinationTraits("disk", False),

@@ -19,6 +19,7 @@ from heroctl_core.backup.health.protection import Protection, derive_protection
 from heroctl_core.backup.health.safety import read_evidence
 from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.inventory.destination_contents import describe_destinations
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.repair.reading import ObjectReader
 from heroctl_core.backup.repair.service import SelfRepair
@@ -193,15 +194,13 @@ class UpkeepCluster:
     def _open_retentions(self, own: Location) -> list[Retention]:
         locations = [own, *self._open_locations("prune")]
         surveyor = TimelineSurveyor(self.replicator, locations, self.name, [KEY])
+        policy = RetentionPolicy.from_config(self._config.backup)
+        destinations = [location.name for location in locations[1:]]
         return [
             Retention(
-                *(self.replicator, self.backups, each.snapshots),
-                RetentionPolicy.from_config(self._config.backup),
-                cluster=self.name,
-                node=_NODE,
+                *(self.replicator, self.backups, Location(each.snapshots, each.segments)),
+                RetentionSettings(self.name, _NODE, policy, destinations),
                 keys=[KEY],
-                changes=each.segments,
-                destinations=[location.name for location in locations[1:]],
                 check_timelines=surveyor.check_before_deleting,
             )
             for each in locations

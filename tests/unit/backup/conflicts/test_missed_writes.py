@@ -9,6 +9,7 @@ import pytest
 from heroctl_core.backup.conflicts.missed_writes import MissedWriteCheck, check_destination
 from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.catalogue.records.declarations import MISSED_WRITES
 from heroctl_core.catalogue.records.missed_writes import (
@@ -53,10 +54,8 @@ class Restored(BackedUp):
 
     def explain_retention(self) -> str:
         retention = Retention(
-            *(self.node.replicator, self.backups, self.far, RetentionPolicy(1, 1, changes_days=1)),
-            cluster=CLUSTER,
-            node="memory",
-            changes=self.changes,
+            *(self.node.replicator, self.backups, Location(self.far, self.changes)),
+            RetentionSettings(CLUSTER, "memory", RetentionPolicy(1, 1, changes_days=1)),
         )
         segments = retention.plan_all().segments
         assert segments is not None

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
-from heroctl_core.backup.inventory.catalog import Catalog
+from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.inventory.destination_contents import read_archive_record
 from heroctl_core.backup.naming.ownership import Owner
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.former_keys import find_former_key_uses
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.stored_archives import StoredBackups
@@ -51,11 +52,8 @@ class Tenant:
             self.record(name)
         surveyor = TimelineSurveyor(self.replicator, [bucket.location], cluster.name, [KEY])
         self.retention = Retention(
-            *(self.replicator, self.backups, bucket.snapshots),
-            RetentionPolicy(2, keep_at_least=1, changes_days=1),
-            cluster=cluster.name,
-            node="n1",
-            changes=bucket.segments,
+            *(self.replicator, self.backups, Location(bucket.snapshots, bucket.segments)),
+            RetentionSettings(cluster.name, "n1", RetentionPolicy(2, 1, changes_days=1)),
             check_timelines=surveyor.check_before_deleting,
         )
 

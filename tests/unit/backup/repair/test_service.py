@@ -12,6 +12,7 @@ import pytest
 
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import parse_segment_name
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.repair import verification
 from heroctl_core.backup.runs.run import rewrap_object
@@ -54,7 +55,8 @@ def delete_snapshot(node: RepairingNode, name: str) -> None:
     replicator = node.node.replicator
     policy = RetentionPolicy(30, 1)
     near = node.stores["near"]
-    retention = Retention(replicator, node.backups, near, policy, cluster=CLUSTER, node="memory")
+    settings = RetentionSettings(CLUSTER, "memory", policy)
+    retention = Retention(replicator, node.backups, Location(near), settings)
     StoredBackups(replicator, node.backups, [retention], {}).delete(name, "near", newest=True)
 
 

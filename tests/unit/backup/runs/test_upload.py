@@ -9,7 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.destination_contents import remove_copy_from_record
+from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs.scheduler import UNREACHABLE_AFTER_S
 from heroctl_core.backup.storage import free_space
@@ -45,14 +47,8 @@ def test_deliberately_deleted_copy_is_not_uploaded_again(node: BackedUp) -> None
     node.planner.run_due()
     node.store()
     far = node.stores["far"]
-    retention = Retention(
-        node.node.replicator,
-        node.backups,
-        far,
-        RetentionPolicy(30, 1),
-        cluster="memory",
-        node="memory",
-    )
+    settings = RetentionSettings("memory", "memory", RetentionPolicy(30, 1))
+    retention = Retention(node.node.replicator, node.backups, Location(far), settings)
     retention.prune_due()
     assert retention.delete([node.newest.name]).names == (node.newest.name,)
     node.store()

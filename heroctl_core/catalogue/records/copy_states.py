@@ -1,0 +1,27 @@
+"""The three answers to "is this copy good?", as types that mypy keeps apart. No I/O.
+
+- Recorded (`Archive`): how the upload ended. The copy stays `ok` after it was found damaged.
+- Judged (`JudgedArchive`, made in backup/health/safety.py): recorded, and no finding of a
+  verification or a restore test speaks against it. Actions, such as a deletion, rely on this.
+- Confirmed (`ConfirmedArchive`, made in backup/health/protection.py): judged, and the last check
+  could read its location. Only reports rely on this, because an outage must change no backup.
+"""
+
+from __future__ import annotations
+
+from typing import NewType
+
+from .backup_records import Archive, CopyState
+
+JudgedArchive = NewType("JudgedArchive", Archive)
+ConfirmedArchive = NewType("ConfirmedArchive", Archive)
+
+
+def find_uploaded_locations(archive: Archive) -> set[str]:
+    """Return the locations at which the upload succeeded. Their copies may be damaged by now."""
+    return {location for location, copy in archive.copies.items() if copy.state is CopyState.OK}
+
+
+def find_good_locations(archive: JudgedArchive) -> set[str]:
+    """Return the locations whose copy an action may rely on."""
+    return find_uploaded_locations(archive)
