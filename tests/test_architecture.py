@@ -119,8 +119,8 @@ ORCHESTRATOR_PARTS = {"scheduler": (), "agent": ("drivers",), "drivers": (), "in
 ADAPTERS: dict[str, tuple[str, ...]] = {
     "annotationlib": ("base.signatures",),  # It is in the standard library since Python 3.14.
     "apprise": ("alerts.channels",),
-    "boto3": ("backup.storage.s3_client",),
-    "botocore": ("backup.storage.s3_client",),
+    "boto3": ("backup.storage.s3_session",),
+    "botocore": ("backup.storage.s3_client", "backup.storage.s3_session"),
     "click": ("heroctl_cli.*",),
     "croniter": ("base.schedule",),
     "cryptography": ("crypto.*",),

@@ -151,7 +151,7 @@ def list_overridden_buckets(named: Storage, chosen: Storage) -> list[Storage]:
 
 
 def _find_shell_defaults() -> AwsDefaults | None:
-    from heroctl_core.backup.storage.s3_client import find_aws_defaults  # This import is slow.
+    from heroctl_core.backup.storage.s3_session import find_aws_defaults  # This import is slow.
 
     return find_aws_defaults()
 

@@ -54,7 +54,7 @@ def _find_defaults() -> AwsDefaults:
     """Ask boto3 only about profiles, because loading it delays the node's start."""
     if not _may_have_profile_settings():
         return read_aws_variables()
-    from ..backup.storage.s3_client import find_aws_defaults
+    from ..backup.storage.s3_session import find_aws_defaults
 
     return find_aws_defaults() or read_aws_variables()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.storage import s3_client
+from heroctl_core.backup.storage import s3_session
 from heroctl_core.config.destinations import parse_destination
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import Damaged
@@ -33,8 +33,8 @@ def test_variables_are_recorded_without_boto3(
     common = {"AWS_ENDPOINT_URL": "https://all.test", "AWS_REGION": "eu"}
     for name, value in (common | variables).items():
         monkeypatch.setenv(name, value)
-    expected = s3_client.find_aws_defaults()
-    monkeypatch.setitem(sys.modules, s3_client.__name__, None)  # Importing it now fails.
+    expected = s3_session.find_aws_defaults()
+    monkeypatch.setitem(sys.modules, s3_session.__name__, None)  # Importing it now fails.
     assert record_aws_defaults(BACKUP, tmp_path) == read_aws_defaults(tmp_path) == expected
     assert "hunter2" not in (tmp_path / "aws.json").read_text()
     record_aws_defaults(Backup(), tmp_path)

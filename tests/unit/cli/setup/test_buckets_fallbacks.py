@@ -12,7 +12,7 @@ import pytest
 
 from heroctl_cli.setup import buckets
 from heroctl_cli.setup.destination import BucketOptions
-from heroctl_core.backup.storage import s3_client
+from heroctl_core.backup.storage import s3_session
 from heroctl_core.config.aws_defaults import AwsDefaults
 from heroctl_core.config.destinations import parse_destination
 from heroctl_core.config.model import Secret, Storage
@@ -59,7 +59,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
         if name.startswith("AWS_") and name != "AWS_EC2_METADATA_DISABLED":
             monkeypatch.delenv(name)
     monkeypatch.setattr(buckets, "open_storage", world.open_storage)
-    monkeypatch.setattr(s3_client, "find_aws_defaults", lambda: world.shell)
+    monkeypatch.setattr(s3_session, "find_aws_defaults", lambda: world.shell)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr(click, "prompt", lambda *_, **__: "typed")
     with click.Context(click.Command("list")):
