@@ -51,8 +51,8 @@ _WAITS: Final = {
     ),
     "snapshot": (
         120.0,
-        "no destination has a snapshot with the new key",
-        "see heroctl backup status",
+        "no destination has a usable snapshot with the new key",
+        "see heroctl backup status, and replace a failed snapshot with heroctl backup run",
     ),
     "clients": (
         25.0,  # An idle agent reports its CAs with its next heartbeat, one of which may be lost.

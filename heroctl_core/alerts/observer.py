@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -219,6 +219,11 @@ class Observer:
         status = self.replicator.status()
         members = status.members
         evidence = read_evidence(records, status.lineage[-1].number)
+        if not destinations:
+            # `backup_damaged` covers only destinations, so `backup_overdue` must see the damage.
+            # A missing file may have been moved to tape, and a failed test has its own alert.
+            damage = {n: d.remove(lambda each: each.is_missing) for n, d in evidence.damage.items()}
+            archives = tuple(replace(evidence, damage=damage).judge_stored_bytes())
         locations = list_active_locations(destinations, (member.name for member in members))
         pruned = {name: last for name, last in records.pruned().items() if name in locations}
         conflict = CONFLICT.read(records)

@@ -19,7 +19,8 @@ from ..base.clock import is_future_dated
 from ..base.isolation import Isolation
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.reads import may_see_table
-from ..catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
+from ..catalogue.records.backup_records import CopyState, RestoreTest, Verdict
+from ..catalogue.records.copy_states import ConfirmedArchive, JudgedArchive
 from ..raft.interface import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
 from ..values.job_status import JobStatus
 from ..values.tasks import Task
@@ -29,7 +30,7 @@ Samples = Mapping[tuple[str, ...], float]
 
 
 def collect_backup_metrics(
-    archives: Iterable[Archive], destinations: Sequence[str], now_ms: int
+    archives: Iterable[JudgedArchive], destinations: Sequence[str], now_ms: int
 ) -> Mapping[str, Samples]:
     """Return the times and sizes of the uploaded snapshots, by metric name.
 
@@ -58,7 +59,7 @@ def collect_backup_metrics(
     }
 
 
-def collect_copy_metrics(archives: Iterable[Archive]) -> Mapping[str, Samples]:
+def collect_copy_metrics(archives: Iterable[ConfirmedArchive]) -> Mapping[str, Samples]:
     """Return the number of copies in each state, as `heroctl backup status` shows them."""
     copies = (item for archive in archives for item in archive.copies.items())
     return {"heroctl_backup_copies": Counter((name, str(copy.state)) for name, copy in copies)}

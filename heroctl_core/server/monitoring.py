@@ -116,10 +116,10 @@ def render_metrics_text(node: ApiNode, actor: Actor) -> str:
     )
 
     def collect_backups() -> dict[str, metrics.Samples]:
-        uploaded = filter_copies(read_judged_archives(node.backups), locations)
+        judged = filter_copies(read_judged_archives(node.backups), locations)
         confirmed = filter_copies(read_confirmed_archives(node.backups), locations)
         return {
-            **metrics.collect_backup_metrics(uploaded, node_status.destinations, now_ms),
+            **metrics.collect_backup_metrics(judged, node_status.destinations, now_ms),
             **metrics.collect_copy_metrics(confirmed),
         }
 

@@ -30,6 +30,7 @@ from ...catalogue.write_gate import WriteGate
 from ...errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown
 from ...raft.interface import Mode, Replicator
 from ...state.journal import Journal
+from ..health.safety import read_evidence
 from .service import ContinuousBackupService
 
 _POLL_S: Final = 0.02
@@ -114,17 +115,20 @@ class FinalUpload:
         """Return the destinations that are still behind when the wait ends."""
         revision = self._replicator.machine.revision  # Other members may continue to write.
         self._service.start_upload()
-        while (behind := self._list_behind(revision)) or self._is_snapshot_under_way():
+        find_stored = self._service.find_stored_revisions
+        while self._list_behind(revision, find_stored()) or self._is_snapshot_under_way():
             if time.monotonic() >= until_s or not self._can_upload():
                 break
             with limit_waits_until(until_s):
                 self._request_flush_if_due()
             time.sleep(_POLL_S)
-        return behind
+        # Damage is reported but not waited for, because no upload of changes repairs it.
+        evidence = read_evidence(self._backups, self._replicator.status().lineage[-1].number)
+        lags = evidence.lower_lags(self._service.lags, self._replicator.machine.time_ms)
+        lowered = {lag.destination: lag.sent_revision for lag in lags if lag.is_lowered}
+        return self._list_behind(revision, find_stored() | lowered)
 
-    def _list_behind(self, revision: int) -> list[str]:
-        stored = self._service.find_stored_revisions()
-
+    def _list_behind(self, revision: int, stored: Mapping[str, int]) -> list[str]:
         def compare() -> list[str]:
             journal = self._replicator.machine.journal
             older = (name for name in stored if stored[name] < revision or not stored[name])

@@ -39,7 +39,7 @@ from ...values.backups import ClusterPosition
 from ...values.timeline_ids import get_generation
 from ..health.damage_recorder import read_expectations, record_judgement
 from ..health.lag import DestinationLag
-from ..health.safety import lower_lag, read_evidence
+from ..health.safety import read_evidence
 from ..inventory.catalog import Location
 from ..inventory.coverage import Assessment, Listing, ReadResults, assess
 from ..inventory.findings import ExpectedContents, Judgement
@@ -312,8 +312,7 @@ class ContinuousBackup(Service):
         uploaded = {lag.destination: lag.acknowledged_revision for lag in lags}
         if lags:  # Changes that follow known damage were uploaded, but cannot be restored.
             evidence = read_evidence(self._backups, status.lineage[-1].number)
-            archives = evidence.judge_archives()
-            lags = [lower_lag(lag, evidence, archives, machine.time_ms) for lag in lags]
+            lags = evidence.lower_lags(lags, machine.time_ms)
         return ClusterPosition(
             status.cluster_id,
             tuple((generation.number, generation.restore_id) for generation in status.lineage),

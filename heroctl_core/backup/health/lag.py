@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
 from ...catalogue.records.backup_records import Archive, UploadedChanges
+from ...catalogue.records.copy_states import ConfirmedArchive, JudgedArchive
 from ...released_messages import UNREADABLE_BACKUPS
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
@@ -153,7 +154,7 @@ class LagSummary:
 
 def compute_recovery_point(
     summary: LagSummary | None,
-    archives: Sequence[Archive],
+    archives: Sequence[JudgedArchive] | Sequence[ConfirmedArchive],
     destinations: Collection[str],
     offsite: Collection[str],
     now_ms: int,
@@ -162,7 +163,7 @@ def compute_recovery_point(
     """Return the recovery point from continuous backup, or else from the newest snapshot.
 
     If there are offsite destinations, only they count. `conditions` is the result of
-    `find_restore_conditions`. To take evidence of damage into account, call `derive_safety`.
+    `find_restore_conditions`.
     """
     best = None if summary is None else summary.best
     if summary is None or best is None or not best.sent_revision:

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ...catalogue.records.backup_records import Archive, Copy, CopyState
+from ...catalogue.records.backup_records import Copy, CopyState
 from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.copy_states import ConfirmedArchive
 from ...catalogue.records.failed_checks import FailedCheck, find_failed_checks, remove_mark
 from ...config.model import Storage
 from .lag import LagSummary, compute_recovery_point
@@ -40,7 +41,7 @@ class Protection:
 
 def confirm_archives(
     evidence: BackupEvidence, failures: Mapping[str, FailedCheck]
-) -> list[Archive]:
+) -> list[ConfirmedArchive]:
     """Return the snapshots, in which a copy is `ok` only without a finding or a failed check."""
 
     def confirm(location: str, copy: Copy) -> Copy:
@@ -48,13 +49,14 @@ def confirm_archives(
             return replace(copy, state=CopyState.UNVERIFIED, error=failures[location].error)
         return remove_mark(copy)
 
-    return [
+    confirmed = (
         replace(archive, copies={name: confirm(name, c) for name, c in archive.copies.items()})
         for archive in evidence.judge_archives()
-    ]
+    )
+    return [*map(ConfirmedArchive, confirmed)]
 
 
-def read_confirmed_archives(backups: Backups) -> list[Archive]:
+def read_confirmed_archives(backups: Backups) -> list[ConfirmedArchive]:
     """Return the recorded snapshots as every report shows them, newest first."""
     evidence = read_evidence(backups, generation=0)  # Any generation will do.
     return confirm_archives(evidence, find_failed_checks(evidence.archives))

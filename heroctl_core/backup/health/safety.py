@@ -18,10 +18,11 @@ from typing import Final
 from ...base.clock import DAY_MS
 from ...catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ...catalogue.records.backup_store import Backups, list_damage
-from ...catalogue.records.copy_states import JudgedArchive
+from ...catalogue.records.copy_states import JudgedArchive, find_good_locations
 from ...catalogue.records.damage import Damage, DamageFinding
 from ...config.model import Backup, Storage
 from ...raft.interface import RaftStatus
+from ..naming.names import strip_digest
 from .lag import DestinationLag, LagSummary, compute_recovery_point
 from .recovery_point import RecoveryPoint, find_restore_conditions
 
@@ -67,20 +68,23 @@ class BackupEvidence:
 
     def explain_failed_tests(self, destination: str) -> Iterator[DamageFinding]:
         """Yield what is in doubt after the restore tests that failed with intact objects."""
-        passed: set[tuple[str | None, str | None]] = set()
+        passed: set[tuple[str, str | None]] = set()
         for test in self.tests:
+            # A rewrap gives a snapshot another digest, but it would fail in the same way.
+            if not (tested := strip_digest(test.archive or "")):
+                continue
             if test.verdict is Verdict.PASSED:
-                passed |= {(test.archive, None), (test.archive, test.destination)}
+                passed |= {(tested, None), (tested, test.destination)}
             failed = {check.name for check in test.checks if not check.passed}
             if not (failed := failed - {COPY_CHECK, CHANGES_CHECK}):
                 continue
-            for archive in (archive for archive in self.archives if archive.name == test.archive):
+            for archive in (each for each in self.archives if each.name.startswith(tested)):
                 doubt = _build_doubt(archive, test.ended_ms)
                 base = archive.revision
                 # Every destination has the same snapshot, so it would fail in the same way there.
-                if failed != {REPLAY_CHECK} and (archive.name, None) not in passed:
+                if failed != {REPLAY_CHECK} and (tested, None) not in passed:
                     yield doubt
-                elif test.destination == destination and (archive.name, destination) not in passed:
+                elif test.destination == destination and (tested, destination) not in passed:
                     yield replace(doubt, kind="segment", name=None, after=base, revision=base + 1)
 
     def judge_archives(self) -> list[JudgedArchive]:
@@ -89,6 +93,15 @@ class BackupEvidence:
         findings = {name: found for name in locations if (found := self.list_findings(name))}
         judged = (_judge_copies(item, findings) if findings else item for item in self.archives)
         return [*map(JudgedArchive, judged)]
+
+    def judge_stored_bytes(self) -> list[JudgedArchive]:
+        """Return the snapshots, in which a copy is good if intact, whatever a test has found."""
+        return replace(self, tests=()).judge_archives()
+
+    def lower_lags(self, lags: Iterable[DestinationLag], now_ms: int) -> list[DestinationLag]:
+        """Return the lags without the uploaded changes that known damage makes unrestorable."""
+        archives = self.judge_archives()
+        return [_lower_lag(lag, self, archives, now_ms) for lag in lags]
 
     def list_open_findings(self, destination: str) -> list[DamageFinding]:
         """Return the recorded findings at a destination that no newer snapshot has resolved."""
@@ -148,7 +161,7 @@ def derive_safety(
     lowered: set[str] = set()
     summary = None
     if uploads is not None:
-        lags = [lower_lag(lag, evidence, archives, uploads.now_ms) for lag in uploads.exposures]
+        lags = evidence.lower_lags(uploads.exposures, uploads.now_ms)
         summary = replace(uploads, exposures=tuple(lags), conditions=conditions)
         revisions |= {lag.destination: lag.sent_revision for lag in lags if lag.sent_revision}
         lowered |= {lag.destination for lag in lags if lag.is_lowered}
@@ -180,7 +193,7 @@ def may_have_unrecorded_backups(
     return bool(block.storage) and (is_restored or is_backup_expected)
 
 
-def lower_lag(
+def _lower_lag(
     lag: DestinationLag, evidence: BackupEvidence, archives: list[JudgedArchive], now_ms: int
 ) -> DestinationLag:
     """Return the lag up to the first finding after the destination's newest intact snapshot.
@@ -228,15 +241,13 @@ def _find_reach(
 
 
 def _find_base(
-    archives: Iterable[Archive], destination: str, generation: int | None = None
+    archives: Iterable[JudgedArchive], destination: str, generation: int | None = None
 ) -> Archive | None:
     """Return the newest snapshot with a good copy at a destination, of one generation or any."""
     good = (
         archive
         for archive in archives
-        if generation in (None, archive.generation)
-        and (copy := archive.copies.get(destination))
-        and copy.state is CopyState.OK
+        if generation in (None, archive.generation) and destination in find_good_locations(archive)
     )
     return max(good, key=lambda archive: (archive.generation, archive.revision), default=None)
 

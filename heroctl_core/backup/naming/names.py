@@ -100,6 +100,12 @@ def strip_version(name: str) -> str:
     return name.partition(VERSION_SEPARATOR)[0]
 
 
+def strip_digest(name: str) -> str:
+    """Return the start of a snapshot's name, which a rewrap does not change."""
+    match = _ARCHIVE_NAME.fullmatch(name)
+    return name if match is None else name[: match.start("digest")]
+
+
 def parse_archive_name(name: str) -> ArchiveName | None:
     """Parse the name of a snapshot object or version, or return None if it is not one."""
     match = _ARCHIVE_NAME.fullmatch(strip_version(name))

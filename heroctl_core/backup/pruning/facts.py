@@ -19,11 +19,7 @@ from ...catalogue.records.backup_records import (
     Run,
     RunState,
 )
-from ...catalogue.records.copy_states import (
-    JudgedArchive,
-    find_good_locations,
-    find_uploaded_locations,
-)
+from ...catalogue.records.copy_states import JudgedArchive, find_good_locations
 from ...catalogue.records.record_types import PolicyAge
 from ...config.retention_policy import RetentionPolicy
 from ...released_messages import describes_lack_of_space, is_error_of
@@ -149,15 +145,15 @@ class RetentionRecords:
         }
 
     def find_stored_elsewhere(self) -> set[str]:
-        """Return the snapshots in a node's backup directory that a destination also has.
+        """Return the snapshots in a node's backup directory that a destination has undamaged.
 
         A failed restore test does not protect these local snapshots from deletion, because keeping
         them would fill the disk that the Raft log needs.
         """
         return {
             archive.name
-            for archive in (self.evidence.archives if self.is_local else ())
-            if find_uploaded_locations(archive).intersection(self.settings.destinations)
+            for archive in (self.evidence.judge_stored_bytes() if self.is_local else ())
+            if find_good_locations(archive).intersection(self.settings.destinations)
         }
 
     def list_other_directories(self) -> list[list[str]]:

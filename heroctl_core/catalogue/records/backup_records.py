@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from enum import StrEnum
-from typing import Any
+from typing import Any, TypeVar
 
 from ...base.quoting import escape_surrogates
 from ...base.truth_tests import log_misleading_truth_test
@@ -25,6 +25,8 @@ DESTINATION_CHANGE = "destination change"
 # A field with this key in its metadata is stored only if it is set. A record of an earlier release,
 # which lacks the field, is then written back unchanged.
 ADDED_LATER = "added later"
+
+_Archive = TypeVar("_Archive", bound="Archive")
 
 
 class RunState(StrEnum):
@@ -314,7 +316,7 @@ def list_active_locations(destinations: Iterable[str], nodes: Iterable[str]) -> 
     return frozenset({*destinations, *(LOCAL_PREFIX + node for node in nodes)})
 
 
-def filter_copies(archives: Iterable[Archive], locations: Container[str]) -> Iterator[Archive]:
+def filter_copies(archives: Iterable[_Archive], locations: Container[str]) -> Iterator[_Archive]:
     """Yield each archive with only its copies at `locations`.
 
     Copies elsewhere, such as at a renamed destination, are omitted because their state is stale.

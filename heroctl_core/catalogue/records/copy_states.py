@@ -17,11 +17,6 @@ JudgedArchive = NewType("JudgedArchive", Archive)
 ConfirmedArchive = NewType("ConfirmedArchive", Archive)
 
 
-def find_uploaded_locations(archive: Archive) -> set[str]:
-    """Return the locations at which the upload succeeded. Their copies may be damaged by now."""
-    return {location for location, copy in archive.copies.items() if copy.state is CopyState.OK}
-
-
 def find_good_locations(archive: JudgedArchive) -> set[str]:
     """Return the locations whose copy an action may rely on."""
-    return find_uploaded_locations(archive)
+    return {location for location, copy in archive.copies.items() if copy.state is CopyState.OK}

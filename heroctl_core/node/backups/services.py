@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
@@ -13,7 +13,7 @@ from ...base.clock import Clock
 from ...base.deadlines import limit_wait
 from ...base.properties import atomic_cached_property
 from ...catalogue.records.active_leader import is_active_leader
-from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.declarations import STARTED_TEST
 from ...catalogue.records.journal_release import open_journal
@@ -256,8 +256,11 @@ class NodeBackups:
         status = self._replicator.status()
         if len(status.members) > 1 or not is_active_leader(self._replicator):
             return
+        from ...backup.health.safety import read_judged_archives
+
         try:
-            has_snapshot = self._has_stored_snapshot(services.config)
+            archives = read_judged_archives(self._backups)
+            has_snapshot = self._has_stored_snapshot(services.config, archives)
         except (HeroctlError, TimeoutError):  # A node whose engine has failed must still close.
             return
         if not has_snapshot:
@@ -407,7 +410,8 @@ class NodeBackups:
         """Return whether a destination has a snapshot of this generation, and hurry it if not."""
         services = self.services
         with suppress(HeroctlError, TimeoutError):  # A joining node has no records yet.
-            if self._has_stored_snapshot(services.config):
+            # A damaged snapshot counts, because waiting for its repair would keep the service down.
+            if self._has_stored_snapshot(services.config, self._backups.archives()):
                 return True
         if services.scheduler is not None:
             services.scheduler.hurry(_HURRY_S)
@@ -437,13 +441,12 @@ class NodeBackups:
     def _get_lags(self) -> tuple[DestinationLag, ...]:
         return () if (continuous := self.services.continuous) is None else continuous.lags
 
-    def _has_stored_snapshot(self, config: Config) -> bool:
+    def _has_stored_snapshot(self, config: Config, archives: Sequence[Archive]) -> bool:
         """Check whether any destination has a snapshot of this generation."""
         from ...backup.continuous.progress import find_newest_snapshot_at
 
         if not (lineage := self._replicator.status().lineage):
             return False
-        archives = self._backups.archives()
         names = [storage.name for storage in config.backup.storage]
         return any(find_newest_snapshot_at(name, archives, lineage[-1].number) for name in names)
 

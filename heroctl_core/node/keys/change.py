@@ -17,8 +17,9 @@ from ...base.clock import rfc3339
 from ...base.periodic import PeriodicTask
 from ...catalogue.access_control.authorization import Actor, check_permission
 from ...catalogue.catalogue import Catalogue
-from ...catalogue.records.backup_records import CopyState, Run, RunState
+from ...catalogue.records.backup_records import Run, RunState
 from ...catalogue.records.client_trust import ClientTrust
+from ...catalogue.records.copy_states import find_good_locations
 from ...catalogue.records.declarations import KEY_COPIES, KEY_STATE, RESEALED
 from ...catalogue.records.record_types import KeyCopy, Resealed
 from ...catalogue.rotation import Rotation
@@ -259,12 +260,14 @@ class KeyChange:
         return status.role == "leader" and math.isfinite(status.last_contact_s)
 
     def _has_snapshot_since(self, revision: int) -> bool:
+        from ...backup.health.safety import read_judged_archives  # This import is slow.
+
         destinations = {entry.name for entry in self._get_config().backup.storage}
         return any(
-            copy.state is CopyState.OK and (name in destinations or not destinations)
-            for archive in self._backups.archives()
+            name in destinations or not destinations
+            for archive in read_judged_archives(self._backups)
             if archive.revision >= revision
-            for name, copy in archive.copies.items()
+            for name in find_good_locations(archive)
         )
 
     def _record_keys(self) -> None:

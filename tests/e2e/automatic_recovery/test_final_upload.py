@@ -15,6 +15,7 @@ import pytest
 
 from heroctl_core import Client
 from heroctl_core.backup.continuous.sender import SegmentSender
+from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node import runner
@@ -132,6 +133,21 @@ def test_hanging_destination_is_logged_and_does_not_delay_the_other(
     closed.set()
     assert "its last writes are not confirmed at far;" in caplog.text
     assert node._wiring.backups.find_final_revision() is None
+    assert not service.read_latest("near")[1]
+
+
+def test_close_names_a_destination_that_cannot_restore_the_last_writes(
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(SelfRepair, "run_due", lambda _: None)  # The node closes before a repair.
+    node = service.open()
+    service.store_first_write(node)
+    for archive in node.backups.archives():
+        (service.directory / "far" / archive.name).unlink()
+    assert [*node.continuous_backup.flush().behind] == ["far"]  # This records the loss.
+    service.write(node)
+    node.close()
+    assert "its last writes are not confirmed at far;" in caplog.text
     assert not service.read_latest("near")[1]
 
 

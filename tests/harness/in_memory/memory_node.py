@@ -19,6 +19,7 @@ from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.continuous.flush import ContinuousBackup
 from heroctl_core.backup.health.lag import LagSummary, compute_recovery_point
+from heroctl_core.backup.health.safety import read_judged_archives
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.destination_contents import DestinationTraits
 from heroctl_core.backup.pruning.facts import RetentionSettings
@@ -259,7 +260,7 @@ class MemoryNode(CatalogueParts):
             outlook=self.outlook,
             recovery_point=compute_recovery_point(
                 self.outlook,
-                self.backups.archives(),
+                read_judged_archives(self.backups),
                 ["near", "far"],
                 ["far"],
                 self.replicator.clock_ms(),

@@ -273,6 +273,24 @@ def test_recorded_damage_alerts_until_it_is_cleared(watched: ObservedNode) -> No
     assert "backup_damaged" not in watched.names_after(0)
 
 
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_damaged_snapshots_become_overdue_without_a_destination(
+    watched: ObservedNode, *, is_missing: bool
+) -> None:
+    """A missing file does not count, because a script may move each one to tape."""
+    watched.plan = replace(PLAN, storage=())
+    [member] = watched.replicator.status().members
+    own = f"local@{member.name}"
+    assert watched.names_after(2 * DAY_MS) == set()
+    now_ms = watched.clock.time_ms()
+    archive = Archive("a", "c", 1, 1, now_ms, 1, "ab", copies={own: Copy(CopyState.OK, now_ms)})
+    watched.backups.change_archive("a", lambda _: archive)
+    assert watched.names_after(1000) == set()
+    finding = DamageFinding("snapshot", "a", 1, 0, 1, now_ms, "verification", is_missing)
+    change_damage(watched.backups, own, lambda damage: damage.add([finding]))
+    assert watched.names_after(1000) == (set() if is_missing else {"backup_overdue"})
+
+
 @pytest.mark.parametrize(("lost_until", "alerts"), [(None, False), (6, False), (12, True)])
 def test_lost_revisions_alert(
     watched: ObservedNode, lost_until: int | None, *, alerts: bool

@@ -9,13 +9,23 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.naming.names import strip_version
 from heroctl_core.backup.naming.ownership import TimelineCheck
 from heroctl_core.backup.storage.base import BackupStorage, ObjectHead
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.base.codec import pack
-from heroctl_core.catalogue.records.backup_records import Copy, CopyState, replace_archive_copy
+from heroctl_core.catalogue.records.backup_records import (
+    Check,
+    Copy,
+    CopyState,
+    RestoreTest,
+    Verdict,
+    replace_archive_copy,
+)
+from heroctl_core.catalogue.records.backup_store import change_damage
+from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.config import model
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
@@ -210,6 +220,36 @@ def test_each_node_prunes_its_own_directory(shop: Shop, tmp_path: Path) -> None:
     shop.ran(newest.name)
     shop.retention(own, node="n2").prune_due()
     assert names_at(own) == set(names[:3])
+
+
+def fill_own_directory_and_fail_a_test(shop: Shop) -> tuple[MemoryStorage, list[str]]:
+    """Store seven snapshots that far has too. The oldest passed a test, and the next one failed."""
+    own = MemoryStorage("local@n1")
+    names = [shop.put(own, outline_of(day)) for day in range(7)]
+    for day in range(7):
+        shop.remember(outline_of(day), local=CopyState.OK, far=CopyState.OK)
+    shop.ran(names[0])
+    checks = (Check("secrets", False, "they cannot be decrypted"),)
+    for test in (
+        RestoreTest(1000, 1000, Verdict.PASSED, names[6], destination="far"),
+        RestoreTest(2000, 2000, Verdict.FAILED, names[5], destination="far", checks=checks),
+    ):
+        RESTORE_TESTS[test.name].write(shop.backups, test)
+    return own, names
+
+
+def test_failed_test_protects_a_local_snapshot_whose_other_copy_is_damaged(shop: Shop) -> None:
+    own, names = fill_own_directory_and_fail_a_test(shop)
+    finding = build_finding(names[6], NOW_MS, "verification")
+    change_damage(shop.backups, "far", lambda damage: damage.add([finding]))
+    shop.retention(own).prune_due()
+    assert names_at(own) == {*names[:5], names[6]}
+
+
+def test_failing_tests_alone_do_not_fill_the_local_disk(shop: Shop) -> None:
+    own, names = fill_own_directory_and_fail_a_test(shop)
+    shop.retention(own).prune_due()
+    assert names_at(own) == set(names[:5])
 
 
 def test_only_the_node_of_the_last_run_prunes_a_shared_destination(shop: Shop) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from heroctl_core.backup.health.protection import read_confirmed_archives
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.backup.pruning.facts import RetentionSettings
@@ -202,6 +203,47 @@ def test_node_without_a_key_repairs_by_digest(node: RepairingNode) -> None:
         flip_byte(path)
     node.repair(HOUR_S)
     assert {path: path.read_bytes() for path in files} == files
+
+
+def test_damaged_snapshot_does_not_end_a_lost_range(node: RepairingNode) -> None:
+    for destination in node.stores:
+        flip_byte(segment := node.list_segment_files(destination)[0])
+        node.report(segment.name, destination)
+    node.repair(1)
+    node.save()  # This is the snapshot that self-repair has requested.
+    flip_byte(node.folder / node.newest.name)
+    for destination in node.stores:
+        flip_byte(get_snapshot_file(node, destination))
+        node.report(node.newest.name, destination)
+    node.repair(1)
+    node.repair(2 * HOUR_S)
+    assert node.save()
+    node.repair(HOUR_S)
+    [lost] = [finding for finding in node.list_findings() if finding.kind == "segment"]
+    assert lost.lost_until == node.newest.revision
+    assert node.count_repair_snapshots() == 2
+
+
+def test_rewrap_does_not_clear_a_failed_restore_test(node: RepairingNode) -> None:
+    def record_test(time_ms: int, verdict: Verdict) -> None:
+        checks = (Check("secrets", verdict is Verdict.PASSED, ""),)
+        test = RestoreTest(time_ms, time_ms, verdict, name, destination="near", checks=checks)
+        RESTORE_TESTS[test.name].write(node.backups, test)
+
+    def list_states() -> list[str]:
+        archives = read_confirmed_archives(node.backups)
+        return [each.copies["near"].state for each in archives if "near" in each.copies]
+
+    name = node.newest.name
+    record_test(1000, Verdict.FAILED)
+    assert list_states() == ["failed"]
+    near = node.stores["near"]
+    rewrap_object(near, name, [KEY], [NEW_KEY])
+    settings = RetentionSettings(CLUSTER, "memory", RetentionPolicy(30, keep_at_least=3))
+    Retention(node.node.replicator, node.backups, Location(near), settings).reconcile_records()
+    assert list_states() == ["failed"]
+    record_test(2000, Verdict.PASSED)
+    assert list_states() == ["ok"]
 
 
 def test_unreachable_copy_is_not_reported_as_lost(node: RepairingNode) -> None:

@@ -14,7 +14,15 @@ from heroctl_core.backup.continuous.service import ContinuousBackupService
 from heroctl_core.backup.inventory.destination_records import update_destination_records
 from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.catalogue.records.backup_records import RestoreTest, Verdict
+from heroctl_core.catalogue.records.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    RestoreTest,
+    Verdict,
+)
+from heroctl_core.catalogue.records.backup_store import change_damage
+from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.catalogue.records.declarations import REHEARSAL, RESTORE_TESTS, STARTED_TEST
 from heroctl_core.catalogue.write_gate import WriteGate
 from heroctl_core.config import model
@@ -225,6 +233,21 @@ def test_only_an_unconfirmed_node_without_writes_skips_the_last_upload(
         gate.propose(b"command", b"request")
     site.backups.store_last_writes(gate, DEADLINE_S)
     assert final_upload.called is is_needed
+
+
+def test_closing_node_warns_if_its_only_snapshot_is_damaged(site, monkeypatch, caplog):
+    monkeypatch.setattr(ContinuousBackupService, "start", lambda _: None)
+    site.config = replace(site.config, _is_from_arguments=True)
+    site.backups.start()
+    archive = Archive("a", "c", 1, 1, 1, 1, "ab", copies={"far": Copy(CopyState.OK, 1)})
+    site.node.backups._change_archive("a", lambda _: archive)
+    site.backups.warn_if_nothing_is_stored()
+    assert "may not be restorable" not in caplog.text
+    finding = DamageFinding("snapshot", "a", 1, 0, 1, 1, "verification")
+    change_damage(site.node.backups, "far", lambda damage: damage.add([finding]))
+    site.backups.warn_if_nothing_is_stored()
+    assert "may not be restorable" in caplog.text
+    assert site.backups.request_first_snapshot()  # Damage must not delay the next start.
 
 
 def test_close_does_not_wait_for_an_uploader_that_an_interrupted_close_has_stopped(
