@@ -8,7 +8,7 @@ from collections import deque
 import pytest
 
 from heroctl_core.backup.destination_doctor import Level, check_segment_storage
-from heroctl_core.backup.pruning.segment_retention import delete_within_time_limit
+from heroctl_core.backup.pruning.prune import delete_within_time_limit
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy

@@ -1,4 +1,4 @@
-"""Find and delete the change segments that a destination no longer needs.
+"""Decide which change segments a destination no longer needs. This module does no I/O.
 
 Point-in-time recovery starts from the last snapshot before the target. All segments after the base
 snapshot are therefore kept, however old they are. The base is the newest verified snapshot from
@@ -7,16 +7,12 @@ before the recovery window, and `retention` chooses it.
 
 from __future__ import annotations
 
-import time
-from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
-from ...base.cancellation import inherit_cancellation, raise_if_cancelled
 from ...base.clock import rfc3339
-from ...base.thread_pool import DaemonThreadPool
 from ...catalogue.records.backup_records import RetentionHold
 from ...values.timeline_ids import parse_timeline_id
 from ..naming.names import (
@@ -27,13 +23,11 @@ from ..naming.names import (
     strip_version,
 )
 from ..naming.ownership import SegmentOwnership
-from ..storage.base import BackupStorage, ListedObject
+from ..storage.base import ListedObject
 
 if TYPE_CHECKING:
     from ...responses.backups import SegmentPlanJson
 
-DELETE_THREADS: Final = 8
-DELETE_BUDGET_S: Final = 10.0
 _SOLE_OWNER: Final = SegmentOwnership()
 
 
@@ -104,40 +98,3 @@ def plan_segment_deletion(
     return SegmentPrunePlan(
         tuple(names), f"the backup from {rfc3339(parsed_base.created_ms)} {relation}", base
     )
-
-
-def delete_within_time_limit(
-    storage: BackupStorage, names: deque[str], seconds: float = DELETE_BUDGET_S
-) -> int:
-    """Delete objects from the front of `names` for up to `seconds`, and return the count.
-
-    There are thousands of segments a day, so several are deleted in parallel. The time limit keeps
-    a new snapshot from waiting, and the caller continues with the rest later. Deleted names are
-    removed from `names`. If StorageError is raised, the remaining names stay in it.
-    """
-    deadline_s = time.monotonic() + seconds
-    deleted: list[str] = []
-    errors: list[Exception] = []
-
-    def delete_until_deadline() -> None:
-        while not errors and time.monotonic() < deadline_s:
-            raise_if_cancelled()
-            try:
-                name = names.popleft()
-            except IndexError:
-                return
-            try:
-                storage.delete(name)
-            except Exception as error:  # noqa: BLE001 – re-raised below in the calling thread
-                names.appendleft(name)
-                errors.append(error)
-            else:
-                deleted.append(name)
-
-    delete = inherit_cancellation(delete_until_deadline)
-    with DaemonThreadPool(DELETE_THREADS, "heroctl-prune") as pool:
-        for worker in [pool.submit(delete) for _ in range(DELETE_THREADS)]:
-            worker.result()
-    if errors:
-        raise errors[0]
-    return len(deleted)

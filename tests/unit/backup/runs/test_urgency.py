@@ -7,7 +7,7 @@ import threading
 from collections import deque
 
 from heroctl_core.backup.inventory import catalog
-from heroctl_core.backup.pruning.segment_retention import DELETE_THREADS, delete_within_time_limit
+from heroctl_core.backup.pruning.prune import DELETE_THREADS, delete_within_time_limit
 from heroctl_core.backup.runs import urgency as urgency_module
 from heroctl_core.backup.runs.urgency import Urgency
 from heroctl_core.backup.storage.base import PARALLEL_READS
