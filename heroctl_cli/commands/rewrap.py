@@ -134,7 +134,7 @@ def _identify_owner(machine: local.LocalMachine) -> Callable[[ArchiveName], bool
 def _warn_if_changes_need_old_key(
     location: Location, machine: local.LocalMachine, keep_days: int
 ) -> None:
-    from heroctl_core.backup.pruning.former_keys import find_former_key_uses
+    from heroctl_core.backup.inventory.former_keys import find_former_key_uses
 
     key_ids = [wrapper.key_id for wrapper in machine.load_encryption_keys()]
     if location.segments is None or not key_ids:

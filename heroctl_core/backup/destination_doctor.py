@@ -31,9 +31,9 @@ from ..config.retention_policy import RetentionPolicy
 from ..config.s3_providers import build_lifecycle_rule
 from ..errors import HeroctlError, StorageDenied, StorageError
 from .inventory.destination_contents import predict_3_2_1_shortfalls
+from .inventory.former_keys import find_former_key_uses
 from .naming.names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .naming.object_metadata import KEY_IDS
-from .pruning.former_keys import find_former_key_uses
 from .storage.base import TRANSFER_CHUNK_BYTES, BackupStorage
 from .storage.digest import fetch_digest
 from .storage.factory import CLAIMS

@@ -356,7 +356,7 @@ class StoredBackups(Service):
             )
         deleted = {}
         calls = {
-            retention.name: partial(_delete_snapshot, self._backups, retention, name, actor)
+            retention.name: partial(_delete_named_snapshot, self._backups, retention, name, actor)
             for retention in chosen
         }
         for destination, result in call_in_parallel(calls).items():
@@ -491,7 +491,7 @@ def _prune_segments(retention: Retention, base: str, *, versions: bool) -> Delet
     return retention.delete_segments(plan)
 
 
-def _delete_snapshot(
+def _delete_named_snapshot(
     backups: Backups, retention: Retention, name: str, actor: Actor
 ) -> DeletionResult | None:
     """Delete a snapshot at one destination. Return None if it is neither stored nor recorded."""

@@ -172,7 +172,7 @@ class LocationFacts:
     records: RetentionRecords
     timelines: TimelineCheck
     sizes: Mapping[str, int]  # The listing of the location.
-    lost: Collection[str] = ()  # Snapshots that are gone, but are planned for as if they were not.
+    lost: Collection[str] = ()  # Missing snapshots or former versions, to plan for as if listed.
     ignores_hold: bool = False  # An operator will confirm the plan, and thereby end the hold.
 
     @property
@@ -198,7 +198,7 @@ class LocationFacts:
             return policy
         return replace(policy, changes_days=max(policy.changes_days, hold.policy.changes_days))
 
-    def find_verified(self) -> dict[str, JudgedArchive]:
+    def infer_verified(self) -> dict[str, JudgedArchive]:
         """Return the snapshots that count as verified here, including some without a record."""
         records = self.records
         location = records.location

@@ -38,8 +38,8 @@ NEWEST_VERIFIED: Final = "the newest verified backup"
 class RetentionDecision:
     """The decision about one object.
 
-    `instead` names the object that makes this one redundant. It must be verified before this one is
-    deleted.
+    If the plan has a `doubt`, `delete` takes effect only once an operator confirms it. `instead`
+    names the object that makes this one redundant. It must be verified before this one is deleted.
     """
 
     name: str
@@ -284,7 +284,7 @@ def find_veto(
         return _Veto(f"the timelines could not be checked for a conflict: {timelines.outage}")
 
     cluster_history = [*snapshots.history, *chain.from_iterable(snapshots.other_nodes)]
-    if reason := _describe_missing_recent_backup(cluster_history, now_ms, facts):
+    if reason := _find_doubt_about_newest_backup(cluster_history, now_ms, facts):
         return _Veto(reason)
     if reason := _describe_misordered_snapshot_dates(cluster_history):
         return _Veto(reason, is_overridable=True)
@@ -546,7 +546,7 @@ def _select_last_snapshot_per_period(
             yield last[period].name, f"{rule}: the last backup of {period}"
 
 
-def _describe_missing_recent_backup(
+def _find_doubt_about_newest_backup(
     snapshots: list[_OwnSnapshot], now_ms: int, facts: RetentionFacts
 ) -> str | None:
     """Return why no backup is known to be both recent and good, or None if one is.

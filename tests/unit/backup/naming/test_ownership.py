@@ -11,9 +11,9 @@ import pytest
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.inventory.destination_contents import read_archive_record
+from heroctl_core.backup.inventory.former_keys import find_former_key_uses
 from heroctl_core.backup.naming.ownership import Owner
 from heroctl_core.backup.pruning.facts import RetentionSettings
-from heroctl_core.backup.pruning.former_keys import find_former_key_uses
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
