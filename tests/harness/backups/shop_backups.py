@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from heroctl_core.backup.inventory.catalog import Location
+from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
@@ -19,6 +20,7 @@ from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import Outline
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest, ManifestHeader
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.replicator import InMemoryReplicator
@@ -42,6 +44,13 @@ def outline_of(days_ago: float, cluster_id: str = OURS, cluster: str = "shop") -
         node="n1",
     )
     return Outline(Manifest(header, (), None), (), f"{int(days_ago):064x}", 1000)
+
+
+def segment_name(days_ago: float, cluster_id: str = OURS, generation: int = 1) -> str:
+    """Return the name of a segment that ends at the state of outline_of(days_ago)."""
+    revision = 10_000 - int(days_ago * 10)
+    head = SegmentHeader(cluster_id, ((generation, "ab" * 8),), 1, revision - 1, revision)
+    return build_segment_name(head, f"{revision:064x}")
 
 
 class Shop:

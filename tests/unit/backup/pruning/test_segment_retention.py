@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.naming.names import SkipMarker, build_archive_name, build_segment_name
+from heroctl_core.backup.naming.names import SkipMarker, build_archive_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record
 from heroctl_core.backup.naming.ownership import SegmentOwnership
 from heroctl_core.backup.pruning.prune import delete_within_time_limit
@@ -16,17 +16,17 @@ from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.catalogue.records.backup_records import RetentionHold
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.values.timeline_ids import format_timeline_id, shorten_id
-from tests.harness.backups.shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
+from tests.harness.backups.shop_backups import (
+    NOW_MS,
+    OURS,
+    THEIRS,
+    Shop,
+    names_at,
+    outline_of,
+    segment_name,
+)
 from tests.harness.in_memory.memory_storage import MemoryStorage
-
-
-def segment_name(days_ago: float, cluster_id: str = OURS, generation: int = 1) -> str:
-    """Return the name of a segment that ends at the state of outline_of(days_ago)."""
-    revision = 10_000 - int(days_ago * 10)
-    head = SegmentHeader(cluster_id, ((generation, "ab" * 8),), 1, revision - 1, revision)
-    return build_segment_name(head, f"{revision:064x}")
 
 
 def skip_marker_name(revision: int, cluster_id: str = OURS, generation: int = 1) -> str:
