@@ -196,20 +196,22 @@ def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> TextParseEr
     return TextParseError(problem, *compute_position_after(text[:offset]))
 
 
-def _build_dict_rejecting_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def build_dict_rejecting_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Return a JSON object as a dict, or raise ValueError if it repeats a key."""
     result = dict(pairs)
     if len(result) < len(pairs):
         raise ValueError("duplicate key")
     return result
 
 
-def _reject_nan_or_infinity(name: str) -> Never:
+def reject_nan_or_infinity(name: str) -> Never:
+    """Raise ValueError for a constant that Python's parser accepts, but JSON does not have."""
     raise ValueError(f"{name} is not valid JSON")
 
 
 _LENIENT_DECODER: Final = json.JSONDecoder()
 _STRICT_DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_build_dict_rejecting_duplicates, parse_constant=_reject_nan_or_infinity
+    object_pairs_hook=build_dict_rejecting_duplicates, parse_constant=reject_nan_or_infinity
 )
 
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Mapping
-from typing import Any, Final, Never
+from typing import Any, Final
 
 from .. import limits
+from ..base.json_text import build_dict_rejecting_duplicates, reject_nan_or_infinity
 from ..state.names import has_hidden_characters
 
 _UINT_MAX: Final = 2**63 - 1
@@ -29,8 +30,8 @@ def load_json(data: bytes) -> dict[str, Any]:
     try:
         tree = json.loads(
             data.decode("utf-8", errors="strict"),
-            object_pairs_hook=_reject_duplicate_keys,
-            parse_constant=_reject_constant,
+            object_pairs_hook=build_dict_rejecting_duplicates,
+            parse_constant=reject_nan_or_infinity,
             parse_float=_parse_finite_float,
         )
     except (ValueError, RecursionError) as error:
@@ -72,17 +73,6 @@ def read_list(tree: dict[str, Any], key: str, max_items: int) -> list[Any]:
     if not isinstance(value, list) or len(value) > max_items:
         raise ValueError(f"{key} is not a list of at most {max_items} items")
     return value
-
-
-def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    tree = dict(pairs)
-    if len(tree) != len(pairs):
-        raise ValueError("duplicate key")
-    return tree
-
-
-def _reject_constant(name: str) -> Never:
-    raise ValueError(f"{name} is not valid JSON")
 
 
 def _parse_finite_float(digits: str) -> float:
