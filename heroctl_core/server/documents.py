@@ -16,6 +16,7 @@ from ..base.formatting import describe_type, did_you_mean
 from ..base.json_text import replace_non_json_values
 from ..base.redaction import HIDDEN, is_plain_word
 from ..base.text import from_base64
+from ..catalogue.values import invalid_input
 from ..errors import CommandRejected
 from ..responses.resources import SeriesJson
 from ..values.rows import MetricSeries
@@ -43,11 +44,6 @@ class JsonConvertible(Protocol):
 
     def to_json(self) -> dict[str, Any]:
         """Return the value as a JSON object."""
-
-
-def make_invalid_error(message: str) -> CommandRejected:
-    """Return the error for an invalid request document."""
-    return CommandRejected("invalid", message)
 
 
 def serialize_resource(resource: JsonConvertible) -> dict[str, Any]:
@@ -111,12 +107,12 @@ def validate_fields(
     """
     body: dict[str, Any] = call.body  # The route has already checked its type.
     if body.get("kind", kind) != kind:
-        raise make_invalid_error(
+        raise invalid_input(
             f"the body is of kind {_quote_unless_secret(body['kind'], kind)}; allowed here: {kind}"
         )
     name = call.names.get("name")
     if name is not None and body.get(key, name) != name:
-        raise make_invalid_error(
+        raise invalid_input(
             f"the body has the {key} {_quote_unless_secret(body[key], kind)}, "
             f"but the path has {name!r}"
         )
@@ -128,7 +124,7 @@ def validate_fields(
         # A missing space or quote turns part of a secret into a key, usually without a value.
         is_field = is_plain_word(unknown[0]) and body[unknown[0]] is not None
         field = unknown[0] if kind != "secret" or is_field else HIDDEN
-        raise make_invalid_error(f"{kind}: unknown field {field}{suggestion}; allowed: {allowed}")
+        raise invalid_input(f"{kind}: unknown field {field}{suggestion}; allowed: {allowed}")
     return body
 
 
@@ -139,7 +135,7 @@ def require_empty_body(call: ApiCall) -> dict[str, Any]:
         CommandRejected: The body has fields, which would otherwise be silently ignored.
     """
     if call.body is not None and call.body != {}:
-        raise make_invalid_error("this request takes no fields in its body; send {}")
+        raise invalid_input("this request takes no fields in its body; send {}")
     return {}
 
 
@@ -158,20 +154,20 @@ def _quote_unless_secret(value: object, kind: str) -> str:
 def require_field(body: Mapping[str, Any], kind: str, field: str) -> Any:
     """Return a field of the body, or raise CommandRejected if it is missing or null."""
     if body.get(field) is None:
-        raise make_invalid_error(f"{kind}: {field} is missing")
+        raise invalid_input(f"{kind}: {field} is missing")
     return body[field]
 
 
 def parse_secret_value(name: str, text: str | None, encoded: str | None) -> bytes:
     """Return the plaintext value from a secret's document. Errors never quote the value."""
     if (text is None) == (encoded is None):
-        raise make_invalid_error(f"secret {name}: specify exactly one of value and value_base64")
+        raise invalid_input(f"secret {name}: specify exactly one of value and value_base64")
     if text is not None:
         return text.encode()
     try:
         return from_base64(encoded)  # type: ignore[arg-type]
     except (AttributeError, ValueError) as error:
-        raise make_invalid_error(f"secret {name}: value_base64 is not base64") from error
+        raise invalid_input(f"secret {name}: value_base64 is not base64") from error
 
 
 def parse_time_ms(field_label: str, text: object) -> int:
@@ -181,11 +177,11 @@ def parse_time_ms(field_label: str, text: object) -> int:
     try:
         moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
     except (TypeError, ValueError) as error:
-        raise make_invalid_error(
+        raise invalid_input(
             f"{field_label} is {text!r}; allowed: a time such as 2027-01-01T00:00:00Z"
         ) from error
     if moment.tzinfo is None:
-        raise make_invalid_error(f"{field_label} is {text!r} without a time zone; add Z for UTC")
+        raise invalid_input(f"{field_label} is {text!r} without a time zone; add Z for UTC")
     # timestamp() returns float seconds, which can be off by one millisecond.
     delta = moment - datetime(1970, 1, 1, tzinfo=UTC)
     return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
@@ -204,7 +200,7 @@ def parse_expiry_ms(expires: object, now_ms: int) -> int:
         error.hint = "a duration from now, such as 24h or 30d, is also allowed"
         raise
     if end_ms <= now_ms:
-        raise make_invalid_error(f"token: expires is {expires}, which is in the past")
+        raise invalid_input(f"token: expires is {expires}, which is in the past")
     return end_ms
 
 
@@ -217,10 +213,10 @@ def parse_samples(body: Mapping[str, Any]) -> list[tuple[int, Any]]:
     step_s = require_field(body, "metrics", "step_s")
     values = require_field(body, "metrics", "values")
     if not step_s > 0:
-        raise make_invalid_error(f"metrics: step_s is {step_s!r:.40}; allowed: a number above 0")
+        raise invalid_input(f"metrics: step_s is {step_s!r:.40}; allowed: a number above 0")
     # This also rejects NaN, which results from 0 * infinity.
     if not (len(values) - 1) * step_s * 1000 < 2**63:
-        raise make_invalid_error(
+        raise invalid_input(
             "metrics: step_s is too large: the last sample would have no valid time"
         )
     return [(start_ms + round(i * step_s * 1000), value) for i, value in enumerate(values)]
@@ -229,7 +225,7 @@ def parse_samples(body: Mapping[str, Any]) -> list[tuple[int, Any]]:
 def _parse_sample_pairs(pairs: list[list[Any]]) -> Iterator[tuple[int, Any]]:
     for number, pair in enumerate(pairs, 1):
         if len(pair) != 2:
-            raise make_invalid_error(f"metrics: sample {number} must be [time, value]")
+            raise invalid_input(f"metrics: sample {number} must be [time, value]")
         if isinstance(pair[1], str):
-            raise make_invalid_error(f"metrics: value {number} is text, not a number")
+            raise invalid_input(f"metrics: value {number} is text, not a number")
         yield parse_time_ms(f"metrics: sample {number}", pair[0]), pair[1]

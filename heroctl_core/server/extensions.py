@@ -11,11 +11,11 @@ from typing import Final
 from ..base.text import from_base64
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.extensions.tables import ExtensionTable
+from ..catalogue.values import invalid_input
 from ..errors import CommandRejected, NotApplied, UsageError
 from ..responses.common import Base64, PageJson
 from ..responses.resources import CallResultJson, ExtensionRowJson
 from ..values.rows import ExtensionRow
-from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
 from .pages import PAGE_QUERY, ListSource, build_list_reply, encode_page
@@ -68,7 +68,7 @@ def call_extension(
     try:
         data = from_base64(payload)
     except ValueError as error:
-        raise documents.make_invalid_error("call: payload is not base64") from error
+        raise invalid_input("call: payload is not base64") from error
     table = _get_permitted_table(node, actor, name, "write")
     called = table.call(data, request_id=call.request_id, actor=actor)
     document: CallResultJson = {"revision": called.revision}

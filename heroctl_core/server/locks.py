@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 from .. import limits
 from ..base.futures import map_future
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.values import check_name
+from ..catalogue.values import check_name, invalid_input
 from ..raft.interface import Renewal, Waiter
 from ..raft.leases.waiter_ids import LockTurn
 from ..responses.common import HexId, Name
@@ -21,7 +21,6 @@ from ..responses.resources import LockJson, LockRenewalJson, LockTurnJson
 from ..state.commands import Command
 from ..state.lock_commands import DropLocks
 from ..state.names import has_hidden_characters
-from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
 from .query import Query, flag
@@ -145,7 +144,7 @@ def await_lock_turn(
     places without renewals.
     """
     if not _SESSION_PATTERN.fullmatch(session):
-        raise documents.make_invalid_error(f"session: {session[:40]!r} is not 16 hex digits")
+        raise invalid_input(f"session: {session[:40]!r} is not 16 hex digits")
 
     def build_lock_turn_reply(turn: LockTurn) -> ApiReply:
         waiters = sorted(map(bytes.hex, turn.may_try or ()))
@@ -186,12 +185,12 @@ def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:
                 "waited_ms": int(ms),
             } if 0 <= ms <= _WAITED_MS_MAX:
                 if has_hidden_characters(holder) or len(holder.encode()) > limits.NAME_BYTES:
-                    raise documents.make_invalid_error(
+                    raise invalid_input(
                         "renewal: holder is too long or contains invisible characters"
                     )
                 yield Waiter(_parse_hex_id("waiter", waiter), check_name("lock", lock), holder, ms)
             case _:
-                raise documents.make_invalid_error(
+                raise invalid_input(
                     "renewal: each waiting entry needs a valid waiter, lock, holder and waited_ms"
                 )
 
@@ -212,5 +211,5 @@ def release_lock(name: str, lease: _Lease) -> Command:
 
 def _parse_hex_id(field: str, text: Any) -> bytes:
     if not isinstance(text, str) or not _ID_PATTERN.fullmatch(text):
-        raise documents.make_invalid_error(f"{field}: {str(text)[:40]!r} is not 32 hex digits")
+        raise invalid_input(f"{field}: {str(text)[:40]!r} is not 32 hex digits")
     return bytes.fromhex(text)

@@ -24,6 +24,7 @@ from ..catalogue.accessors import CatalogueParts
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.payloads import build_transaction
 from ..catalogue.resources.base import Resource
+from ..catalogue.values import invalid_input
 from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
@@ -135,7 +136,7 @@ def _require_choice(
         quoted = (
             repr(word) if isinstance(word, str) and is_plain_word(word) else describe_type(word)
         )
-        raise documents.make_invalid_error(f"{label}: {field} is {quoted}; allowed: {choices}")
+        raise invalid_input(f"{label}: {field} is {quoted}; allowed: {choices}")
     return word
 
 
@@ -178,14 +179,14 @@ def _build_transaction_part(
     call = item.call
     service = get_service(node, item.kind)
     if item.action != "expect" and not isinstance(service, Resource):
-        raise documents.make_invalid_error(f"a {item.kind} supports only the action expect")
+        raise invalid_input(f"a {item.kind} supports only the action expect")
     if item.action == "put":
         return cast("Command", PUT_ROUTES[item.kind].run(node, actor, call))
     part: Command | Expectation
     if isinstance(service, Resource) and item.action == "delete":
         part = service.delete_command(item.name, expect=call.expect)
     elif call.expect is None:
-        raise documents.make_invalid_error("expect is missing")
+        raise invalid_input("expect is missing")
     else:
         part = service.expectation(item.name, call.expect)
     documents.validate_fields(call, item.kind)

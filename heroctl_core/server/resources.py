@@ -12,6 +12,7 @@ from ..base.formatting import quote_last_argument
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.catalogue import ResourceServices
+from ..catalogue.values import invalid_input
 from ..kinds import KINDS
 from ..responses.cluster import KeyRotationJson
 from ..responses.common import ListJson, WrittenJson
@@ -264,7 +265,7 @@ def _parse_token_fields(
 ) -> tuple[list[str], list[str], int | None]:
     """Return the policies, roles and expiry time of a token's document."""
     if policies is None and roles is None:
-        raise documents.make_invalid_error("token: policies is missing")
+        raise invalid_input("token: policies is missing")
     expires_ms = (
         None if expires is None else documents.parse_expiry_ms(expires, node.acl._time_ms())
     )

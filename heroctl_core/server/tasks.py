@@ -11,10 +11,10 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 from ..catalogue.access_control.authorization import Actor
+from ..catalogue.values import invalid_input
 from ..responses.resources import TaskClaimJson, TaskJson, TaskRunJson
 from ..tasks.records import serialize_run
 from ..values.tasks import DEFAULT_BACKOFF_S, TaskRun, TaskRunState
-from . import documents
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .resource_routes import declare_delete_route, declare_read_routes
@@ -93,7 +93,7 @@ def claim_task(
 
     plan = build_plan(cron, zone, late_s, on_lost, retries, backoff_s)
     if fence < 1:
-        raise documents.make_invalid_error("claim: fence must be the revision of the lock")
+        raise invalid_input("claim: fence must be the revision of the lock")
     holder = TaskHolder(runner, fence)
     if claimed := node.tasks._claim(name, plan, holder, actor=actor):
         return {"run": {"backoff_s": None, **serialize_run(claimed)}, "idle": None}
@@ -125,12 +125,10 @@ def end_task(
     lost, that attempt does not count toward its limit.
     """
     if state not in (TaskRunState.DONE, TaskRunState.FAILED, "stopping"):
-        raise documents.make_invalid_error("end: state must be done, failed or stopping")
+        raise invalid_input("end: state must be done, failed or stopping")
     # The run may be added to a restored record, where an unreadable value would remain.
     if not 0 <= due_ms <= _DUE_MS_MAX or min(attempt, fence) < 1:
-        raise documents.make_invalid_error(
-            "end: due_ms, attempt and fence must be those of the claimed run"
-        )
+        raise invalid_input("end: due_ms, attempt and fence must be those of the claimed run")
     run = TaskRun(due_ms, due_ms, due_ms, attempt=attempt, fence=fence)
     if state == "stopping":
         node.tasks._record_stopping(name, run, actor=actor)

@@ -18,11 +18,11 @@ from ...base.companions import run_on_companion
 from ...base.files import wrap_os_errors, write_all
 from ...base.formatting import format_repr_digest
 from ...catalogue.access_control.authorization import Actor, check_no_rows_hidden
+from ...catalogue.values import invalid_input
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import CommandRejected, Overloaded
 from ...responses.restores import FILE_KEY_HEADER, KEY_HEADER
 from .. import restores, wire
-from ..documents import make_invalid_error
 from ..node_interface import ApiNode
 from .auth import NO_ACTOR, RequestAuthenticator, make_unauthenticated_error
 from .exchange import HttpExchange
@@ -208,7 +208,7 @@ def _bind_archive_key_from_header(
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise make_invalid_error(f"{FILE_KEY_HEADER} must be a key of {KEY_BYTES} bytes in base64")
+        raise invalid_input(f"{FILE_KEY_HEADER} must be a key of {KEY_BYTES} bytes in base64")
     return partial(restore, file_key=key)
 
 
