@@ -197,15 +197,13 @@ def build_service_client(addr: str | None) -> Client:
     )
 
 
-def build_client_factory(
-    addr: str | None, timeout_s: float = FAIL_FAST_TIMEOUT_S
-) -> Callable[[], Client]:
+def build_client_factory(addr: str | None) -> Callable[[], Client]:
     """Return a function that connects to the selected node and works on any thread."""
     context = click.get_current_context()
 
     def open_client() -> Client:
         with context.scope(cleanup=False):
-            return connect(addr, timeout_s=timeout_s)
+            return connect(addr)
 
     return open_client
 

@@ -106,7 +106,6 @@ class LocalCluster:
         *,
         size: int = 3,
         name: str = "local",
-        node_prefix: str = "node",
         ports: Iterable[int] | None = None,
         election_timeout_ms: int = 1000,
         map_peer_addresses: Callable[[Mapping[str, str]], Mapping[str, str]] = dict,
@@ -119,7 +118,6 @@ class LocalCluster:
             directory: The directory that holds all files of the cluster.
             size: The number of nodes.
             name: The cluster name.
-            node_prefix: The prefix of the node names in a new directory.
             ports: Preferred ports, two per node. Others are chosen unless all are free.
             election_timeout_ms: The Raft election timeout.
             map_peer_addresses: Maps the nodes' Raft addresses to the addresses that their peers
@@ -135,7 +133,7 @@ class LocalCluster:
             generate_key_file(self.key_file)
         layout_file = self.directory / "cluster.json"
         if not layout_file.exists():
-            nodes = _assign_node_addresses(node_prefix, size, ports)
+            nodes = _assign_node_addresses(size, ports)
             write_atomic(layout_file, json.dumps({"name": name, "nodes": nodes}, indent=2).encode())
         layout = json.loads(layout_file.read_bytes())
         if len(layout["nodes"]) != size:
@@ -401,9 +399,7 @@ def is_settled(statuses: Sequence[StatusJson], *, voter_count: int) -> bool:
     return len({status["leader"] for status in statuses}) == 1
 
 
-def _assign_node_addresses(
-    node_prefix: str, size: int, ports: Iterable[int] | None
-) -> list[dict[str, str]]:
+def _assign_node_addresses(size: int, ports: Iterable[int] | None) -> list[dict[str, str]]:
     """Assign a name and addresses to each node, using `ports` if all of them are free."""
     chosen = list(ports or ())[: 2 * size]
     if (
@@ -413,7 +409,7 @@ def _assign_node_addresses(
     ):
         chosen = find_free_ports(2 * size)
     return [
-        {"name": f"{node_prefix}-{i + 1}", "api": f"127.0.0.1:{api}", "raft": f"127.0.0.1:{raft}"}
+        {"name": f"node-{i + 1}", "api": f"127.0.0.1:{api}", "raft": f"127.0.0.1:{raft}"}
         for i, (api, raft) in enumerate(zip(chosen[::2], chosen[1::2], strict=True))
     ]
 

@@ -27,9 +27,7 @@ class NotCanonical(ValueError):
     """A value has no canonical form. The message gives the path within it and the reason."""
 
 
-def canonicalize(
-    value: object, *, label: str = "value", depth: int = 0, binary: bool = True
-) -> Any:
+def canonicalize(value: object, *, label: str = "value", binary: bool = True) -> Any:
     """Return a copy of `value` with its map keys in canonical order.
 
     Raises:
@@ -40,7 +38,7 @@ def canonicalize(
     # product of their lengths.
     steps: list[str | int] = []
     try:
-        return _canonicalize_value(value, steps, depth, binary=binary)
+        return _canonicalize_value(value, steps, depth=0, binary=binary)
     except NotCanonical as error:
         path = "".join([f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps])
         raise NotCanonical(f"{label}{path} {error}") from None

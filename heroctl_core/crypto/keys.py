@@ -30,7 +30,6 @@ from ..base.files import write_atomic
 from ..base.formatting import shell_quote
 from ..base.hidden_values import HiddenBytes, HiddenText, hide
 from ..base.secret_files import find_paste_error, parse_secret
-from ..base.secret_files import resolve_credential_path as resolve_credential_path
 from ..base.text import from_base64
 from ..base.user import expand_own_home
 from ..errors import FileFault, NoKey, UsageError

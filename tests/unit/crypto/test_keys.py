@@ -17,13 +17,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.base.files import write_atomic
+from heroctl_core.base.secret_files import resolve_credential_path
 from heroctl_core.crypto.keys import (
     BackupKey,
     KeyUnwrapError,
     generate_key_file,
     load_key_file,
     parse_key,
-    resolve_credential_path,
 )
 from heroctl_core.errors import NoKey, UsageError
 from tests.harness.paths import ROOT
