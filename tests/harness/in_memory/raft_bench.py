@@ -144,7 +144,7 @@ class RaftBench:
     def run_iteration(self, letter: str) -> RaftNode:
         """Run one event-loop iteration of a node."""
         self.nodes[letter].run_iteration()
-        self.nodes[letter].notify_callers()
+        self.nodes[letter].proposals.notify_callers()
         return self.nodes[letter]
 
     def receive(self, letter: str, sender: str, frame: list[Any]) -> list[list[Any]]:

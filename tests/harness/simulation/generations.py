@@ -160,7 +160,7 @@ class GenerationWorld:
         try:
             if member.node is not None:
                 member.node.run_iteration()
-                member.node.notify_callers()
+                member.node.proposals.notify_callers()
             if member.next_check_s <= self.now_s and member.generations is not None:
                 member.next_check_s = self.now_s + _RULE_CHECK_INTERVAL_S
                 member.generations.apply_rules(self.now_s)

@@ -340,7 +340,7 @@ class MajorityWorld(GenerationWorld):
             self.connections.deliver_to(member)
             self._stale_reads.check(member)
             wait_s = node.run_iteration()
-            node.notify_callers()
+            node.proposals.notify_callers()
         member.next_iteration_s = self.now_s + wait_s
         if member.next_check_s <= self.now_s:
             is_starting = node is None or not node.may_vote

@@ -259,7 +259,7 @@ class World:
 
     def _run_iteration(self, node: RaftNode, host: Host) -> None:
         wait_s = node.run_iteration()
-        node.notify_callers()
+        node.proposals.notify_callers()
         host.wakes_s = host.clock.now_s + min(wait_s, 0.1)
 
     # -- The run

@@ -188,7 +188,11 @@ def test_unanswered_request_is_forgotten() -> None:
         pending.start_read_index_request()
     clock.advance(READ_TIMEOUT_S)
     pending.fail_expired()
-    assert not pending.has_pending
+    assert not pending._inbox
+    assert not pending._waiting
+    assert not pending._rounds
+    assert not pending._requested
+    assert not pending._confirmed
 
 
 def test_read_is_retried_after_reconnecting_to_the_leader() -> None:
