@@ -25,7 +25,7 @@ is never assigned twice or reused.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Literal, Self
 
 from . import limits
 from .base.quoting import shorten
@@ -41,6 +41,8 @@ REJECT_REASONS: Final = {
     "too_large": (2, 413),
     "request_expired": (14, 409),
 }
+# The failures of a bucket on which a caller in the same process bases a decision or its advice.
+_BucketFault = Literal["no_bucket", "no_key", "wrong_key", "expired_key", "unknown_ca"]
 
 
 class HeroctlError(Exception):
@@ -59,6 +61,8 @@ class HeroctlError(Exception):
     http_status: int = 500
     default_hint: ClassVar[str | None] = None
     _unknown_route: str | None = None  # The method and path, if the node has no such route.
+    _fault: _BucketFault | None = None
+    _hint_suffix = ""  # The end of the hint, if it offers more than the remedy for `_fault`.
 
     def __init__(self, message: str, *, hint: str | None = None) -> None:
         self.message = redact(message)
@@ -74,6 +78,10 @@ class HeroctlError(Exception):
     def hint(self, hint: str | None) -> None:
         self._hint = hint and redact(hint)
         self.__notes__ = [] if hint is None else [f"hint: {self._hint}"]
+
+    def _with_fault(self, fault: _BucketFault | None) -> Self:
+        self._fault = fault
+        return self
 
     def _describe_at(self, location: str) -> str:
         """Return the message for a text that already names the backup destination `location`."""

@@ -198,19 +198,15 @@ def choose_cluster(storage: Storage, requested: str | None, *, with_deleted: boo
 
     `with_deleted` also accepts a cluster whose snapshots are left only as former versions.
     """
-    from heroctl_core.backup.storage.s3_errors import (
-        NO_CREDENTIALS_HINT,
-        adapt_hint_to_options,
-        adapt_hint_to_recovery,
-    )
+    from heroctl_core.backup.storage.s3_errors import adapt_hint_to_options, adapt_hint_to_recovery
 
     try:
         current = list_clusters(storage)
     except StorageError as error:
-        if error.hint == NO_CREDENTIALS_HINT and not _are_personal_settings_hidden():
-            error.hint = "set the AWS variables or AWS_PROFILE, or pass --s3-credentials FILE"
         adapt_hint_to_options(error)
         adapt_hint_to_recovery(error, storage)
+        if error._fault == "no_key" and not _are_personal_settings_hidden():
+            error.hint = "set the AWS variables or AWS_PROFILE, or pass --s3-credentials FILE"
         raise
     url = format_destination(storage)
     deleted = set[str]()

@@ -29,7 +29,7 @@ from ..base.user import find_temp_dir
 from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
 from ..config.s3_providers import build_lifecycle_rule
-from ..errors import HeroctlError, StorageDenied, StorageError
+from ..errors import HeroctlError, StorageDenied, StorageError, _BucketFault
 from .inventory.destination_contents import predict_3_2_1_shortfalls
 from .inventory.former_keys import find_former_key_uses
 from .naming.names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
@@ -79,6 +79,7 @@ class Finding:
     text: str
     action: str = ""
     _transfers_work: bool = field(default=False, kw_only=True, repr=False, compare=False)
+    _fault: _BucketFault | None = field(default=None, kw_only=True, repr=False, compare=False)
 
     def to_json(self) -> DiagnosisJson:
         """Serialize the finding for the API and the command line.
@@ -101,7 +102,9 @@ def ok_finding(subject: str, text: str) -> Finding:
 
 def finding_from_error(subject: str, error: HeroctlError, level: Level = Level.FAIL) -> Finding:
     """Return a finding with the message and hint of an error."""
-    return Finding(level, subject, error._describe_at(subject), error.hint or "")
+    return Finding(
+        level, subject, error._describe_at(subject), error.hint or "", _fault=error._fault
+    )
 
 
 def check_destination(

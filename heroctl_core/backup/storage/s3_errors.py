@@ -99,18 +99,13 @@ _OPERATIONS: Final = {  # The description of each operation, and the permission 
     "list_parts": ("list the parts of", "s3:ListMultipartUploadParts"),
     "abort_multipart_upload": ("abort the upload to", "s3:AbortMultipartUpload"),
 }
-_EXPIRED: Final = "the credentials have expired"
+_EXPIRED_CODES: Final = ("ExpiredToken", "TokenRefreshRequired")
 _CREDENTIAL_ERRORS: Final = {
-    "ExpiredToken": _EXPIRED,
-    "TokenRefreshRequired": _EXPIRED,
+    **dict.fromkeys(_EXPIRED_CODES, "the credentials have expired"),
     "InvalidToken": "the session token is not valid",
     "InvalidAccessKeyId": "the server does not recognize the access key",
     "SignatureDoesNotMatch": "the secret access key does not match the access key",
 }
-NO_BUCKET_HINT: Final = "create the bucket, or correct this destination's bucket setting"
-NO_CREDENTIALS_HINT: Final = (
-    "set access_key_id and secret_access_key, or configure the standard AWS credentials"
-)
 _MISSING_CODES: Final = frozenset({"NoSuchKey", "NoSuchVersion", "NoSuchUpload", "404"})
 _OPTIONAL_OPERATIONS: Final = (
     frozenset(  # Not every store supports these lock and version operations.
@@ -176,7 +171,6 @@ KEY_HINT: Final = (
     "AWS_* variables; if it is in the output of heroctl config show --shared, correct it with "
     "heroctl config share FILE"
 )
-CA_HINT: Final = "set ca_file to the certificate of its CA"
 _GIVEN_KEY_HINT: Final = "check the access key and its secret, then repeat this command"
 _EXPIRED_KEY_HINT: Final = "renew the credentials, then repeat this command"
 
@@ -192,9 +186,12 @@ def classify_error_response(
         text = f"{prefix}: this machine's clock is {abs(response.skew_s):.0f} s {side} the server's"
         return S3Failure(StorageDenied(text, hint="set the clock: timedatectl set-ntp true"))
     if response.code == "NoSuchBucket":
-        return S3Failure(StorageDenied(f"{prefix}: there is no such bucket", hint=NO_BUCKET_HINT))
+        hint = "create the bucket, or correct this destination's bucket setting"
+        error = StorageDenied(f"{prefix}: there is no such bucket", hint=hint)
+        return S3Failure(error._with_fault("no_bucket"))
     if response.code in _CREDENTIAL_ERRORS:
         error = StorageDenied(f"{prefix}: {_CREDENTIAL_ERRORS[response.code]}", hint=KEY_HINT)
+        error._fault = "expired_key" if response.code in _EXPIRED_CODES else "wrong_key"
         return S3Failure(error, RetryAction.RENEW)
     if _is_storage_full(response):
         text = f"{prefix}: {FULL_MESSAGE} ({format_s3_error_response(response)})"
@@ -289,20 +286,20 @@ def format_s3_error_response(response: S3ErrorResponse) -> str:
 
 def has_expired_credentials(error: HeroctlError) -> bool:
     """Check whether a request failed because the bucket reported its credentials as expired."""
-    return isinstance(error, StorageDenied) and _EXPIRED in error.message
+    return isinstance(error, StorageDenied) and error._fault == "expired_key"
 
 
 def adapt_key_hint(error: HeroctlError) -> None:
     """Replace the advice to correct a configured access key, also inside a longer hint."""
-    if error.hint is not None:
+    if error._fault in ("wrong_key", "expired_key"):
         advice = _EXPIRED_KEY_HINT if has_expired_credentials(error) else _GIVEN_KEY_HINT
-        error.hint = error.hint.replace(KEY_HINT, advice)
+        error.hint = advice + error._hint_suffix
 
 
 def adapt_hint_to_options(error: HeroctlError) -> None:
     """Replace a hint about server.yaml for a bucket that was given on the command line."""
     adapt_key_hint(error)
-    if error.hint == CA_HINT:
+    if error._fault == "unknown_ca":
         error.hint = "pass the certificate of its CA with --s3-ca-file FILE"
 
 
@@ -314,11 +311,11 @@ def adapt_hint_to_recovery(
     `uses_aws_settings` means that the command reads the shell's AWS variables and ~/.aws.
     """
     adapt_key_hint(error)
-    if error.hint == NO_BUCKET_HINT:
+    if error._fault == "no_bucket":
         error.hint = "check the bucket's name and endpoint, or use another URL in the recovery kit"
-    elif error.hint == NO_CREDENTIALS_HINT and uses_aws_settings:
+    elif error._fault == "no_key" and uses_aws_settings:
         error.hint = "set the AWS variables or AWS_PROFILE"
-    elif error.hint == NO_CREDENTIALS_HINT:
+    elif error._fault == "no_key":
         error.hint = (
             "AWS variables and ~/.aws are ignored, so give the access key in a file: "
             f"{format_recover_command(storage)} --s3-credentials FILE --key-file KIT"

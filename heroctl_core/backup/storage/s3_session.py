@@ -165,4 +165,5 @@ def _read_credential_file(config: Storage, path: Path) -> str:
     try:
         return HiddenText(read_secret(path))
     except FileFault as error:
-        raise StorageDenied(f"{config.name}: {error}", hint=error.hint or KEY_HINT) from error
+        denial = StorageDenied(f"{config.name}: {error}", hint=error.hint or KEY_HINT)
+        raise denial._with_fault(None if error.hint else "wrong_key") from error

@@ -47,7 +47,7 @@ def check_new_destinations(
     for finding in diagnose_backup_destinations(config, key_ids, SystemClock(), cluster_id):
         message = f"{finding.subject}: {finding.text}"
         if finding.subject in names and finding.level is Level.FAIL:
-            raise StorageError(message, hint=finding.action or None)
+            raise StorageError(message, hint=finding.action or None)._with_fault(finding._fault)
         if finding.level is not Level.OK:
             warnings.append(message)
     for storage in unlisted:  # The denial was temporary, and must not hide another cluster.

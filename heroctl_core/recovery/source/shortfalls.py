@@ -184,7 +184,9 @@ def refuse_older_state(
     can_backup_help = is_in_cluster and not is_write_only
     back_up = "store the running cluster's state: heroctl backup run" if can_backup_help else None
     hint = "; or ".join(filter(None, (error.hint, back_up, alternative)))
-    raise type(error)(error.message, hint=hint)
+    refusal = type(error)(error.message, hint=hint)._with_fault(error._fault)
+    refusal._hint_suffix = hint[len(error.hint or "") :]
+    raise refusal
 
 
 def describe_unreadable(error: HeroctlError, consequence: str, name: str = "") -> HeroctlError:
@@ -192,5 +194,5 @@ def describe_unreadable(error: HeroctlError, consequence: str, name: str = "") -
     subject = "" if name in error.message else f"{name}: "
     text = f"{subject}{error.message}; {consequence}"
     if isinstance(error, StorageError):
-        return type(error)(text, hint=error.hint)
+        return type(error)(text, hint=error.hint)._with_fault(error._fault)
     return RecoveryError(text, hint=error.hint)

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from heroctl_core.backup.destination_doctor import finding_from_error
 from heroctl_core.backup.storage.s3_errors import (
     RetryAction,
     S3ErrorResponse,
+    adapt_key_hint,
     classify_error_response,
+    has_expired_credentials,
     may_reject_region,
 )
+from heroctl_core.config.model import Config, Storage
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
+from heroctl_core.node.backups import destination_check
+from heroctl_core.recovery.source.shortfalls import describe_unreadable
 
 USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform: "
 
@@ -157,3 +163,33 @@ def test_only_a_limit_on_storage_means_full(response: S3ErrorResponse, *, is_ful
 )
 def test_rejected_region_is_recognized(response: S3ErrorResponse, *, expected: bool) -> None:
     assert may_reject_region(response) is expected
+
+
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [("ExpiredToken", "renew"), ("TokenRefreshRequired", "renew"), ("InvalidToken", "check")],
+)
+def test_rejected_key_is_recognized_whatever_the_error_says(code: str, advice: str) -> None:
+    """Automatic recovery waits for an expired key, so that must not depend on the wording."""
+    response = S3ErrorResponse(400, code)
+    cause = classify_error_response("far", "s3://far/", "get_object", response).error
+    cause.message = cause.hint = "reworded"
+    error = describe_unreadable(cause, "this restore needs it")
+    assert has_expired_credentials(error) is (advice == "renew")
+    adapt_key_hint(error)
+    assert str(error.hint).startswith(advice)
+
+
+def test_rejected_key_is_recognized_after_a_destination_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """`heroctl init` gets the error through a finding, and has no settings to correct yet."""
+    response = S3ErrorResponse(403, "InvalidAccessKeyId")
+    cause = classify_error_response("far", "s3://far/", "put_object", response).error
+    findings = [finding_from_error("far", cause)]
+    monkeypatch.setattr(destination_check, "diagnose_backup_destinations", lambda *_: findings)
+    far = Storage("s3", "far", bucket="far")
+    with pytest.raises(StorageError) as raised:
+        destination_check.check_new_destinations(Config(), [far], [], is_restored=True)
+    adapt_key_hint(raised.value)
+    assert raised.value.hint == "check the access key and its secret, then repeat this command"

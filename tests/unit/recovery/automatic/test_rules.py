@@ -8,6 +8,7 @@ import pytest
 
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import build_archive_name
+from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
     Damaged,
@@ -245,7 +246,12 @@ def test_deleted_snapshot_holds_only_its_cluster_even_if_it_is_unreadable() -> N
 
 @pytest.mark.parametrize(
     "error",
-    [StorageUnavailable("main: no response"), StorageDenied("main: the credentials have expired")],
+    [
+        StorageUnavailable("main: no response"),
+        classify_error_response(
+            "main", "s3://main/", "list_object_versions", S3ErrorResponse(400, "ExpiredToken")
+        ).error,
+    ],
 )
 def test_outage_of_the_version_listing_prevents_a_new_cluster(error: StorageError) -> None:
     snapshots = MemoryStorage("main")

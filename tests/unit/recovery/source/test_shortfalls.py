@@ -331,4 +331,5 @@ def test_credentials_that_expire_during_recover_are_to_be_renewed(
         pass
     hint = str(refusal.value.hint)
     assert hint.startswith("renew the credentials, then repeat this command")
+    assert ("; or only if the credentials cannot be renewed" in hint) is (fault != "snapshot")
     assert "config share" not in hint and "--allow-older" not in hint
