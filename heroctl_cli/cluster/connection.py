@@ -116,19 +116,14 @@ def connect(
             key_file=tls.key_file,
             timeout_s=timeout_s,
         )
-    try:
-        return connect_to_local_node(data_dir, timeout_s)
-    except Unreachable as error:
-        if error.hint == _NO_NODE_HINT and _is_embedded_node_selected(data_dir):
-            error.hint = "start the program that embeds the node; without peers, with socket=True"
-        elif error.hint == _NO_NODE_HINT and data_dir is None:
-            error.hint = _suggest_contexts() or error.hint
-        raise
+    return connect_to_local_node(data_dir, timeout_s, lambda: _advise_without_local_node(data_dir))
 
 
-def _is_embedded_node_selected(data_dir: Path | None) -> bool:
+def _advise_without_local_node(data_dir: Path | None) -> str | None:
     directory = data_dir or os.environ.get("HEROCTL_DATA_DIR")
-    return bool(directory) and os.access(f"{directory}/arguments.json", os.F_OK)
+    if directory and os.access(f"{directory}/arguments.json", os.F_OK):
+        return "start the program that embeds the node; without peers, with socket=True"
+    return _suggest_contexts() if data_dir is None else None
 
 
 def _suggest_contexts() -> str | None:
@@ -140,15 +135,21 @@ def _suggest_contexts() -> str | None:
 
 
 def connect_to_first_reachable(
-    addresses: Sequence[str], *, timeout_s: float = FAIL_FAST_TIMEOUT_S, **credentials: Any
+    addresses: Sequence[str],
+    *,
+    timeout_s: float = FAIL_FAST_TIMEOUT_S,
+    advise: Callable[[], str | None] = lambda: None,
+    **credentials: Any,
 ) -> Client:
     """Return a client that is connected to the first reachable node in `addresses`.
+
+    `advise` may return a hint that replaces the general advice to start a node.
 
     Raises:
         Unreachable: No node responded. The message lists all of them.
     """
     if not addresses:
-        raise Unreachable("no node address is known", hint=_NO_NODE_HINT)
+        raise Unreachable("no node address is known", hint=advise() or _NO_NODE_HINT)
     client = Client(
         addresses,
         ca_setting="HEROCTL_CACERT",
@@ -161,7 +162,7 @@ def connect_to_first_reachable(
     try:
         return client.connect()
     except Unreachable as error:
-        error.hint = error.hint or _NO_NODE_HINT
+        error.hint = error.hint or advise() or _NO_NODE_HINT
         raise
 
 
@@ -209,11 +210,13 @@ def build_client_factory(addr: str | None) -> Callable[[], Client]:
 
 
 def connect_to_local_node(
-    data_dir: Path | None = None, timeout_s: float = FAIL_FAST_TIMEOUT_S
+    data_dir: Path | None = None,
+    timeout_s: float = FAIL_FAST_TIMEOUT_S,
+    advise: Callable[[], str | None] = lambda: None,
 ) -> Client:
     """Return a client for the local node, ignoring any address in the environment."""
     addresses = [f"unix:{path}" for path in dict.fromkeys(discovery.find_socket_paths(data_dir))]
-    return connect_to_first_reachable(addresses, timeout_s=timeout_s)
+    return connect_to_first_reachable(addresses, timeout_s=timeout_s, advise=advise)
 
 
 def is_cluster_specified(addr: str | None) -> bool:

@@ -18,7 +18,6 @@ SILENT_S: Final = 300.0  # This is longer than a reboot.
 CLOCK_SKEW_MAX_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
 STATE_AHEAD_S: Final = 180.0  # A brief clock jump causes a smaller offset.
 REFUSED_REQUESTS_MIN: Final = 100  # Clients retry, so a few refusals need no operator.
-_NO_QUORUM: Final = "too few voters respond for a quorum"
 
 
 def check_read_only(facts: AlertFacts) -> ProblemsBySubject:
@@ -59,31 +58,22 @@ def find_unresponsive_members(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def _describe_unresponsive_member(name: str, seconds: float, facts: AlertFacts) -> AlertProblem:
-    tolerance = _describe_failure_tolerance(facts)
     message = f"{name} has not responded"
     since_ms = None
     if not math.isinf(seconds):
         message += f" for {format_age(int(seconds))}"
         since_ms = facts.now_ms - int(seconds * 1000)
-    if tolerance == _NO_QUORUM:  # The usual advice, to remove the member, would fail.
-        advice = "start the node; if its machine is permanently lost, follow the steps in"
-        return AlertProblem(
-            message, tolerance, since_ms, advice=advice, commands=("heroctl status",)
-        )
-    return AlertProblem(message, tolerance, since_ms)
-
-
-def _describe_failure_tolerance(facts: AlertFacts) -> str:
-    """Say how many more voters can fail. A voter counts as failed as soon as it is silent."""
     if not facts.voter_count:
-        return ""
+        return AlertProblem(message, since_ms=since_ms)
     quorum = facts.voter_count // 2 + 1
+    # A voter counts as failed as soon as it is silent.
     spare_count = facts.voter_count - len(facts.silent) - quorum
-    if spare_count < 0:
-        return _NO_QUORUM
-    if spare_count == 0:
-        return "the cluster can survive no further failure"
-    return f"the cluster can survive {format_count(spare_count, 'more failure')}"
+    if spare_count < 0:  # The usual advice, to remove the member, would fail.
+        cause = "too few voters respond for a quorum"
+        advice = "start the node; if its machine is permanently lost, follow the steps in"
+        return AlertProblem(message, cause, since_ms, advice=advice, commands=("heroctl status",))
+    failures = format_count(spare_count, "more failure") if spare_count else "no further failure"
+    return AlertProblem(message, f"the cluster can survive {failures}", since_ms)
 
 
 def find_new_members(facts: AlertFacts) -> ProblemsBySubject:

@@ -238,6 +238,7 @@ def _substitute_environment_variables(
             for name in missing:
                 message = _describe_missing_variable(name, path)
                 document.problems.append((document.locate(path), path, message))
+                document.has_unset_variable |= name.isidentifier()
         variables[path] = ", ".join(names)
     return variables
 
@@ -298,8 +299,8 @@ def _validate_document(
     problems += [p for p in _find_non_loopback_addresses(document) if p[1] not in reported_paths]
     if problems:
         lines = [format_problem(name, *problem) for problem in sorted(problems, key=lambda p: p[0])]
-        has_unset = any(message.startswith(UNSET_VARIABLE) for _, _, message in problems)
-        raise ConfigError("\n".join(lines), hint=advise_setting_variable() if has_unset else None)
+        hint = advise_setting_variable() if document.has_unset_variable else None
+        raise ConfigError("\n".join(lines), hint=hint)
     return blocks
 
 

@@ -17,7 +17,7 @@ from . import explain
 from .combinations import COMBINATION_CHECKS
 from .model import Secret
 from .options import REQUIRED, Key, Option, list_keys
-from .yaml_text import AMBIGUOUS, ParsedDocument, parse_bool_or_int
+from .yaml_text import AdviceToQuote, ParsedDocument, parse_bool_or_int
 
 
 class ConfigValidator:
@@ -123,7 +123,7 @@ class ConfigValidator:
         It advises quotes, which a key for a number or a boolean rejects too.
         """
         problems = self._document.problems
-        ambiguous = [each for each in problems if each[1] == path and AMBIGUOUS in each[2]]
+        ambiguous = [p for p in problems if p[1] == path and isinstance(p[2], AdviceToQuote)]
         for problem in ambiguous:
             problems.remove(problem)
         return bool(ambiguous)

@@ -13,7 +13,6 @@ from ...base.memory_limit import get_memory_limit
 from ...catalogue.records.backup_records import CopyState, list_active_locations
 from ...catalogue.records.earlier_cluster import (
     KEEP_NEW_CLUSTER,
-    WARNING_PREFIX,
     has_original_history,
     read_earlier_cluster,
 )
@@ -64,8 +63,8 @@ def gather_status(wiring: NodeWiring) -> Status:
     earlier = read_earlier_cluster(records, machine.epoch)
     if earlier or not has_original_history(records, machine.epoch):
         # The node that formed the cluster warns on its own only until the leader has looked.
-        warnings = (text for text in raft.warnings if not text.startswith(WARNING_PREFIX))
-        raft = replace(raft, warnings=tuple(warnings))
+        own = node.runtime.generations.settings.old_backups
+        raft = replace(raft, warnings=tuple(text for text in raft.warnings if text != own))
     is_held = node.runtime.generations.hold is not None  # The hold has its own warning.
     if config.expected_voters == 0 and not raft.cluster_id and not is_held:
         raft = replace(raft, warnings=(*raft.warnings, _describe_empty_node(config)))
