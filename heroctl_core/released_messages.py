@@ -38,6 +38,15 @@ OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")  # A next step afte
 # A scheduler up to release 0.7.0 says only in a machine's description that a version is ready.
 READY_VERSION: Final = "{} ready"
 UNREACHABLE_MEMBER: Final = "{} is unreachable at {}: "  # The reason follows name and address.
+# A machine without data knows no destination, because they are in the shared configuration.
+RECOVER_HINT: Final = (
+    "to recover a lost cluster from the URL in its kit: heroctl recover URL --key-file KIT"
+)
+ENDS_WITH_BEFORE_OPTION: Final = re.compile(r"(?::|with) --before \d+$")  # A restore's hint.
+NO_RECOVERY_POINT: Final = ("unknown", "none")  # The text begins so if there is no figure.
+OLD_KEY_NAME: Final = "backup key"  # The plan of a restore calls the cluster key this.
+TOKEN_EXPIRED: Final = "the token has expired"  # noqa: S105 - a decision has no field for this
+ALERT_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
 
 _OPERATION: Final = r"operation (\d+): "
 # The leading `.*` is greedy so that a caller cannot move the match by putting the same words into a

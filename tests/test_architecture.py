@@ -166,12 +166,6 @@ MESSAGE = re.compile(r"\b(error|message|warning|hint|reason|problem|cause|\w+\.t
 PHRASE = re.compile(r"[A-Za-z:;,] | [A-Za-z]")
 # This module rewrites the messages of click.
 FOREIGN_MESSAGE_MODULES = ("heroctl_cli.main",)
-# These are still matched, but only within a process, and through the constant that produces them.
-# Add none: give the error a field instead.
-MATCHED_CONSTANTS = {
-    *("CA_HINT", "KEY_HINT", "NO_BUCKET_HINT", "NO_CREDENTIALS_HINT", "RECOVER_HINT"),
-    *("UNSET_VARIABLE", "_EXPIRED", "_NO_NODE_HINT", "_SEPARATOR"),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -508,7 +502,7 @@ def find_matched_phrases(sources: Mapping[str, str]) -> list[str]:
         for tree in trees.values()
         for node in tree.body
         if isinstance(node, ast.Assign | ast.AnnAssign) and is_phrase(node.value, set())
-    } - MATCHED_CONSTANTS
+    }
     matches = []
     for module, tree in trees.items():
         for node in ast.walk(tree):

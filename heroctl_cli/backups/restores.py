@@ -18,7 +18,7 @@ from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import format_age, format_count, format_row_counts, shell_quote
 from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.kinds import EXTRA_SECTIONS
-from heroctl_core.released_messages import OTHER_NODE_STEP, WAS_EMPTY
+from heroctl_core.released_messages import OLD_KEY_NAME, OTHER_NODE_STEP, WAS_EMPTY
 
 from ..terminal import output, progress
 from . import possible_loss
@@ -417,7 +417,7 @@ def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:
     if plan["without"]:
         lines.append(f"excluded: {format_row_counts(plan['without'])}")
     if not undo and not brief:
-        omitted = ", ".join(plan["not_in_archive"]).replace("backup key", "cluster key")
+        omitted = ", ".join(plan["not_in_archive"]).replace(OLD_KEY_NAME, "cluster key")
         lines.append(f"never included in a snapshot: {omitted}")
     return lines
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -17,10 +16,10 @@ from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.temporary_files import temporary_directory
-from heroctl_core.config.destinations import RECOVER_HINT
 from heroctl_core.errors import HeroctlError, Unreachable, UsageError
 from heroctl_core.interpreter import trim_heap
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+from heroctl_core.released_messages import ENDS_WITH_BEFORE_OPTION, RECOVER_HINT
 from heroctl_core.snapshot.archive import FileKeys, report_errors_as
 
 from ..cluster import connection, local
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 _SECOND_MS: Final = 1000
-_ENDS_WITH_BEFORE_OPTION: Final = re.compile(r"(?::|with) --before \d+$")
 
 at_option = click.option(
     "--at",
@@ -314,7 +312,7 @@ def _adapt_hints(wanted: RecoveryRequest) -> Iterator[None]:
             yield
     except HeroctlError as error:
         is_latest = wanted.before is None and wanted.at_ms is None
-        if is_latest and error.hint and _ENDS_WITH_BEFORE_OPTION.search(error.hint):
+        if is_latest and error.hint and ENDS_WITH_BEFORE_OPTION.search(error.hint):
             error.hint += " instead of --latest"
         raise
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base.formatting import format_size
-from heroctl_core.released_messages import BACKUP_OBSTACLES, UNREADABLE_BACKUPS
+from heroctl_core.released_messages import BACKUP_OBSTACLES, NO_RECOVERY_POINT, UNREADABLE_BACKUPS
 from heroctl_core.responses.backup_holds import iter_backup_holds
 from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
@@ -87,7 +87,7 @@ def _describe_newest_snapshot(report: BackupStatusJson) -> list[str]:
 def _describe_recovery_point(report: BackupStatusJson) -> str:
     point = report.get("exposure") or report.get("recovery_point")
     text = point["text"] if point else "unknown"
-    return f"recovery point: {text}" if text.startswith(("unknown", "none")) else text
+    return f"recovery point: {text}" if text.startswith(NO_RECOVERY_POINT) else text
 
 
 def _is_unverified(snapshot: RedundancyJson) -> bool:

@@ -28,7 +28,7 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import IS_WINDOWS
 from heroctl_core.base.text import TextParseError, decode
 from heroctl_core.config.aws_defaults import AwsDefaults
-from heroctl_core.config.destinations import RECOVER_HINT, format_recover_command, parse_destination
+from heroctl_core.config.destinations import format_recover_command, parse_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.config.s3_providers import ADDRESSING_STYLES
 from heroctl_core.crypto.keys import (
@@ -45,6 +45,7 @@ from heroctl_core.crypto.keys import (
 from heroctl_core.errors import FileFault, NoKey, UsageError
 from heroctl_core.node.keys.cache import choose_offline_backup_key, read_key_cache
 from heroctl_core.node.keys.files import find_missing_key
+from heroctl_core.released_messages import RECOVER_HINT
 
 from ..cluster import local
 from ..cluster.local_arguments import list_embedded_destinations, load_aws_defaults

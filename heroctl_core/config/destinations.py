@@ -6,17 +6,11 @@ import shlex
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
 
 from ..base.redaction import redact
 from ..errors import ConfigError, UsageError
 from .model import Storage
 from .s3_providers import check_bucket, get_provider, resolve_endpoint
-
-# A machine without data knows no destination, because they are in the shared configuration.
-RECOVER_HINT: Final = (
-    "to recover a lost cluster from the URL in its kit: heroctl recover URL --key-file KIT"
-)
 
 
 def parse_destination(text: str) -> Storage:

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
+from ..released_messages import ALERT_SEPARATOR
+
 _COMMAND_SEPARATOR: Final = "; "
 _ALTERNATIVE_SEPARATOR: Final = "; or: "  # If the line is pasted, only the first command runs.
 
@@ -81,9 +82,7 @@ class Alert:
     @property
     def what(self) -> str:
         """The description of the problem, without its cause."""
-        return (
-            self.text.removesuffix(self.cause).removesuffix(_SEPARATOR) if self.cause else self.text
-        )
+        return _strip_suffix(self.cause, self.text)
 
     @property
     def advice(self) -> str:
@@ -93,7 +92,7 @@ class Alert:
 
 
 def _strip_suffix(suffix: str, text: str) -> str:
-    return text.removesuffix(suffix).removesuffix(_SEPARATOR) if suffix else text
+    return text.removesuffix(suffix).removesuffix(ALERT_SEPARATOR) if suffix else text
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +116,7 @@ class AlertProblem:
     @property
     def text(self) -> str:
         """The description of the problem, followed by its cause."""
-        return _SEPARATOR.join(filter(None, (self.what, self.cause)))
+        return ALERT_SEPARATOR.join(filter(None, (self.what, self.cause)))
 
 
 ProblemsBySubject = Mapping[str, AlertProblem]  # The keys are alert subjects.
@@ -126,4 +125,4 @@ ProblemsBySubject = Mapping[str, AlertProblem]  # The keys are alert subjects.
 def format_action(advice: str, commands: tuple[str, ...], *, is_choice: bool = False) -> str:
     """Join the advice and the commands into an alert's `action` text."""
     separator = _ALTERNATIVE_SEPARATOR if is_choice else _COMMAND_SEPARATOR
-    return _SEPARATOR.join(filter(None, (advice, separator.join(commands))))
+    return ALERT_SEPARATOR.join(filter(None, (advice, separator.join(commands))))

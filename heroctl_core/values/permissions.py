@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ..base.clock import MAX_TIME_MS, format_timestamp
 from ..base.deprecation import DeprecatedAlias
 from ..base.truth_tests import log_skipped_denial
+from ..released_messages import TOKEN_EXPIRED
 from .value import serialize_value
 
 if TYPE_CHECKING:
@@ -138,7 +139,7 @@ class Decision:
     def why(self) -> str:
         """A human-readable explanation of the decision."""
         if self.expired:
-            return "the token has expired"
+            return TOKEN_EXPIRED
         if self.policy is None:
             return "no rule allows it"
         verb = "allows" if self.allowed else "denies"

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from heroctl_core import Job, NotFound, parse_problem
+from heroctl_core.backup.health.recovery_point import UNKNOWN_TEXT, RecoveryPoint
 from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.released_messages import BACKUP_OBSTACLES, is_error_of, split_operation_number
+from heroctl_core.orchestration.scheduler.progress import _describe_replica
+from heroctl_core.released_messages import (
+    BACKUP_OBSTACLES,
+    NO_RECOVERY_POINT,
+    OTHER_NODE_STEP,
+    READY_VERSION,
+    is_error_of,
+    split_operation_number,
+)
 from heroctl_core.server.route import Router
-from heroctl_core.server.status import _PAUSED_WARNING, _REHEARSAL_WARNING
+from heroctl_core.server.status import _PAUSED_WARNING, _REHEARSAL_WARNING, get_member_warnings
 from heroctl_core.server.wire import build_problem_document
 from heroctl_core.values.job_status import derive_status
+from tests.harness.backups.restore_plans import plan
 
 
 def test_unknown_route_is_recognized_whatever_the_message_says() -> None:
@@ -61,3 +73,25 @@ def test_replica_count_after_a_restore_ignores_the_message(revision: int, is_cou
 @pytest.mark.parametrize("warning", [_PAUSED_WARNING, _REHEARSAL_WARNING])
 def test_warning_about_suspended_backups_keeps_its_released_words(warning: str) -> None:
     assert any(phrase in warning for phrase in BACKUP_OBSTACLES)
+
+
+def test_count_of_hidden_warnings_keeps_its_released_words() -> None:
+    (warning,) = get_member_warnings(Mock(warnings=("private",)), Actor("nobody"))
+    assert any(phrase in warning for phrase in BACKUP_OBSTACLES)
+
+
+def test_step_on_another_node_keeps_its_released_words() -> None:
+    matches = filter(None, map(OTHER_NODE_STEP.fullmatch, plan().next_steps))
+    assert [match[1] for match in matches] == ["node-2", "node-3"]
+
+
+def test_ready_replica_keeps_its_released_words() -> None:
+    replica = Mock(version="v1", is_ready=True, warning="")
+    seen = Mock(machines={"m1": Mock()}, replicas={"m1": replica})
+    assert _describe_replica("m1", "v1", seen) == READY_VERSION.format("v1")
+
+
+def test_missing_recovery_point_keeps_its_released_words() -> None:
+    assert UNKNOWN_TEXT.startswith(NO_RECOVERY_POINT)
+    disabled = RecoveryPoint(seconds=None, is_offsite=False, enable_hint="enable them")
+    assert disabled.text.startswith(NO_RECOVERY_POINT)

@@ -8,6 +8,7 @@ from typing import Any
 
 from ...base.quoting import as_text
 from ...catalogue.values import check_name, validate_expected_revision
+from ...released_messages import TOKEN_EXPIRED
 from ...values.deny_patterns import list_pattern_warnings
 from ...values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
@@ -227,7 +228,7 @@ class Acl(RemoteService):
         """
         question = {"token": token, "action": action, "resource": resource, "name": name}
         body = await self._fetch_body("/v1/acl/can", **question, consistency=consistency)
-        expired = body["why"] == Decision(allowed=False, expired=True).why
+        expired = body["why"] == TOKEN_EXPIRED
         return Decision(**{k: v for k, v in body.items() if k != "why"}, expired=expired)
 
 

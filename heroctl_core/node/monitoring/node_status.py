@@ -17,9 +17,8 @@ from ...catalogue.records.earlier_cluster import (
     read_earlier_cluster,
 )
 from ...catalogue.records.failed_checks import find_failed_checks
-from ...config.destinations import RECOVER_HINT
 from ...kinds import EXTRA_SECTIONS
-from ...released_messages import UNREADABLE_BACKUPS, strip_location
+from ...released_messages import RECOVER_HINT, UNREADABLE_BACKUPS, strip_location
 from ...responses.cluster import CONFLICT_ALERTS
 from ...server.status import Status
 from ...state.rows import KINDS, LOCKS

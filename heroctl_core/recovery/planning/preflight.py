@@ -26,26 +26,30 @@ STOP_SERVICE: Final = "stop the service that embeds the node"
 ID_CHARACTERS_MIN: Final = 8
 
 
+def _is_embedded(archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions) -> bool:
+    """Assume that a node is in another program if it has no address or has extension rows."""
+    has_extension = any(map(is_application_table, (*archive.counts, *target_facts.counts)))
+    return options.in_service or target_facts.is_alone or has_extension
+
+
 def get_start_stop_instructions(
     archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions
 ) -> tuple[str, str]:
-    """Return the instructions for starting and for stopping a node of this cluster.
-
-    A node is assumed to be embedded in another program if it has no address or has extension rows.
-    """
-    has_extension = any(map(is_application_table, (*archive.counts, *target_facts.counts)))
-    if options.in_service or target_facts.is_alone or has_extension:
+    """Return the instructions for starting and for stopping a node of this cluster."""
+    if _is_embedded(archive, target_facts, options):
         return START_SERVICE, STOP_SERVICE
     return START_INSTRUCTIONS[options.has_unit], STOP_INSTRUCTIONS[options.has_unit]
 
 
-def format_own_start_instruction(start: str, options: RestoreOptions) -> str:
-    """Return the instruction `start` for the restored node, with its configuration file if known.
+def format_own_start_instruction(
+    archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions
+) -> str:
+    """Return how to start the restored node, with its configuration file if known.
 
     The other nodes do not get this path, because they may share the machine.
     """
-    if start != START_INSTRUCTIONS[False]:
-        return start
+    if options.has_unit or _is_embedded(archive, target_facts, options):
+        return get_start_stop_instructions(archive, target_facts, options)[0]
     return f"heroctl server --config {shell_quote(options._config_file or 'FILE')}"
 
 
@@ -83,13 +87,13 @@ def find_reasons_to_refuse_restore(
         _refuse_newer_extension_rows(archive, options),
         _refuse_mixing_rehearsal_and_real_cluster(target_facts, options),
     ]
-    start, stop = get_start_stop_instructions(archive, target_facts, options)
+    _, stop = get_start_stop_instructions(archive, target_facts, options)
     if not is_finishing(archive, target_facts, options):
         running = [peer for peer in peers if not peer.problem]
         results += [
             _refuse_while_peers_are_running(running, target_facts, options, stop),
             _refuse_beside_unidentified_peers(peers, stop),
-            _refuse_repeated_forced_restore(archive, target_facts, options, start),
+            _refuse_repeated_forced_restore(archive, target_facts, options),
             _refuse_undo_after_peers_joined(target_facts, options),
         ]
     return tuple(refusal for refusal in results if refusal is not None)
@@ -278,7 +282,7 @@ def _refuse_undo_after_peers_joined(
 
 
 def _refuse_repeated_forced_restore(
-    archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions, start: str
+    archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions
 ) -> RestoreRefusal | None:
     """Refuse to repeat a forced restore, as when the flag was left in a systemd unit."""
     receipt = target_facts.unfinished or target_facts.receipt
@@ -289,7 +293,7 @@ def _refuse_repeated_forced_restore(
     is_repeat = is_same or (newest and receipt.get("forced"))
     if not options.force_bootstrap or not is_repeat or link not in target_facts.lineage:
         return None
-    start = format_own_start_instruction(start, options)
+    start = format_own_start_instruction(archive, target_facts, options)
     next_step = "check it with heroctl status" if target_facts.runs else f"start it: {start}"
     which = "this archive" if is_same else "the newest archive at the time"
     when = receipt.get("restored_at")
