@@ -210,7 +210,7 @@ class DeployHistory(StartEpisodes):
 DEPLOYS: Final[dict[str, tuple[Callable[[DeployHistory, Instance], None], int]]] = {
     "clean stops in a row": (DeployHistory.stop_cleanly, 16),
     "crash after opening": (DeployHistory.crash_after_opening, 3),
-    "crash while opening": (DeployHistory.crash_while_opening, 64),
+    "crash while opening": (DeployHistory.crash_while_opening, 80),
     "crash while closing": (DeployHistory.crash_while_closing, 10),
     "failing stop": (DeployHistory.stop_with_failing_requests, 16),
     "old disk": (DeployHistory.return_old_disk, 60),
