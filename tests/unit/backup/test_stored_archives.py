@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import ControlPlane
+from heroctl_core import ControlPlane, Denied, Rule
 from heroctl_core.backup.storage import watchdog
 from heroctl_core.backup.storage.base import ObjectHead
 from heroctl_core.backup.storage.parallel import call_in_parallel
@@ -23,6 +23,7 @@ from heroctl_core.config.model import Storage
 from heroctl_core.errors import HeroctlError, ObjectMissing, UsageError
 from tests.harness.backups.shop_backups import Shop, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
+from tests.harness.watches import actor
 
 
 def test_silent_destination_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,3 +113,14 @@ def test_status_omits_the_retention_warning_of_a_removed_member(tmp_path: Path) 
     for name in (own, "local@removed"):
         shop.retention(MemoryStorage(name)).record_result(Pruned(0, 0, "nothing is deleted"))
     assert [*StoredBackups(shop.replicator, shop.backups, [], {}).overview().retention] == [own]
+
+
+def test_deletion_everywhere_needs_permission_at_every_location(tmp_path: Path) -> None:
+    shop = Shop(tmp_path)
+    storages = [MemoryStorage("near"), MemoryStorage("far")]
+    for storage in storages:
+        name = shop.put(storage, outline_of(3))
+    stored = StoredBackups(shop.replicator, shop.backups, map(shop.retention, storages), {})
+    with pytest.raises(Denied):
+        stored.delete(name, actor=actor(Rule("backup", "near", ("delete",))))
+    assert all([listed.name for listed in storage.list()] == [name] for storage in storages)

@@ -6,6 +6,7 @@ import errno
 import os
 import resource
 import stat
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from itertools import pairwise
@@ -20,6 +21,7 @@ from heroctl_core.base.files import (
     create_directory,
     fsync_dir,
     read_private_file,
+    select_expired_safety_copies,
     wrap_os_errors,
     write_atomic,
 )
@@ -294,3 +296,14 @@ def test_only_a_disk_error_of_a_parent_prevents_a_directory(tmp_path, monkeypatc
     with pytest.raises(FileFault) if code == errno.EIO else nullcontext():
         create_directory(tmp_path / "service" / "state")
     assert synced == [tmp_path / "service"]
+
+
+@pytest.mark.parametrize(
+    ("ages_days", "expired_days"), [((1, 2, 3, 6, 8), [8]), ((8, 9, 10, 11), [11])]
+)
+def test_safety_copies_expire_after_a_week_except_for_three(tmp_path, ages_days, expired_days):
+    for days in ages_days:
+        (path := tmp_path / str(days)).touch()
+        os.utime(path, (0, time.time() - days * 86_400))
+    expired = select_expired_safety_copies(tmp_path.iterdir())
+    assert [int(path.name) for path in expired] == expired_days

@@ -81,6 +81,7 @@ def test_nothing_is_deleted_while_a_record_cannot_be_decoded(shop: Shop, name: s
     shop.retention(storage).prune_due()
     assert names_at(storage) == set(names)
     assert f"cannot decode backup record {name}" in str(shop.backups.pruned()["far"].warning)
+    assert shop.retention(storage).plan(manual=True).deletes == ()
 
 
 @pytest.mark.parametrize("is_clock_ahead", [False, True])
@@ -377,6 +378,17 @@ def test_locked_object_is_kept_with_its_lock_date(shop: Shop) -> None:
     done = shop.retention(storage).delete((names[30],))
     assert done.names == ()
     assert done.skipped == {names[30]: "locked until 2027-12-16T03:00:00Z"}
+
+
+def test_object_whose_lock_cannot_be_read_is_kept(shop: Shop, monkeypatch) -> None:
+    storage = MemoryStorage("far")
+    names = shop.fill(storage, range(7))
+    read_head = storage.head
+    monkeypatch.setattr(storage, "head", lambda name: replace(read_head(name), version="1"))
+    monkeypatch.setattr(storage, "can_read_locks", lambda _: False)
+    shop.retention(storage).prune_due()
+    assert names_at(storage) == set(names)
+    assert "requires s3:GetObjectRetention" in str(shop.backups.pruned()["far"].warning)
 
 
 def test_unavailable_destination_is_retried(shop: Shop) -> None:

@@ -41,3 +41,18 @@ def test_only_a_manual_plan_shortens_the_window_after_a_deploy(shop):
     manual = retention.plan(manual=True)
     assert (automatic.base, automatic.ends_hold) == (older, False)
     assert (manual.base, manual.ends_hold) == (newer, True)
+
+
+def test_plan_for_former_versions_does_not_end_the_hold(shop):
+    far = MemoryStorage("far")
+    shop.fill(far, [0, 1, 2, 20])
+    assert shop.retention(far).plan(manual=True).ends_hold
+    assert not shop.retention(far).plan_versions().ends_hold
+
+
+def test_hold_keeps_the_unverified_base_of_the_earlier_window(shop):
+    far = MemoryStorage("far")
+    shop.fill(far, [0, 1, 2])
+    base, expired = (shop.put(far, outline_of(days)) for days in (40, 41))
+    plan = shop.retention(far).plan()
+    assert (plan.held, plan.deletes) == ((base,), (expired,))

@@ -364,3 +364,11 @@ def test_week_that_spans_the_new_year_counts_once() -> None:
         "20270103": "weekly: the last backup of 2026-W53",
         "20261227": "weekly: the last backup of 2026-W52",
     }
+
+
+def test_damaged_snapshots_displace_no_other_and_expire() -> None:
+    newest, *damaged, expired, older, oldest = map(archive, (0, 31, 32, 33, 40, 41))
+    names = [newest, *damaged, expired, older, oldest]
+    timelines = TimelineCheck(damaged=frozenset([*damaged, expired]))
+    found = plan(names, verified={newest}, timelines=timelines)
+    assert found.deletes == (expired,)

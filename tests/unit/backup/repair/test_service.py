@@ -434,6 +434,19 @@ def test_rewrapped_copy_replaces_a_damaged_snapshot(node: RepairingNode) -> None
     assert not node.list_findings()
 
 
+@pytest.mark.parametrize("node_keys", [[KEY], [KEY, NEW_KEY]], ids=["unknown key", "former key"])
+def test_copy_under_other_keys_does_not_replace_a_damaged_snapshot(
+    node: RepairingNode, node_keys: list[BackupKey]
+) -> None:
+    old = get_snapshot_file(node)
+    flip_byte(old)
+    rewrap_object(node.stores["far"], old.name, [KEY], [NEW_KEY])
+    node.own.delete(old.name)
+    node.restart_repairs(node_keys)
+    node.repair(HOUR_S)
+    assert [listed.name for listed in node.stores["near"].list()] == [old.name]
+
+
 def test_objects_of_another_cluster_are_not_touched(node: RepairingNode) -> None:
     name = node.newest.name.replace(f"heroctl-{CLUSTER}-", "heroctl-staging-")
     shutil.copy(get_snapshot_file(node), node.root / "far" / name)
