@@ -115,20 +115,23 @@ class FinalUpload:
         """Return the destinations that are still behind when the wait ends."""
         revision = self._replicator.machine.revision  # Other members may continue to write.
         self._service.start_upload()
-        find_stored = self._service.find_stored_revisions
-        while self._list_behind(revision, find_stored()) or self._is_snapshot_under_way():
+        while (behind := self._list_behind(revision)) or self._is_snapshot_under_way():
             if time.monotonic() >= until_s or not self._can_upload():
                 break
             with limit_waits_until(until_s):
                 self._request_flush_if_due()
             time.sleep(_POLL_S)
         # Damage is reported but not waited for, because no upload of changes repairs it.
-        evidence = read_evidence(self._backups, self._replicator.status().lineage[-1].number)
-        lags = evidence.lower_lags(self._service.lags, self._replicator.machine.time_ms)
-        lowered = {lag.destination: lag.sent_revision for lag in lags if lag.is_lowered}
-        return self._list_behind(revision, find_stored() | lowered)
+        with suppress(NotApplied):  # A busy engine must not hide who is behind.
+            evidence = read_evidence(self._backups, self._replicator.status().lineage[-1].number)
+            lags = evidence.lower_lags(self._service.lags, self._replicator.machine.time_ms)
+            lowered = [lag.destination for lag in lags if lag.is_lowered]
+            behind += [name for name in lowered if name not in behind]
+        return behind
 
-    def _list_behind(self, revision: int, stored: Mapping[str, int]) -> list[str]:
+    def _list_behind(self, revision: int) -> list[str]:
+        stored = self._service.find_stored_revisions()
+
         def compare() -> list[str]:
             journal = self._replicator.machine.journal
             older = (name for name in stored if stored[name] < revision or not stored[name])

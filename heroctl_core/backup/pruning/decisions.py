@@ -30,11 +30,11 @@ def plan_snapshots(facts: LocationFacts, *, awaits_last_run: bool = True) -> Ret
         last_run=records.last_run,
         tests=evidence.tests,
         readable=filter_readable_destinations(records.settings.destinations, evidence.archives),
-        stored_elsewhere=records.find_stored_elsewhere(),
+        stored_elsewhere=records.find_stored_elsewhere() if records.is_local else (),
         hold=facts.hold_on_snapshots,
         timelines=facts.timelines,
         unreadable_records=records.unreadable,
-        other_nodes=records.list_other_directories(),
+        other_nodes=records.list_other_directories() if records.is_local else (),
         policy_age_ms=records.policy_age.age_ms,
         awaits_last_run=awaits_last_run,
     )
@@ -44,15 +44,20 @@ def plan_snapshots(facts: LocationFacts, *, awaits_last_run: bool = True) -> Ret
     return replace(plan, ends_hold=ends_hold)
 
 
+def relax_plan_if_full(facts: LocationFacts, usual: RetentionPlan) -> RetentionPlan | None:
+    """Return a plan for a location that has no room for the last run's snapshot, or else None.
+
+    The `usual` plan waits for that snapshot, which cannot arrive until something is deleted. This
+    one does not, so a download of the newest verified snapshot must prove that a good one exists.
+    """
+    relaxed = plan_snapshots(facts, awaits_last_run=False) if facts.records.is_full else usual
+    return relaxed if relaxed != usual and relaxed._newest_verified else None
+
+
 def plan_for_full_destination(
     location: str, usual: RetentionPlan, relaxed: RetentionPlan, mismatched: str | None
 ) -> RetentionPlan:
-    """Let an operator prune a location that has no room for the last run's snapshot.
-
-    The `usual` plan waits for that snapshot, which cannot arrive until something is deleted. The
-    `relaxed` one does not, so a download of the newest verified snapshot must prove that a good
-    backup exists. `mismatched` names that snapshot if its digest was wrong.
-    """
+    """Offer an operator the `relaxed` plan, unless the download of `mismatched` was damaged."""
     if mismatched is not None:
         dest = shell_quote(location)
         command = f"heroctl snapshot delete {shell_quote(mismatched)} --dest {dest}"
@@ -106,12 +111,14 @@ def decide_automatic_pass(records: RetentionRecords, plan: RetentionPlan) -> Aut
     if plan.blocked or plan.doubt:
         reason = plan.blocked or f"{plan.doubt}; see heroctl snapshot prune"
         return AutomaticPass(may_delete=False, warning=NOTHING_DELETED + reason)
+    if not plan.held:
+        return AutomaticPass(may_delete=True, warning=None)
     warning = (
         f"keeping {format_count(len(plan.held), 'backup')} from before the restore that the "
         "current policy would delete; correct the retention settings, or review them with "
         "heroctl snapshot prune"
     )
-    return AutomaticPass(may_delete=True, warning=warning if plan.held else None)
+    return AutomaticPass(may_delete=True, warning=warning)
 
 
 def find_reason_to_skip(

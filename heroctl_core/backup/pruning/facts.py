@@ -1,6 +1,7 @@
 """Name the facts on which retention decides at one location. This module does no I/O.
 
-A location is a destination or a node's own backup directory.
+A location is a destination or a node's own backup directory. `LocationFacts` adds what it stores to
+the `RetentionRecords`, and `plan_snapshots` reduces both to the `RetentionFacts` of the rules.
 """
 
 from __future__ import annotations
@@ -152,16 +153,16 @@ class RetentionRecords:
         """
         return {
             archive.name
-            for archive in (self.evidence.judge_stored_bytes() if self.is_local else ())
+            for archive in self.evidence.judge_stored_bytes()
             if find_good_locations(archive).intersection(self.settings.destinations)
         }
 
     def list_other_directories(self) -> list[list[str]]:
-        """Return the recorded snapshots of each other member, if this is a node's directory."""
+        """Return the recorded snapshots in the directory of each other member."""
         archives = [each for each in self.evidence.archives if self.location not in each.copies]
         return [
             [archive.name for archive in archives if LOCAL_PREFIX + member in archive.copies]
-            for member in (sorted(self.members) if self.is_local else ())
+            for member in sorted(self.members)
         ]
 
 

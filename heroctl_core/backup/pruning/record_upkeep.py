@@ -86,7 +86,9 @@ class RecordUpkeep:
             policy_age_ms=records.policy_age.age_ms,
         )
         plan = plan_retention(names, records.settings.policy, records.now_ms, facts)
-        for name in () if plan.doubt else plan.deletes:
+        if plan.doubt:
+            return
+        for name in plan.deletes:
             self.forget_copy(name)
 
     def forget_copy(self, name: str, actor: Actor = LEADER) -> None:

@@ -21,6 +21,7 @@ from ...base.deprecation import DeprecatedAlias
 from ...base.files import SAFETY_COPY_PREFIX
 from ...base.formatting import format_count
 from ...catalogue.records.backup_records import RestoreTest, RetentionHold, Run
+from ...catalogue.records.copy_states import JudgedArchive
 from ...config.model import Keep
 from ...config.retention_policy import RetentionPolicy
 from ..health.restore_test_history import RestoreTestFailure, find_failures
@@ -105,7 +106,7 @@ class RetentionFacts:
 
     Attributes:
         owner: The cluster whose snapshots may be deleted.
-        verified: The snapshots whose copies were confirmed.
+        verified: The snapshots that have a good copy, by name.
         last_run: The cluster's newest backup run.
         tests: The cluster's restore tests, newest first.
         readable: The destinations that restore tests can read.
@@ -119,7 +120,7 @@ class RetentionFacts:
     """
 
     owner: Owner
-    verified: Collection[str]
+    verified: Mapping[str, JudgedArchive]
     last_run: Run | None
     tests: Sequence[RestoreTest] = ()
     readable: Collection[str] = ()

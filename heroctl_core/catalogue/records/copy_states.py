@@ -2,7 +2,8 @@
 
 - Recorded (`Archive`): how the upload ended. The copy stays `ok` after it was found damaged.
 - Judged (`JudgedArchive`, made in backup/health/safety.py): recorded, and no finding of a
-  verification or a restore test speaks against it. Actions, such as a deletion, rely on this.
+  verification or a restore test speaks against it. Actions, such as a deletion, rely on this. Where
+  another copy would fail a test in the same way, `judge_stored_bytes` leaves the tests out.
 - Confirmed (`ConfirmedArchive`, made in backup/health/protection.py): judged, and the last check
   could read its location. Only reports rely on this, because an outage must change no backup.
 """

@@ -265,8 +265,8 @@ class NodeBackups:
             return
         if not has_snapshot:
             log.warning(
-                "this node is closing before its first snapshot is stored, so its changes may not "
-                "be restorable; call cp.backups.flush() before the program exits"
+                "this node is closing before its first snapshot is stored intact, so its changes "
+                "may not be restorable; call cp.backups.flush() before the program exits"
             )
 
     def store_last_writes(self, gate: WriteGate, timeout_s: float) -> None:

@@ -24,7 +24,8 @@ def describe_error(error: Exception) -> str:
 def explain_apply_failure(index: int, error: Exception) -> StateDefect:
     """Return an error that names the failed entry, the cause and the way to recover."""
     if isinstance(error, StateDefect):
-        cause = str(error.__cause__ if isinstance(error.__cause__, UnknownKind) else error)
+        # The compiled state machine sets no `__cause__`.
+        cause = str(error.__context__ if isinstance(error.__context__, UnknownKind) else error)
         hint = f"{error.hint}; {RECOVERY_HINT}"
     else:
         cause = describe_error(error)

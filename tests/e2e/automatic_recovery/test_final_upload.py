@@ -10,14 +10,16 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from heroctl_core import Client
+from heroctl_core.backup.continuous import final_upload
 from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.errors import StorageUnavailable
+from heroctl_core.errors import NotApplied, StorageUnavailable
 from heroctl_core.node import runner
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
@@ -128,6 +130,8 @@ def test_hanging_destination_is_logged_and_does_not_delay_the_other(
 
     monkeypatch.setattr(DirectoryStorage, "put_bytes", hang_if_far)
     monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 4.0)
+    # The time is up by then, so the last check for damage may find the engine busy.
+    monkeypatch.setattr(final_upload, "read_evidence", Mock(side_effect=NotApplied("no response")))
     service.write(node)
     node.close()
     closed.set()

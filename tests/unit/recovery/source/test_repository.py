@@ -26,6 +26,7 @@ from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
+from heroctl_core.released_messages import ENDS_WITH_BEFORE_OPTION
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode
@@ -121,6 +122,7 @@ def test_latest_state_is_refused_if_the_running_cluster_stored_more(
     with pytest.raises(RecoveryError, match=f"stored revision {revision} at far") as refusal:
         site.recover(prefer_running=prefer_running)
     assert f"--before {revision}" in refusal.value.hint
+    assert ENDS_WITH_BEFORE_OPTION.search(refusal.value.hint)
     assert site.recover(prefer_running=prefer_running, allow_older=True) == {"a"}
     assert f"the backups end at revision {revision - 1}" in site.warnings
 
