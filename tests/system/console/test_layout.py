@@ -46,7 +46,7 @@ PAGES: Final = (
 @pytest.fixture(autouse=True, params=["Yesterday 20:00", "28 May 2026 20:00"])
 def _show_widest_time(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Show the time with the longest word or the longest text, whenever the test runs."""
-    monkeypatch.setattr(formatting, "format_time", lambda *_: request.param)
+    monkeypatch.setattr(formatting, "format_time", lambda *_, **__: request.param)
 
 
 def test_every_page_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
