@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from functools import partial
 from pathlib import Path
 
 from heroctl_core import ControlPlane
@@ -18,19 +19,22 @@ DUMP_AFTER_ENTRIES = 4
 def write(data_dir: Path, values: dict[str, str], *, compacts: bool) -> None:
     data_dir.mkdir(parents=True)  # Programs often do this themselves, and never sync it.
     with ControlPlane.open(data_dir=data_dir) as plane:
-        for name, value in values.items():
+        for writes, (name, value) in enumerate(values.items(), 1):
             if name == "secret":
                 plane.secrets.put(name, value)
             else:
                 plane.settings.put(name, value)
             print(name, flush=True)
             if compacts:
-                wait(lambda: is_compacted(plane))
+                wait(partial(is_compacted, plane, writes))
+        if compacts:  # Closing would cancel the deletion of the replaced Raft snapshot.
+            wait(lambda: len([*data_dir.rglob("dumps/*")]) == 1)
 
 
-def is_compacted(plane: ControlPlane) -> bool:
+def is_compacted(plane: ControlPlane, writes: int) -> bool:
     raft = plane.status().raft
-    return raft.last_index - raft.first_index <= DUMP_AFTER_ENTRIES + 1
+    is_current = raft.last_index > writes  # The status is a sample, which may precede the write.
+    return is_current and raft.last_index - raft.first_index <= DUMP_AFTER_ENTRIES + 1
 
 
 def lower_compaction_thresholds() -> None:
