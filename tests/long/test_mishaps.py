@@ -160,7 +160,9 @@ def check_alerts_end(site: ProtectedSite, mishap: str = "") -> None:
     has_lost_history = isinstance(site, ReadmePrograms) and mishap in DESTROY_SEGMENTS
     assert site.list_alerts() == ({"revisions_lost"} if has_lost_history else set())
     if site.list_senders("copy_failed"):
+        site.advance(30)  # The notifier must have seen the end before the clock jumps.
         site.skip(17)  # Channels are notified once an alert has been clear for 15 minutes.
+        site.advance(30)
         assert site.list_senders("copy_failed", is_resolved=True)
 
 
