@@ -498,7 +498,7 @@ def _delete_named_snapshot(
     try:
         retention.storage.head(name)
     except ObjectMissing:
-        if not retention.upkeep.has_record_of(name):
+        if not retention.maintenance.has_record_of(name):
             return None
     except StorageDenied:
         list_stored_archives(

@@ -1,4 +1,4 @@
-"""The three answers to "is this copy good?", as types that mypy keeps apart. No I/O.
+"""The three meanings of a "good" copy, as distinct types that mypy checks. No I/O.
 
 - Recorded (`Archive`): how the upload ended. The copy stays `ok` after it was found damaged.
 - Judged (`JudgedArchive`, made in backup/health/safety.py): recorded, and no finding of a

@@ -1,4 +1,4 @@
-"""Only reviewed modules ask a copy whether it is `ok`. tests/typing/copy_states.py has the types.
+"""Only listed modules test whether a copy is `ok`. tests/typing/copy_states.py has the types.
 
 A recorded copy stays `ok` after it was found damaged, and mypy cannot object to that comparison.
 """

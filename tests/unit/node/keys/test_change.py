@@ -27,15 +27,15 @@ from tests.harness.samples.keys import OLD
 class ChangingNode(BackedUp):
     """A node that has locked out the old key, and resealed its secrets."""
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         node = self.node
         kit = combine_keys(KEY, [OLD])
         self.keys = NodeKeys([kit], kit)
         self.keys.state = KeyState(KEY.key_id, api=OLD.key_id)
         self.keys.read_record = lambda: KEY_STATE.read(self.backups)
         RESEALED.write(self.backups, {"key_id": KEY.key_id, "revision": node.revision})
-        storage = tuple(Storage("local", name, path=folder / name) for name in self.stores)
+        storage = tuple(Storage("local", name, path=directory / name) for name in self.stores)
         config = replace(node.config, backup=Backup(enabled=True, storage=storage))
         [member] = node.replicator.status().members
         hellos = Future[list[Hello]]()

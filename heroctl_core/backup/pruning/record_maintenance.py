@@ -18,7 +18,7 @@ from .retention import RetentionFacts, plan_retention
 
 
 @dataclass(frozen=True, slots=True)
-class RecordUpkeep:
+class RecordMaintenance:
     """The writer of the records of the copies in `storage`. Thread-safe."""
 
     backups: Backups
